@@ -6,11 +6,13 @@
 //! remembers answers. `service_address` assigns an address to each job.
 
 mod access;
+mod answer;
 mod apply;
 mod change;
 pub mod grants;
 pub mod level;
 mod origin;
+mod pairs;
 mod quota;
 mod record;
 mod refusal;
@@ -32,8 +34,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
+pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{NewQuota, Quota};
+pub use record::{JobRecord, VersionRecord};
 pub use refusal::truncate;
 pub use settings::{LOST_AFTER_RANGE_MS, Settings};
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
@@ -278,44 +282,6 @@ pub struct Completion {
     pub restart_at: u64,
 }
 
-/// The result of an entry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Answer {
-    /// The entry was applied. For jobs: the uid and the current version. `changed` is false if the state was like this
-    /// before.
-    Done {
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        job: Option<(Uid, Version)>,
-        /// The node or principal that got access.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        access: Option<Access>,
-        changed: bool,
-    },
-    Refused(Refusal),
-}
-
-/// The result of using a token. A certificate may be issued for it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Access {
-    /// A node joined. `admitted` is the index of the entry that admitted it. `promise` is the activation in force at
-    /// that time, with which the node's promise begins (PROTOCOL 8).
-    Node { admitted: u64, promise: Activation },
-    /// A user or an admin logged in.
-    Principal { principal: Principal, role: Role },
-}
-
-/// A refusal, shown to the user.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct Refusal {
-    /// One of the documented error codes: `no_quorum`, `conflict`, `denied`, `invalid`, `not_found`, `over_quota`, …
-    pub code: String,
-    pub message: String,
-    pub hint: Option<String>,
-}
-
 /// The state that the entries add up to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
@@ -392,16 +358,6 @@ impl Default for Ledger {
     }
 }
 
-/// A request that was answered, so that repeating it does nothing more.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AnsweredRequest {
-    #[serde(deserialize_with = "RequestId::deserialize_bounded")]
-    pub id: RequestId,
-    /// The index of its entry.
-    pub index: u64,
-    pub answer: Answer,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
     pub id: CellId,
@@ -432,68 +388,6 @@ pub struct Member {
     pub unknown_fields: UnknownFields,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct JobRecord {
-    pub uid: Uid,
-    pub version: Version,
-    pub document: Value,
-    pub images: BTreeMap<String, String>,
-    /// Raised by each change that a user makes. 0: none since level 2.
-    #[serde(default, skip_serializing_if = "is_zero_u64")]
-    pub revision: u64,
-    /// The update that is open, or the last one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub update: Option<Update>,
-    /// It is new, and starts after other jobs (`after`).
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub queued: bool,
-    /// All versions, oldest first. Bounded.
-    pub versions: Vec<VersionRecord>,
-    /// Stopped by `covey stop JOB`.
-    pub stopped: bool,
-    /// Indexes that were stopped by `covey stop JOB/I`.
-    #[serde(default)]
-    pub stopped_indexes: BTreeSet<u32>,
-    /// For each index the ledger index of its last requested restart.
-    #[serde(default)]
-    pub restarts: BTreeMap<u32, u64>,
-    /// Indexes of batch jobs that have completed.
-    #[serde(default)]
-    pub finished: BTreeMap<u32, Completion>,
-    pub created_ms: u64,
-    pub changed_ms: u64,
-    /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub service_address: Option<u16>,
-    /// Fields written by a later version of covey. Preserved.
-    #[serde(flatten)]
-    pub unknown_fields: UnknownFields,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct VersionRecord {
-    pub version: Version,
-    pub at_ms: u64,
-    pub by: Option<Principal>,
-    /// The node through which it was submitted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<NodeId>,
-    pub document: Value,
-    pub images: BTreeMap<String, String>,
-    /// One of its tasks was ready, and its update, if it had one, was completed. Updates can go back to it.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub passed: bool,
-    /// Why it was taken back.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub went_back: Option<String>,
-    /// The configuration that its document was rendered from, at the last submission.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Origin>,
-    /// Fields written by a later version of covey. Preserved.
-    #[serde(flatten)]
-    pub unknown_fields: UnknownFields,
-}
-
 /// Fields of a stored record that this build does not know. They are written back unchanged (docs/design.md, Formats).
 pub type UnknownFields = BTreeMap<String, Value>;
 
@@ -503,26 +397,4 @@ fn is_zero_u64(number: &u64) -> bool {
 
 fn is_zero(number: &u16) -> bool {
     *number == 0
-}
-
-/// Serializes a map with keys that are not text as a list of pairs.
-mod pairs {
-    use super::{BTreeMap, Vec};
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) fn serialize<K: Serialize, V: Serialize, S: Serializer>(
-        map: &BTreeMap<K, V>,
-        s: S,
-    ) -> Result<S::Ok, S::Error> {
-        s.collect_seq(map)
-    }
-
-    pub(super) fn deserialize<'de, K, V, D>(d: D) -> Result<BTreeMap<K, V>, D::Error>
-    where
-        K: Deserialize<'de> + Ord,
-        V: Deserialize<'de>,
-        D: Deserializer<'de>,
-    {
-        Ok(Vec::<(K, V)>::deserialize(d)?.into_iter().collect())
-    }
 }

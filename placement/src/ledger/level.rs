@@ -20,7 +20,9 @@ use crate::job::expand;
 /// The newest level that this version knows.
 ///
 /// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
-pub const LEVEL: u32 = 2;
+///
+/// 3: bounds of owners, summaries of ended jobs, and the tokens of members.
+pub const LEVEL: u32 = 3;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -133,9 +135,13 @@ impl Ledger {
         if level <= self.level {
             return UNCHANGED;
         }
+        let had_rights = self.level > first();
         self.level = level;
         self.assign_missing_service_addresses();
-        self.grant_used_bands();
+        // Only once: later, a job in production may be there by a quota.
+        if !had_rights {
+            self.grant_used_bands();
+        }
         CHANGED
     }
 }

@@ -1,18 +1,85 @@
-//! Queries on the jobs of the ledger.
+//! The jobs of the ledger, and queries on them.
 //!
 //! Count and kind are read directly from the document, without validating the rest. The state machine needs no more. So
 //! it computes the same on a build that considers a stored document invalid, for instance because a later version wrote
 //! its keys.
 
-use alloc::collections::BTreeSet;
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Completion, JobRecord};
+use super::{Completion, Ledger, Origin, UnknownFields, Update, is_zero_u64};
 use crate::{
-    ids::{JobKey, TaskKey, Uid},
+    ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{DocumentError, Job, document::MAX_COUNT},
-    ledger::Ledger,
 };
+
+/// A job, as the ledger stores it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct JobRecord {
+    pub uid: Uid,
+    pub version: Version,
+    pub document: Value,
+    pub images: BTreeMap<String, String>,
+    /// Raised by each change that a user makes. 0: none since level 2.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub revision: u64,
+    /// The update that is open, or the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<Update>,
+    /// It is new, and starts after other jobs (`after`).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub queued: bool,
+    /// All versions, oldest first. Bounded.
+    pub versions: Vec<VersionRecord>,
+    /// Stopped by `covey stop JOB`.
+    pub stopped: bool,
+    /// Indexes that were stopped by `covey stop JOB/I`.
+    #[serde(default)]
+    pub stopped_indexes: BTreeSet<u32>,
+    /// For each index the ledger index of its last requested restart.
+    #[serde(default)]
+    pub restarts: BTreeMap<u32, u64>,
+    /// Indexes of batch jobs that have completed.
+    #[serde(default)]
+    pub finished: BTreeMap<u32, Completion>,
+    pub created_ms: u64,
+    pub changed_ms: u64,
+    /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_address: Option<u16>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct VersionRecord {
+    pub version: Version,
+    pub at_ms: u64,
+    pub by: Option<Principal>,
+    /// The node through which it was submitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    pub document: Value,
+    pub images: BTreeMap<String, String>,
+    /// One of its tasks was ready, and its update, if it had one, was completed. Updates can go back to it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub passed: bool,
+    /// Why it was taken back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub went_back: Option<String>,
+    /// The configuration that its document was rendered from, at the last submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
 
 impl JobRecord {
     /// Parses the job's document. An error concerns this job alone: show the job as blocked, with the message.

@@ -1,0 +1,55 @@
+//! What the ledger answers to an entry.
+
+use alloc::string::String;
+use serde::{Deserialize, Serialize};
+
+use super::Role;
+use crate::ids::{Activation, Principal, RequestId, Uid, Version};
+
+/// The result of an entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// The entry was applied. For jobs: the uid and the current version. `changed` is false if the state was like this
+    /// before.
+    Done {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        job: Option<(Uid, Version)>,
+        /// The node or principal that got access.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        access: Option<Access>,
+        changed: bool,
+    },
+    Refused(Refusal),
+}
+
+/// The result of using a token. A certificate may be issued for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    /// A node joined. `admitted` is the index of the entry that admitted it. `promise` is the activation in force at
+    /// that time, with which the node's promise begins (PROTOCOL 8).
+    Node { admitted: u64, promise: Activation },
+    /// A user or an admin logged in.
+    Principal { principal: Principal, role: Role },
+}
+
+/// A refusal, shown to the user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// One of the documented error codes: `no_quorum`, `conflict`, `denied`, `invalid`, `not_found`, `over_quota`, …
+    pub code: String,
+    pub message: String,
+    pub hint: Option<String>,
+}
+
+/// A request that was answered, so that repeating it does nothing more.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnsweredRequest {
+    #[serde(deserialize_with = "RequestId::deserialize_bounded")]
+    pub id: RequestId,
+    /// The index of its entry.
+    pub index: u64,
+    pub answer: Answer,
+}
