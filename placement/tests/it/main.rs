@@ -3,6 +3,7 @@
 
 mod change;
 mod document;
+mod forecast;
 mod formats;
 mod gate;
 #[path = "../golden/mod.rs"]

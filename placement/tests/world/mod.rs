@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use placement::{
+    forecast::Forecast,
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Version},
     intent::Intent,
     ledger::{Command, Entry, Expect, Ledger},
@@ -185,6 +186,10 @@ impl World {
 
     pub(crate) fn plan(&self) -> Plan {
         plan(&self.intent(), &self.view)
+    }
+
+    pub(crate) fn forecast(&self) -> Forecast {
+        Forecast::new(self.ledger.clone(), &Intent::default(), self.view.clone())
     }
 
     pub(crate) fn why(&self, owner: &str, name: &str, index: Option<u32>) -> Why {

@@ -1,0 +1,115 @@
+//! What a cell does next if all goes well: the planner and the ledger run on a copy of the state until nothing is left to do.
+//!
+//! Nodes accept every order and carry it out at once. New tasks become ready and use their whole limits. Tasks that fail now go on
+//! failing, no task ends by itself, and no time passes.
+
+mod nodes;
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+pub use self::nodes::carry_out;
+use crate::{
+    ids::{Generation, NodeId},
+    intent::{DesiredJob, Intent},
+    job::update::Stage,
+    ledger::{Answer, Command, Entry, Ledger, Refusal, UpdateState, UpdateStep},
+    plan::{Plan, PlannedStep, plan},
+    view::View,
+};
+
+/// More plans than the update of the largest job needs, task by task.
+const MAX_PLANS: usize = 50_000;
+
+/// Says whether a computation may go on. The caller has the clock.
+pub type HasTime<'a> = &'a dyn Fn() -> bool;
+
+/// A copy of a cell's state. Changes have no effect on the cell.
+#[derive(Debug, Clone)]
+pub struct Forecast {
+    pub ledger: Ledger,
+    /// The jobs of `ledger`.
+    pub intent: Intent,
+    pub view: View,
+    /// The generation of the next copy: above those of all real placers.
+    next: Generation,
+    /// Index of the last entry of the real ledger.
+    copied_at: u64,
+}
+
+impl Forecast {
+    /// `intent` is that of the ledger, or an earlier or empty one: only what differs is read again.
+    pub fn new(ledger: Ledger, intent: &Intent, view: View) -> Forecast {
+        let intent = Intent::read(&ledger, intent);
+        let next = Generation { cell: intent.cell, activation: ledger.applied + 1, seq: 0 };
+        Forecast { copied_at: ledger.applied, ledger, intent, view, next }
+    }
+
+    /// Applies a command to the ledger, as if an admin had given it.
+    ///
+    /// # Errors
+    /// The ledger refuses it.
+    pub fn apply(&mut self, command: Command) -> Result<(), Refusal> {
+        self.commit(command.clone())?;
+        if let Command::Drain { node, .. } | Command::Label { node, .. } = &command {
+            if let (Some(node), Some(member)) = (self.view.nodes.get_mut(node), self.ledger.roster.get(node))
+            {
+                node.draining = member.draining;
+                node.labels.clone_from(&member.labels);
+            }
+        } else {
+            self.intent = Intent::read(&self.ledger, &self.intent);
+        }
+        Ok(())
+    }
+
+    /// Completes the orders that are on their way, then carries out plans until one is empty. Returns that plan, which says what still
+    /// waits. `observe` sees each plan before it is carried out. None: the time was not enough.
+    pub fn settle(&mut self, has_time: HasTime<'_>, mut observe: impl FnMut(&Plan)) -> Option<Plan> {
+        nodes::finish_orders(&mut self.view, &self.intent);
+        for _ in 0..MAX_PLANS {
+            if !has_time() {
+                break;
+            }
+            let mut plan = plan(&self.intent, &self.view);
+            if plan.is_empty() {
+                plan.steps = self.intent.jobs.values().filter_map(|job| self.skip_pause(job)).collect();
+            }
+            if plan.is_empty() {
+                return Some(plan);
+            }
+            observe(&plan);
+            self.carry_out(&plan);
+        }
+        None
+    }
+
+    /// Carries out a plan on the nodes and in the ledger. Returns the nodes that have changed.
+    pub fn carry_out(&mut self, plan: &Plan) -> BTreeSet<NodeId> {
+        let step = |PlannedStep { uid, update, seq, step }| Command::StepUpdate { uid, update, seq, step };
+        let mut commands: Vec<Command> = plan.steps.iter().cloned().map(step).collect();
+        commands
+            .extend((!plan.complete.is_empty()).then(|| Command::Complete { done: plan.complete.clone() }));
+        if !commands.is_empty() {
+            // The ledger does not refuse the placer's entries.
+            commands.into_iter().for_each(|command| drop(self.commit(command)));
+            self.intent = Intent::read(&self.ledger, &self.intent);
+        }
+        carry_out(&mut self.view, plan, &mut self.next)
+    }
+
+    fn commit(&mut self, command: Command) -> Result<(), Refusal> {
+        match self.ledger.apply(self.ledger.applied + 1, &Entry::new(None, self.view.wall_ms, command)) {
+            Answer::Done { .. } => Ok(()),
+            Answer::Refused(refusal) => Err(refusal),
+        }
+    }
+
+    /// An update that began in this forecast waits neither for a time nor for an approval.
+    fn skip_pause(&self, wanted: &DesiredJob) -> Option<PlannedStep> {
+        let update = wanted.record.open_update().filter(|update| update.id > self.copied_at)?;
+        let stage = wanted.job.as_ref().ok()?.update.stages.get(update.stage as usize)?;
+        let pauses = update.state == UpdateState::Moving && matches!(stage, Stage::Wait(_) | Stage::Approve);
+        let step = UpdateStep::NextStage;
+        pauses.then_some(PlannedStep { uid: wanted.uid(), update: update.id, seq: update.seq, step })
+    }
+}

@@ -1,0 +1,186 @@
+//! Nodes that carry out each order at once.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+use core::mem::take;
+
+use crate::{
+    change::growth,
+    ids::{Generation, NodeId, TaskKey, Version},
+    intent::Intent,
+    job::Template,
+    plan::Plan,
+    task::{Report, State, TaskSpec},
+    view::{NodeStatus, NodeView, View},
+};
+
+/// Carries out a plan's orders to nodes; its entries for the ledger are left to the caller. New copies get generations from `next` on.
+/// Returns the nodes that have changed.
+pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSet<NodeId> {
+    let mut changed = BTreeSet::new();
+    let mut on = |id: NodeId, order: &dyn Fn(&mut NodeView)| {
+        changed.insert(id);
+        view.nodes.get_mut(&id).into_iter().for_each(order);
+    };
+    for stop in &plan.stops {
+        on(stop.node, &|node| end(node, stop.key));
+        view.moving.insert(stop.key, stop.node);
+    }
+    for (id, key) in &plan.forgets {
+        on(*id, &|node| end(node, *key));
+    }
+    for keep in &plan.keeps {
+        on(keep.node, &|node| node.sent_keeps.extend([(keep.key, keep.generation)]));
+    }
+    for (id, key, _) in &plan.cancels {
+        on(*id, &|node| change(node, *key, |copy| copy.successor = None));
+    }
+    for (id, key, _) in &plan.ended_gates {
+        on(*id, &|node| change(node, *key, |copy| copy.gate = None));
+    }
+    for restart in &plan.restarts {
+        on(restart.node, &|node| change(node, restart.key, |copy| copy.restart_at = restart.at));
+    }
+    for planned in &plan.updates {
+        on(planned.node, &|node| update(node, planned.key, planned.version, &planned.spec));
+    }
+    for offer in &plan.offers {
+        on(offer.node, &|node| start(node, running(offer.key, *next, offer.version, &offer.spec)));
+        view.moving.remove(&offer.key);
+        next.seq += 1;
+    }
+    changed
+}
+
+/// Completes what connected nodes were told before. Orders that the next plan can repeat are only forgotten.
+pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
+    view.completing.clear();
+    view.sent_steps.clear();
+    for node in view.nodes.values_mut().filter(|node| node.status == NodeStatus::Live) {
+        let successors = node.tasks.values().filter_map(|copy| {
+            let next = copy.successor.as_ref().filter(|next| next.failures == 0)?;
+            let is_on_trial = matches!(next.state, State::Starting | State::Running);
+            is_on_trial.then_some((copy.key, next.generation, next.version))
+        });
+        let offers =
+            take(&mut node.offers).into_iter().map(|(key, offer)| (key, offer.generation, offer.version));
+        for (key, generation, version) in successors.chain(offers).collect::<Vec<_>>() {
+            if !node.is_stopping(key, generation)
+                && let Some(Ok(spec)) = intent.by_uid(key.uid).map(|wanted| wanted.spec(key.index))
+            {
+                start(node, running(key, generation, version, &spec));
+                view.moving.remove(&key);
+            }
+        }
+        let stopping = node.tasks.values().filter(|copy| node.is_stopping(copy.key, copy.generation));
+        for key in stopping.map(|copy| copy.key).collect::<Vec<_>>() {
+            end(node, key);
+        }
+        node.sent_forgets.clear();
+        node.sent_cancels.clear();
+        node.sent_restarts.clear();
+        node.sent_updates.clear();
+        for copy in node.tasks.values_mut().filter(|copy| is_well(copy)) {
+            let template = intent.by_uid(copy.key.uid).and_then(|wanted| wanted.template(copy.key.index));
+            copy.healthy = copy.healthy.or(template.is_some_and(Template::is_checked).then_some(true));
+            (copy.state, copy.ready, copy.watched) = (State::Running, true, true);
+            (copy.settling_ms, copy.replaces) = (None, None);
+        }
+    }
+}
+
+/// Whether nothing says that the copy will not become ready.
+fn is_well(copy: &Report) -> bool {
+    match copy.state {
+        State::Running => copy.healthy != Some(false),
+        State::Starting => copy.failures == 0 && copy.exit.is_none(),
+        _ => false,
+    }
+}
+
+fn change(node: &mut NodeView, key: TaskKey, change: impl FnOnce(&mut Report)) {
+    node.tasks.entry(key).and_modify(change);
+}
+
+/// Adds a copy. One that it replaces on this node ends.
+fn start(node: &mut NodeView, copy: Report) {
+    end(node, copy.key);
+    node.sent_keeps.insert(copy.key, copy.generation);
+    insert(node, copy);
+}
+
+fn end(node: &mut NodeView, key: TaskKey) {
+    if remove(node, key).is_some() {
+        node.refusals.retain(|_, refusal| !refusal.for_capacity);
+    }
+    node.offers.remove(&key);
+    node.stops.remove(&key);
+    node.sent_stops_if_down.remove(&key);
+    node.sent_keeps.remove(&key);
+    node.needs_restart.remove(&key);
+    node.unready.remove(&key);
+}
+
+fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) {
+    let Some(copy) = node.tasks.get_mut(&key) else { return };
+    // A node reserves no more than the limit.
+    let unreserved = growth(&spec.limit, &copy.reservation);
+    let added = growth(&copy.limit, &spec.limit);
+    node.allocations.remove(copy.band, &growth(&spec.limit, &copy.limit), &unreserved);
+    node.allocations.add(copy.band, &added, &added);
+    node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&added));
+    copy.reservation.sub(&unreserved);
+    copy.reservation.add(&added);
+    (copy.version, copy.priority, copy.limit) = (version, spec.priority, spec.limit.clone());
+}
+
+fn insert(node: &mut NodeView, copy: Report) {
+    node.allocations.add(copy.band, &copy.limit, &copy.reservation);
+    node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&copy.reservation));
+    node.tasks.insert(copy.key, copy);
+}
+
+fn remove(node: &mut NodeView, key: TaskKey) -> Option<Report> {
+    let copy = node.tasks.remove(&key)?;
+    if copy.state.holds_resources() {
+        node.allocations.remove(copy.band, &copy.limit, &copy.reservation);
+    }
+    Some(copy)
+}
+
+/// The report of a copy that is ready and has passed its watch.
+fn running(key: TaskKey, generation: Generation, version: Version, spec: &TaskSpec) -> Report {
+    Report {
+        key,
+        job: spec.job.clone(),
+        kind: spec.kind,
+        band: spec.band,
+        priority: spec.priority,
+        generation,
+        version,
+        state: State::Running,
+        image: spec.image.clone(),
+        digest: spec.digest.clone(),
+        pid: None,
+        ports: spec.ports.iter().map(|name| (name.clone(), 0)).collect(),
+        address: None,
+        restarts: 0,
+        restart_at: spec.restart_at,
+        healthy: spec.is_checked().then_some(true),
+        ready: true,
+        settling_ms: None,
+        since_ms: 0,
+        reason: None,
+        exit: None,
+        limit: spec.limit.clone(),
+        reservation: spec.limit.clone(),
+        usage: Default::default(),
+        pressure: None,
+        oom_kills: None,
+        watched: true,
+        machine_lost: false,
+        gate: None,
+        failures: 0,
+        successor: None,
+        replaces: None,
+    }
+}
