@@ -19,6 +19,7 @@ pub mod node;
 pub mod obstacle;
 pub mod oom;
 pub mod plan;
+pub mod preemption;
 pub mod resources;
 pub mod score;
 pub mod task;

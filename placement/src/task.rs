@@ -11,6 +11,7 @@ use crate::{
         Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Kind, container::Container, update::Gate,
     },
     oom::OomKills,
+    preemption::Victim,
     resources::Resources,
 };
 
@@ -282,6 +283,12 @@ pub struct Report {
     /// This copy has taken over from an older one of this generation, which has not ended yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<Generation>,
+    /// It is accepted and counts in the allocations, but starts only once these copies have left the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits_for: Vec<Victim>,
+    /// It is ending for a task of this job, and will leave the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preempted_by: Option<JobKey>,
 }
 
 /// What a task's own metric says about its version (`update.gate`).

@@ -195,6 +195,8 @@ pub mod tests {
             failures: 0,
             successor: None,
             replaces: None,
+            waits_for: Vec::new(),
+            preempted_by: None,
             gate: None,
         }
     }

@@ -259,6 +259,8 @@ fn report() -> Report {
         failures: 0,
         successor: None,
         replaces: None,
+        waits_for: Vec::new(),
+        preempted_by: None,
         gate: None,
     }
 }
@@ -292,6 +294,8 @@ fn orders() -> Vec<ToAgent> {
             moved: None,
             beside: None,
             profile: lesson,
+            victims: Vec::new(),
+            alternatives: None,
         })
     };
     let orders = vec![

@@ -3,6 +3,7 @@
 use placement::{
     ids::{Activation, Generation, NodeId, TaskKey, Version},
     node::{Allocations, NodeInfo},
+    preemption::Victim,
     resources::Resources,
     task::{Exit, Report, TaskSpec},
 };
@@ -114,6 +115,12 @@ pub struct Offer {
     /// The usage profile of the index, or of other indexes of its job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Box<profile::JobProfile>>,
+    /// The copies that make room for it, in the order in which they should go. The node spares those that need not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub victims: Vec<Victim>,
+    /// What else the placer considered before it named victims. A clause, for the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alternatives: Option<String>,
 }
 
 /// Agent → placer. `number` counts from 0 without gaps. Number 0 is the full report.

@@ -275,6 +275,8 @@ fn what_a_node_is_given_and_reports() {
         failures: 0,
         successor: None,
         replaces: None,
+        waits_for: Vec::new(),
+        preempted_by: None,
         gate: Some(GateReport { verdict: GateVerdict::Above, text: "errors is 9, above 3".into() }),
     };
     let written = frozen("report", &report);

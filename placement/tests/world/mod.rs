@@ -85,6 +85,8 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         failures: 0,
         successor: None,
         replaces: None,
+        waits_for: Vec::new(),
+        preempted_by: None,
         gate: None,
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 
 impl NodeCore {
     pub(crate) fn on_offer(&mut self, offer: Offer) {
-        let Offer { key, generation, version, spec, remark, moved, beside, profile } = offer;
+        let Offer { key, generation, version, spec, remark, moved, beside, profile, .. } = offer;
         let copy = CopyId { key, generation };
         if self.answer_known_offer(copy) {
             return;

@@ -456,6 +456,8 @@ impl Task {
             failures: record.failures,
             successor: record.failed_successor.as_deref().cloned(),
             replaces: None,
+            waits_for: Vec::new(),
+            preempted_by: None,
             gate: self.gate_report(),
         }
     }

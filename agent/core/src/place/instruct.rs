@@ -90,6 +90,8 @@ impl Active {
                 moved: None,
                 beside: None,
                 profile: None,
+                victims: Vec::new(),
+                alternatives: None,
             };
             self.send(node, PlacerCommand::UpdateInPlace(Box::new(offer)), actions);
         }
@@ -134,7 +136,18 @@ impl Active {
         let profile = self.profile_for(&planned.spec.job, now).map(Box::new);
         let moved = self.moved(planned.key, planned.node);
         let (key, spec, beside) = (planned.key, planned.spec, planned.beside);
-        let offer = Offer { key, generation, version, spec, remark, moved, beside, profile };
+        let offer = Offer {
+            key,
+            generation,
+            version,
+            spec,
+            remark,
+            moved,
+            beside,
+            profile,
+            victims: Vec::new(),
+            alternatives: None,
+        };
         self.send(planned.node, PlacerCommand::Offer(Box::new(offer)), actions);
     }
 

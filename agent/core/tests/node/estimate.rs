@@ -111,6 +111,8 @@ impl Node {
             moved: None,
             beside: None,
             profile: None,
+            victims: Vec::new(),
+            alternatives: None,
         };
         self.tell(Event::Command(ToAgent::new(self.session, PlacerCommand::Offer(Box::new(offer)))));
     }

@@ -47,6 +47,8 @@ fn offered() -> Vec<Action> {
         moved: None,
         beside: None,
         profile: None,
+        victims: Vec::new(),
+        alternatives: None,
     };
     let order = PlacerCommand::Offer(Box::new(offer));
     let mut actions =

@@ -372,6 +372,8 @@ impl Stage {
                 moved: None,
                 beside: option(words, "beside").map(|older| numbers::<3>(older).into()),
                 profile: None,
+                victims: Vec::new(),
+                alternatives: None,
             })),
             "stop" => PlacerCommand::Stop {
                 key,
@@ -392,6 +394,8 @@ impl Stage {
                 moved: None,
                 beside: None,
                 profile: None,
+                victims: Vec::new(),
+                alternatives: None,
             })),
             "restart" => PlacerCommand::Restart {
                 key,

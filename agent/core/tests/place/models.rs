@@ -116,6 +116,8 @@ impl NodeModel {
             failures: 0,
             successor: None,
             replaces: None,
+            waits_for: Vec::new(),
+            preempted_by: None,
             gate: None,
         };
         self.tasks.insert(key, report);
