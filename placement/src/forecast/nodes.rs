@@ -182,5 +182,7 @@ fn running(key: TaskKey, generation: Generation, version: Version, spec: &TaskSp
         failures: 0,
         successor: None,
         replaces: None,
+        waits_for: Default::default(),
+        preempted_by: None,
     }
 }
