@@ -81,11 +81,16 @@ impl FreeCapacity {
 
     /// How much of a resource a new task of the band can get.
     pub fn available(&self, band: Band, resource: &str) -> u64 {
-        if !band.is_prod() && self.reserved_for_prod.0.contains_key(resource) {
-            return 0;
+        self.capacity.get(resource).saturating_sub(self.held(band, resource))
+    }
+
+    /// How much of a resource a new task of the band cannot get. It may be more than the capacity.
+    pub(crate) fn held(&self, band: Band, resource: &str) -> u64 {
+        match band.is_prod() {
+            true => self.prod.get(resource),
+            false if self.reserved_for_prod.0.contains_key(resource) => self.capacity.get(resource),
+            false => self.all.get(resource),
         }
-        let held = if band.is_prod() { &self.prod } else { &self.all };
-        self.capacity.get(resource).saturating_sub(held.get(resource))
     }
 
     /// The same for all resources.

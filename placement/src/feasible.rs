@@ -1,7 +1,7 @@
 //! Which nodes can run a task, and why the others cannot.
 
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     string::{String, ToString},
     vec::Vec,
 };
@@ -11,17 +11,15 @@ use crate::{
     capacity::FreeCapacity,
     ids::NodeId,
     job::{Band, Constraint, Job, Op, Template},
-    obstacle::{Infeasible, Obstacle},
+    obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
     task::Report,
     view::{NodeStatus, NodeView, View},
 };
 
 /// Nodes assign ports from 20000 to 31999.
 pub const MAX_PORTS_PER_NODE: u32 = 12_000;
-/// Label values that a message lists when no node has the required one.
-const MAX_SHOWN_VALUES: usize = 3;
 
-/// A node while a plan is made. Tasks that the plan has placed already reduce its free capacity.
+/// A node with its free capacity. It answers questions about one node; the planner searches all nodes in a `table`.
 #[derive(Debug, Clone)]
 pub struct CandidateNode<'a> {
     pub id: NodeId,
@@ -32,18 +30,18 @@ pub struct CandidateNode<'a> {
 
 /// Every node of the view, ordered by id.
 pub fn candidates(view: &View) -> Vec<CandidateNode<'_>> {
-    view.nodes
-        .iter()
-        .map(|(id, node)| CandidateNode {
-            id: *id,
-            node,
-            free: node.free_capacity(),
-            ports: node.used_ports(),
-        })
-        .collect()
+    view.nodes.iter().map(|(id, node)| CandidateNode::new(*id, node)).collect()
 }
 
-impl CandidateNode<'_> {
+impl<'a> CandidateNode<'a> {
+    pub fn new(id: NodeId, node: &'a NodeView) -> Self {
+        CandidateNode { id, node, free: node.free_capacity(), ports: node.used_ports() }
+    }
+
+    pub(crate) fn used_ports(&self) -> u32 {
+        self.ports
+    }
+
     /// Whether the node has enough free resources and ports. This changes while a plan is made.
     pub fn fits(&self, band: Band, task: &Template) -> bool {
         self.free.reserved_from(band).is_none()
@@ -194,40 +192,24 @@ impl Obstacles {
         if free(&reason) > free(&entry.reason) {
             entry.reason = reason;
         }
-        entry.nodes.extend(node.map(ToString::to_string));
+        match node {
+            Some(_) if entry.nodes.len() == MAX_NAMED_NODES => entry.more += 1,
+            node => entry.nodes.extend(node.map(ToString::to_string)),
+        }
     }
 
-    /// Adds an existing obstacle with its nodes.
+    /// Adds an existing obstacle with its nodes. Those that are only counted are taken for the same ones.
     pub fn merge(&mut self, obstacle: Obstacle) {
-        let of = self.of.get(&kind(&obstacle.reason));
-        let new = |node: &&String| of.is_none_or(|known| !known.nodes.contains(node));
-        let new: Vec<String> = obstacle.nodes.iter().filter(new).cloned().collect();
-        self.add(obstacle.reason.clone(), None);
-        self.of.entry(kind(&obstacle.reason)).and_modify(|known| known.nodes.extend(new));
-    }
-
-    /// Replaces the obstacles of a constraint that no node satisfies by a single one. Does nothing while the labels of
-    /// a node are unknown, since that node might satisfy it.
-    pub fn merge_unmet_constraints(&mut self, candidates: &[CandidateNode<'_>], require: &[Constraint]) {
-        let unknown = |p: &CandidateNode<'_>| p.node.info.is_none() && p.node.status != NodeStatus::Gone;
-        if candidates.is_empty() || candidates.iter().any(unknown) {
+        let Some(known) = self.of.get_mut(&kind(&obstacle.reason)) else {
+            self.of.insert(kind(&obstacle.reason), obstacle);
             return;
+        };
+        known.more = known.more.max(obstacle.more);
+        let is_new = |node: &&String| obstacle.more == 0 && !known.nodes.contains(node);
+        for node in obstacle.nodes.iter().filter(is_new).collect::<Vec<_>>() {
+            self.add(obstacle.reason.clone(), Some(node));
         }
-        for wanted in require {
-            if candidates.iter().any(|p| satisfies(wanted, p.label(&wanted.label))) {
-                continue;
-            }
-            let text = wanted.to_string();
-            self.of.retain(
-                |_, told| !matches!(&told.reason, Infeasible::UnmetConstraint { constraint, .. } if *constraint == text),
-            );
-            let values: BTreeSet<&str> = candidates.iter().filter_map(|p| p.label(&wanted.label)).collect();
-            let values = values.into_iter().take(MAX_SHOWN_VALUES).map(ToString::to_string).collect();
-            self.add(
-                Infeasible::NoMatchingNode { constraint: text, label: wanted.label.clone(), values },
-                None,
-            );
-        }
+        self.add(obstacle.reason, None);
     }
 
     pub fn into_list(self) -> Vec<Obstacle> {

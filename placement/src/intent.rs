@@ -1,5 +1,7 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
+mod indexes;
+
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::{String, ToString},
@@ -103,6 +105,28 @@ impl Intent {
         Intent { cell, applied, level: level::LEVEL, jobs, by_uid }
     }
 
+    /// The names of the jobs that were added, changed or removed since `before`, from which this one was read.
+    pub fn changed_since<'a>(&'a self, before: &'a Intent) -> impl Iterator<Item = &'a JobKey> {
+        let changed = self
+            .jobs
+            .iter()
+            .filter(|(key, job)| !before.jobs.get(key).is_some_and(|old| Arc::ptr_eq(old, job)));
+        changed.map(|(key, _)| key).chain(before.jobs.keys().filter(|key| !self.jobs.contains_key(key)))
+    }
+
+    /// Adds a job, or replaces the one of its name.
+    pub fn insert(&mut self, job: Arc<DesiredJob>) {
+        self.remove(&job.key);
+        self.by_uid.insert(job.uid(), job.key.clone());
+        self.jobs.insert(job.key.clone(), job);
+    }
+
+    pub fn remove(&mut self, job: &JobKey) {
+        if let Some(old) = self.jobs.remove(job) {
+            self.by_uid.remove(&old.uid());
+        }
+    }
+
     /// The job with this uid. None if the ledger has only an older or newer job of that name, or none.
     pub fn by_uid(&self, uid: Uid) -> Option<&DesiredJob> {
         self.by_uid.get(&uid).and_then(|key| self.jobs.get(key)).map(|w| &**w)
@@ -185,12 +209,6 @@ impl DesiredJob {
 
     pub fn task(&self, index: u32) -> TaskKey {
         TaskKey { uid: self.record.uid, index }
-    }
-
-    /// The indexes that should run. For batch jobs: those that have not completed.
-    pub fn indexes(&self) -> impl Iterator<Item = u32> {
-        let count = self.job.as_ref().map_or(0, |j| j.count);
-        (0..count).filter(|i| self.verdict(*i) == Verdict::Wanted)
     }
 
     pub fn verdict(&self, index: u32) -> Verdict {

@@ -116,7 +116,7 @@ impl fmt::Display for Kind {
 }
 
 /// The operator of a `require` or `prefer`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
     Eq,
@@ -129,7 +129,7 @@ pub enum Op {
 }
 
 /// `label OP value`, for instance `arch=x86_64`, `disk in (ssd,nvme)`, `kernel>=5.19`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Constraint {
     pub label: String,
     pub op: Op,

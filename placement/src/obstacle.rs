@@ -12,12 +12,17 @@ use crate::{
     resources::{CPU, DISK, MEMORY},
 };
 
+/// An obstacle names so many nodes, and counts the others.
+pub const MAX_NAMED_NODES: usize = 20;
+
 /// A reason why a task does not run, and the nodes that it applies to. No nodes: it applies everywhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
     pub reason: Infeasible,
-    /// Names of nodes, ordered by node id.
+    /// Names of nodes, at most [`MAX_NAMED_NODES`].
     pub nodes: Vec<String>,
+    /// The number of further nodes.
+    pub more: usize,
 }
 
 /// The kinds of reasons.
@@ -56,6 +61,12 @@ pub enum Infeasible {
         label: String,
         value: Option<String>,
     },
+    /// The same, for a label with too many values to name them.
+    OtherValues {
+        constraint: String,
+    },
+    /// Prod tasks of a lower priority hold room that it needs, and prod is never evicted for prod.
+    ProdIsNotEvicted,
     Gone,
     /// The node has not reported to this placer yet.
     NotReported,
@@ -102,9 +113,10 @@ impl Infeasible {
     /// Whether it stays true even if all nodes were empty and connected.
     pub fn is_permanent(&self) -> bool {
         match self {
-            Infeasible::Job(_) | Infeasible::NoMatchingNode { .. } | Infeasible::UnmetConstraint { .. } => {
-                true
-            }
+            Infeasible::Job(_)
+            | Infeasible::NoMatchingNode { .. }
+            | Infeasible::UnmetConstraint { .. }
+            | Infeasible::OtherValues { .. } => true,
             Infeasible::InsufficientResource { wanted, capacity, .. } => wanted > capacity,
             _ => false,
         }
@@ -125,11 +137,21 @@ impl Infeasible {
 
 impl Obstacle {
     pub fn everywhere(reason: Infeasible) -> Obstacle {
-        Obstacle { reason, nodes: Vec::new() }
+        Obstacle { reason, nodes: Vec::new(), more: 0 }
     }
 
     pub fn on(reason: Infeasible, node: &str) -> Obstacle {
-        Obstacle { reason, nodes: Vec::from([node.to_string()]) }
+        Obstacle::on_many(reason, [node], 1)
+    }
+
+    /// On `count` nodes with these names.
+    pub fn on_many<'n>(
+        reason: Infeasible,
+        names: impl IntoIterator<Item = &'n str>,
+        count: usize,
+    ) -> Obstacle {
+        let nodes: Vec<String> = names.into_iter().take(MAX_NAMED_NODES).map(String::from).collect();
+        Obstacle { reason, more: count.saturating_sub(nodes.len()), nodes }
     }
 
     /// The explanation, in units for people.
@@ -140,7 +162,7 @@ impl Obstacle {
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes = Names(&self.nodes);
+        let nodes = Names(&self.nodes, self.more);
         let many = self.nodes.len() > 1;
         let (is, has) = if many { ("are", "have") } else { ("is", "has") };
         match &self.reason {
@@ -175,6 +197,12 @@ impl fmt::Display for Obstacle {
             Infeasible::UnmetConstraint { constraint, label, value: None } => {
                 write!(f, "it requires {constraint}, but {nodes} {has} no label {label}")
             }
+            Infeasible::OtherValues { constraint } => {
+                write!(f, "it requires {constraint}, which is not true of {nodes}")
+            }
+            Infeasible::ProdIsNotEvicted => {
+                f.write_str("it would need to evict prod tasks, which covey never does")
+            }
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
             Infeasible::After { job } => write!(f, "it starts after {job}, which is not ready yet"),
@@ -207,7 +235,7 @@ impl fmt::Display for Obstacle {
 }
 
 /// `n1`, `n1 and n2`, `n1, n2, n3 and 97 more`.
-struct Names<'a>(&'a [String]);
+struct Names<'a>(&'a [String], usize);
 
 impl fmt::Display for Names<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -215,7 +243,7 @@ impl fmt::Display for Names<'_> {
             [] => f.write_str("any node"),
             [one] => f.write_str(one),
             [head @ .., last] if head.len() < 4 => write!(f, "{} and {last}", head.join(", ")),
-            all => write!(f, "{} and {} more", all[..3].join(", "), all.len() - 3),
+            all => write!(f, "{} and {} more", all[..3].join(", "), all.len() - 3 + self.1),
         }
     }
 }
@@ -334,7 +362,7 @@ mod tests {
 
     fn short(resource: &str, wanted: u64, free: u64, capacity: u64, nodes: &[&str]) -> String {
         let reason = Infeasible::InsufficientResource { resource: resource.into(), wanted, free, capacity };
-        Obstacle { reason, nodes: nodes.iter().map(|n| n.to_string()).collect() }.text()
+        Obstacle::on_many(reason, nodes.iter().copied(), nodes.len()).text()
     }
 
     #[test]
@@ -361,7 +389,8 @@ mod tests {
     #[test]
     fn names_of_many_nodes() {
         let names: Vec<String> = (1..=100).map(|i| format!("n{i}")).collect();
-        let text = |n: usize| Obstacle { reason: Infeasible::Gone, nodes: names[..n].to_vec() }.text();
+        let text =
+            |n: usize| Obstacle::on_many(Infeasible::Gone, names[..n].iter().map(String::as_str), n).text();
         assert_eq!(
             [text(1), text(3), text(100)],
             vec!["n1 is gone", "n1, n2 and n3 are gone", "n1, n2, n3 and 97 more are gone"][..]

@@ -1,16 +1,22 @@
 //! The planner compares the desired state (`Intent`) with the nodes' reports (`View`). The result is what the placer
 //! sends to nodes and to the ledger next.
 //!
-//! A plan is a value, made from scratch each time. The caller that executes it records in the `View` what it has sent,
+//! A plan is a value that depends on these two only. The caller that executes it records in the `View` what it has sent,
 //! so that the next plan does not repeat it. If nothing needs to change, the plan is empty. Comments cite the rules of
 //! docs/protocol.md as PROTOCOL n.
 
 mod choose;
 mod copies;
+mod directory;
 mod disruption;
+mod missing;
 mod node_avoidance;
+mod pending;
+mod planner;
+mod preempt;
 mod preview;
 mod replace;
+mod request;
 mod settle;
 mod start_first;
 mod update_in_place;
@@ -20,18 +26,20 @@ use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 pub use self::{
     node_avoidance::{current_failure, is_current},
+    pending::{Pending, PendingTasks},
+    planner::Planner,
     preview::{Effect, TaskEffect, preview},
 };
 
 use crate::{
-    feasible::candidates,
     ids::{Generation, NodeId, TaskKey, Uid, Version},
     intent::Intent,
     ledger::{Completion, UpdateStep},
     obstacle::Obstacle,
+    preemption::Victim,
     resources::Resources,
     task::TaskSpec,
-    view::View,
+    view::{OpenOffer, View},
 };
 
 /// What to do now, and the reasons why some tasks cannot run.
@@ -54,10 +62,10 @@ pub struct Plan {
     pub complete: Vec<Completion>,
     /// The next steps of open updates.
     pub steps: Vec<PlannedStep>,
-    /// Wall time at which an update has to be looked at again, in milliseconds since 1970.
+    /// Wall time at which an update or a preemption has to be looked at again, in milliseconds since 1970.
     pub wake_ms: Option<u64>,
     /// Tasks that should run, are on no node and are not offered by this plan. Each has at least one obstacle.
-    pub pending: BTreeMap<TaskKey, Pending>,
+    pub pending: PendingTasks,
     /// Tasks that keep running in an old version or on a node where they fail repeatedly, and why they are not replaced
     /// now.
     pub blocked: BTreeMap<TaskKey, Arc<Vec<Obstacle>>>,
@@ -69,11 +77,32 @@ pub struct PlannedOffer {
     pub node: NodeId,
     pub key: TaskKey,
     pub version: Version,
-    pub spec: TaskSpec,
+    pub spec: Arc<TaskSpec>,
     /// A remark about this start for the job's owner. A sentence.
     pub remark: Option<String>,
     /// It starts beside the copy of this generation, which ends once the new one is ready.
     pub beside: Option<Generation>,
+    /// The tasks on that node that end for it, in this order.
+    pub victims: Vec<Victim>,
+    /// If there are victims: what else was considered. A clause.
+    pub alternatives: Option<String>,
+}
+
+impl PlannedOffer {
+    /// What the view records when it is sent with this generation.
+    pub fn open(&self, generation: Generation) -> OpenOffer {
+        OpenOffer {
+            job: self.spec.job.clone(),
+            generation,
+            version: self.version,
+            band: self.spec.band,
+            restart_at: self.spec.restart_at,
+            limit: self.spec.limit.clone(),
+            ports: self.spec.ports.len() as u32,
+            beside: self.beside,
+            victims: self.victims.clone(),
+        }
+    }
 }
 
 /// Stops all generations up to this one.
@@ -129,40 +158,32 @@ pub struct PlannedStep {
     pub step: UpdateStep,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct Pending {
-    /// It may be running on a node that has not reported yet (PROTOCOL 11). Shown as `unknown` instead of `pending`.
-    pub unknown: bool,
-    /// Shared by all tasks of a job with the same obstacles.
-    pub obstacles: Arc<Vec<Obstacle>>,
-}
-
 impl Plan {
     /// Whether there is nothing to do. Tasks may still be pending.
     pub fn is_empty(&self) -> bool {
-        self.offers.is_empty()
-            && self.stops.is_empty()
-            && self.keeps.is_empty()
-            && self.restarts.is_empty()
-            && self.cancels.is_empty()
-            && self.ended_gates.is_empty()
-            && self.updates.is_empty()
-            && self.forgets.is_empty()
-            && self.complete.is_empty()
-            && self.steps.is_empty()
+        self.commands() == 0
+    }
+
+    /// The number of things to do.
+    fn commands(&self) -> usize {
+        self.offers.len()
+            + self.stops.len()
+            + self.keeps.len()
+            + self.restarts.len()
+            + self.cancels.len()
+            + self.ended_gates.len()
+            + self.updates.len()
+            + self.forgets.len()
+            + self.complete.len()
+            + self.steps.len()
+    }
+
+    fn wake_at(&mut self, wall_ms: u64) {
+        self.wake_ms = Some(self.wake_ms.map_or(wall_ms, |other| other.min(wall_ms)));
     }
 }
 
-/// Plans the next steps for the whole cell. Deterministic: equal inputs give equal plans.
+/// Plans the next steps for the whole cell, from scratch. Deterministic: equal inputs give equal plans.
 pub fn plan(intent: &Intent, view: &View) -> Plan {
-    let mut plan = Plan::default();
-    let mut candidates = candidates(view);
-    let copies = copies::collect_copies(view);
-    let mut jobs = settle::settle(intent, view, &copies, &mut plan);
-    update_in_place::update_in_place(&mut jobs, view, &mut candidates, &mut plan);
-    let jobs = choose::choose(jobs, view, &copies, &mut candidates, &mut plan);
-    replace::replace(jobs, view, &mut candidates, &mut plan);
-    update_step::update_steps(intent, view, &copies, &mut plan);
-    update_step::end_gates(intent, view, &mut plan);
-    plan
+    Planner::default().plan(intent, view)
 }

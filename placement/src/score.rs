@@ -1,123 +1,85 @@
-//! Ranks the nodes that can run a task.
+//! The score: a task goes where it strands the least (the aim of Borg's hybrid score: Verma et al., EuroSys 2015, 3.2).
+//!
+//! All amounts are shares of the cell's capacity. A node's scarcest resource limits what the node can still run; what it has more
+//! of the others is *stranded*. A task takes the same from every node, so the stranded amount grows least where the scarcest share
+//! falls least, times the number of resources that the node has. That product is the cost.
 
-use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
-use core::cmp::Reverse;
+use alloc::vec::Vec;
 
-use crate::{
-    feasible::{CandidateNode, satisfies},
-    ids::NodeId,
-    job::{Band, Job, Template, document::MAX_SPREAD_LABELS as MOST_LABELS},
-    resources::{CPU, MEMORY},
-};
+use crate::table::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, Table, bits};
 
-/// Compared field by field; greater is better. The node's id comes last, so that no two scores are equal
-/// (docs/design.md, Placement).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Score {
-    /// How many constraints of `prefer` the node satisfies.
-    pub preferred: u32,
-    /// How many tasks of the job are in the node's failure domains already, the widest domain first.
-    pub siblings: Reverse<LabelCounts>,
-    /// No task of a lower band has to be evicted.
-    pub no_eviction: bool,
-    /// Free resources that would remain unused or unbalanced: in tenths of the node, then exactly in thousandths.
-    /// Between the two, nodes with the image are preferred among about equally good ones.
-    pub leftover: Reverse<u64>,
-    pub image: bool,
-    pub leftover_exact: Reverse<u64>,
-    pub node: Reverse<NodeId>,
-}
+/// The cost of a node without the image, as a part of the task's size.
+const MISSING_IMAGE_COST: f32 = 0.1;
 
-/// Number of tasks in each failure domain of a node, one for each label.
-pub type LabelCounts = [u16; MOST_LABELS];
-
-/// The distribution of a job's tasks over failure domains, for each label of `spread`. The widest domains come first:
-/// tasks are spread over racks before they are spread over nodes, even if the racks differ in size.
-#[derive(Debug)]
-pub struct Spread {
-    labels: Vec<Domains>,
-}
-
-#[derive(Debug)]
-struct Domains {
-    /// The domain of each candidate. Nodes without the label form a single domain, since nothing says that they fail
-    /// independently.
-    of: Vec<usize>,
-    /// The number of tasks in each domain.
-    counts: Vec<u16>,
-}
-
-impl Spread {
-    /// For a job without tasks. The default is to spread over nodes, and over zones and racks if nodes have these
-    /// labels.
-    pub fn new(job: &Job, candidates: &[CandidateNode<'_>]) -> Spread {
-        let default = || ["zone", "rack", "node"].map(ToString::to_string).to_vec();
-        let labels = if job.spread.is_empty() { default() } else { job.spread.clone() };
-        let mut labels: Vec<Domains> =
-            labels.iter().take(MOST_LABELS).map(|label| Domains::new(label, candidates)).collect();
-        labels.sort_by_key(|domains| domains.counts.len());
-        Spread { labels }
-    }
-
-    /// Counts another task of the job on this candidate.
-    pub fn add(&mut self, place: usize) {
-        for Domains { of, counts } in &mut self.labels {
-            let count = &mut counts[of[place]];
-            *count = count.saturating_add(1);
+/// Computes what is stranded on a row. Infinite for resources that the node does not have: they never become its scarcest.
+pub(crate) fn measure_stranded(columns: &mut [Column], row: usize) {
+    let resources = &mut columns[PORTS + 1..];
+    for side in [NON_PROD, PROD] {
+        let share = |column: &Column| match column.capacity[row] {
+            0 => f64::INFINITY,
+            _ => column.free[side][row].max(0) as f64 * column.weight,
+        };
+        let scarcest = resources.iter().map(share).fold(f64::MAX, f64::min);
+        for column in &mut *resources {
+            column.stranded[side][row] = (share(column) - scarcest) as f32;
         }
     }
+}
 
-    fn siblings(&self, place: usize) -> LabelCounts {
-        let mut counts = LabelCounts::default();
-        for (slot, domains) in counts.iter_mut().zip(&self.labels) {
-            *slot = domains.counts[domains.of[place]];
+/// Computes the costs of one demand.
+#[derive(Debug, Clone)]
+pub(crate) struct Scorer {
+    side: Side,
+    /// Columns, and the shares that the task takes.
+    shares: Vec<(usize, f32)>,
+    /// The position of the task's image in the table.
+    image: Option<usize>,
+    image_cost: f32,
+}
+
+impl Scorer {
+    pub(crate) fn new(table: &Table, demand: &Demand, image: Option<usize>) -> Scorer {
+        let resources = demand.asked().filter(|(at, _)| *at != PORTS);
+        let shares: Vec<(usize, f32)> =
+            resources.map(|(at, amount)| (at, (amount as f64 * table.columns[at].weight) as f32)).collect();
+        let image_cost = shares.iter().fold(0.0, |sum, (_, share)| sum + share) * MISSING_IMAGE_COST;
+        Scorer { side: demand.side, shares, image, image_cost }
+    }
+
+    /// The cheapest of some rows of a block; of equal ones the first.
+    pub(crate) fn cheapest(&self, table: &Table, block: usize, rows: u64) -> Scored {
+        let range = &table.blocks[block].rows;
+        let mut falls = [0.0; MAX_BLOCK_ROWS];
+        for (at, share) in &self.shares {
+            for (fall, stranded) in
+                falls.iter_mut().zip(&table.columns[*at].stranded[self.side][range.clone()])
+            {
+                // Not `f32::max`, whose handling of NaN needs more instructions.
+                *fall = if share - stranded > *fall { share - stranded } else { *fall };
+            }
         }
-        counts
+        let dimensions = &table.dimensions[range.clone()];
+        let with_image = self.image.map_or(0, |image| table.images[image].0[block]);
+        let best = |rows: u64, more: f32| {
+            let scored =
+                |offset: usize| Scored::new(falls[offset] * dimensions[offset] + more, range.start + offset);
+            bits(rows).map(scored).fold(Scored(u64::MAX), Scored::min)
+        };
+        best(rows & with_image, 0.0).min(best(rows & !with_image, self.image_cost))
     }
 }
 
-impl Domains {
-    fn new(label: &str, candidates: &[CandidateNode<'_>]) -> Domains {
-        let mut known: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-        let mut of = Vec::with_capacity(candidates.len());
-        for place in candidates {
-            let next = known.len();
-            of.push(*known.entry(place.label(label)).or_insert(next));
-        }
-        Domains { of, counts: alloc::vec![0; known.len()] }
-    }
-}
+/// A cost and its row, ordered by both. The default is the least.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scored(u64);
 
-/// The score of candidate `at` for one more task, whose image has this digest.
-pub fn score(
-    candidates: &[CandidateNode<'_>],
-    at: usize,
-    job: &Job,
-    task: &Template,
-    digest: &str,
-    spread: &Spread,
-) -> Score {
-    let place = &candidates[at];
-    let left = left_over(place, job.band, task);
-    Score {
-        preferred: job.prefer.iter().filter(|c| satisfies(c, place.label(&c.label))).count() as u32,
-        siblings: Reverse(spread.siblings(at)),
-        no_eviction: !place.free.needs_eviction(&task.limit),
-        leftover: Reverse(left / 100),
-        image: place.has_image(digest),
-        leftover_exact: Reverse(left),
-        node: Reverse(place.id),
+impl Scored {
+    /// Floats that are not negative have the order of their bits.
+    pub(crate) fn new(cost: f32, row: usize) -> Scored {
+        Scored(u64::from(cost.to_bits()) << 32 | row as u64)
     }
-}
 
-/// Balanced best fit: the share of the node that stays free after the task, plus the difference between free CPU and
-/// free memory, since one is useless without the other. In thousandths.
-fn left_over(place: &CandidateNode<'_>, band: Band, task: &Template) -> u64 {
-    let share = |name| {
-        let left = place.free.available(band, name).saturating_sub(task.limit.get(name));
-        let of = u128::from(place.free.capacity().get(name).max(1));
-        u64::try_from(u128::from(left) * 1000 / of).unwrap_or(1000)
-    };
-    let (cpu, memory) = (share(CPU), share(MEMORY));
-    (cpu + memory) / 2 + cpu.abs_diff(memory)
+    pub(crate) fn row(self) -> usize {
+        self.0 as u32 as usize
+    }
 }

@@ -6,6 +6,7 @@
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::String,
+    vec::Vec,
 };
 
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::Band,
     node::{Allocations, NodeInfo},
+    preemption::Victim,
     resources::Resources,
     task::Report,
 };
@@ -122,6 +124,8 @@ pub struct OpenOffer {
     pub ports: u32,
     /// It starts beside the copy of this generation.
     pub beside: Option<Generation>,
+    /// The tasks that end for it.
+    pub victims: Vec<Victim>,
 }
 
 /// An update in place that was sent.
@@ -211,6 +215,17 @@ impl NodeView {
         let refusal = self.refusals.get(&key)?;
         let same = refusal.version == version && refusal.restart_at >= restart_at;
         (same && refusal.until_ms > now_ms).then_some(refusal)
+    }
+
+    /// Whether the copy will leave the node: it was stopped or preempted.
+    pub fn is_leaving(&self, copy: &Report) -> bool {
+        copy.preempted_by.is_some() || self.is_stopping(copy.key, copy.generation)
+    }
+
+    /// Whether an open offer tells the node to end the copy. The node may still spare it.
+    pub fn is_named(&self, copy: &Report) -> bool {
+        let victim = Victim { key: copy.key, generation: copy.generation, deferred: false };
+        self.offers.values().any(|offer| offer.victims.contains(&victim))
     }
 
     /// Whether a stop of this generation was sent (PROTOCOL 16).

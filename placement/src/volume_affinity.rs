@@ -12,9 +12,8 @@ use crate::{
     feasible::CandidateNode,
     ids::JobKey,
     job::{Template, container::Source},
-    node::IndexVolumes,
     obstacle::Infeasible,
-    view::NodeStatus,
+    view::{NodeStatus, NodeView},
 };
 
 /// Where the volumes of an index are.
@@ -35,37 +34,41 @@ impl VolumeAffinity {
         index: u32,
         task: &Template,
     ) -> VolumeAffinity {
-        if !task.container.volumes.iter().any(|v| matches!(v.source, Source::Name(_))) {
-            return VolumeAffinity::default();
-        }
+        VolumeAffinity::among(candidates.iter().map(|candidate| candidate.node).enumerate(), job, index, task)
+    }
+
+    /// The same for some nodes with their positions. They must include all that have volumes of the index.
+    pub fn among<'n>(
+        nodes: impl Iterator<Item = (usize, &'n NodeView)> + Clone,
+        job: &JobKey,
+        index: u32,
+        task: &Template,
+    ) -> VolumeAffinity {
         let job = job.to_string();
-        let held = |at: usize| -> Option<(&IndexVolumes, &str)> {
-            let held = candidates[at].node.info.as_ref()?.volumes.get(&job)?.get(&index)?;
+        let held = |(at, node): (usize, &'n NodeView)| {
+            let held = node.info.as_ref()?.volumes.get(&job)?.get(&index)?;
             let mut names = task.container.volumes.iter().filter_map(|v| match &v.source {
                 Source::Name(name) if held.names.contains(name) => Some(name.as_str()),
                 _ => None,
             });
-            names.next().map(|name| (held, name))
+            names.next().map(|name| (held.generation, node.name.as_str(), at, name))
         };
-        let holders =
-            (0..candidates.len()).filter_map(|at| held(at).map(|(held, name)| (held.generation, at, name)));
-        let gone = |at: usize| candidates[at].node.status == NodeStatus::Gone;
-        let newest = |is_gone: bool| holders.clone().filter(|(_, at, _)| gone(*at) == is_gone).max();
+        let newest = |is_gone: bool| {
+            nodes
+                .clone()
+                .filter(|(_, node)| (node.status == NodeStatus::Gone) == is_gone)
+                .filter_map(held)
+                .max()
+        };
         let (here, left) = (newest(false), newest(true));
-        let lost = left.filter(|left| here.is_none_or(|here| here.0 < left.0)).map(|(_, at, name)| {
-            let node = &candidates[at].node.name;
-            match here {
-                Some((_, at, _)) => {
-                    format!(
-                        "the newest data of its volume {name} is on {node}, which is gone; {} has older data",
-                        candidates[at].node.name
-                    )
-                }
-                None => format!("its volume {name} starts empty: the data is on {node}, which is gone"),
+        let lost = left.filter(|left| here.is_none_or(|here| here.0 < left.0)).map(|(_, node, _, name)| match here {
+            Some((_, older, ..)) => {
+                format!("the newest data of its volume {name} is on {node}, which is gone; {older} has older data")
             }
+            None => format!("its volume {name} starts empty: the data is on {node}, which is gone"),
         });
-        let volume = here.map_or_else(String::new, |(_, _, name)| name.to_string());
-        VolumeAffinity { node: here.map(|(_, at, _)| at), volume, data_loss: lost }
+        let volume = here.map_or_else(String::new, |(.., name)| name.to_string());
+        VolumeAffinity { node: here.map(|(_, _, at, _)| at), volume, data_loss: lost }
     }
 
     /// Whether the index may start on this candidate.

@@ -29,7 +29,7 @@ use placement::{
     ids::{Activation, JobKey, NodeId, TaskKey},
     intent::{Intent, Verdict},
     ledger::{Command, Completion, Ledger},
-    plan::Plan,
+    plan::{Plan, Planner},
     task::Report,
     time::Now,
     view::{NodeStatus, NodeView, View},
@@ -95,7 +95,7 @@ pub enum PlacerAction {
     SetTimer { mono_ms: u64 },
 }
 
-/// Timeouts of the placer.
+/// Settings of the placer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacerConfig {
     /// A dead member is gone this long after it was declared dead, and after its last message (W of PROTOCOL 13).
@@ -105,11 +105,18 @@ pub struct PlacerConfig {
     /// A new placer waits at most this long for the first reports of live members before it places new tasks. Otherwise the
     /// first node to report would get all of them.
     pub gather_timeout_ms: u64,
+    /// For tests: panics if a plan differs from the one made from scratch.
+    pub checks_plans: bool,
 }
 
 impl Default for PlacerConfig {
     fn default() -> Self {
-        PlacerConfig { lost_after_ms: 1_000, silent_after_ms: 10_000, gather_timeout_ms: 200 }
+        PlacerConfig {
+            lost_after_ms: 1_000,
+            silent_after_ms: 10_000,
+            gather_timeout_ms: 200,
+            checks_plans: false,
+        }
     }
 }
 
@@ -129,7 +136,10 @@ struct Active {
     ledger: Arc<Ledger>,
     intent: Intent,
     view: View,
+    planner: Planner,
     plan: Plan,
+    /// The nodes that have changed, or that have a deadline or a refusal. Only these are looked at after each event.
+    watched: BTreeSet<NodeId>,
     /// Sequence number of the next generation (PROTOCOL 3).
     seq: u64,
     links: BTreeMap<NodeId, Link>,
@@ -173,7 +183,7 @@ struct Link {
 }
 
 /// What must follow an event.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Nothing,
     /// Only figures have changed: users are shown them.
@@ -202,22 +212,30 @@ impl PlacerCore {
     }
 
     pub fn handle(&mut self, now: Now, event: PlacerEvent) -> Vec<PlacerAction> {
-        let mut actions = Vec::new();
-        let effect = match event {
-            PlacerEvent::Activated { activation, ledger } => {
-                self.active = Some(Active::new(self.config, activation, ledger, now));
-                Effect::Replan
+        self.handle_all(now, [event])
+    }
+
+    /// Handles several events with one plan.
+    pub fn handle_all(
+        &mut self,
+        now: Now,
+        events: impl IntoIterator<Item = PlacerEvent>,
+    ) -> Vec<PlacerAction> {
+        let (mut actions, mut effect) = (Vec::new(), Effect::Nothing);
+        for event in events {
+            match (event, &mut self.active) {
+                (PlacerEvent::Activated { activation, ledger }, _) => {
+                    self.active = Some(Active::new(self.config, activation, ledger, now));
+                    effect = Effect::Replan;
+                }
+                (PlacerEvent::Deposed, _) => {
+                    self.active = None;
+                    actions.push(PlacerAction::ViewChanged);
+                }
+                (other, Some(active)) => effect = effect.max(active.apply(now, other, &mut actions)),
+                (_, None) => {}
             }
-            PlacerEvent::Deposed => {
-                self.active = None;
-                actions.push(PlacerAction::ViewChanged);
-                return actions;
-            }
-            other => match &mut self.active {
-                Some(active) => active.apply(now, other, &mut actions),
-                None => return actions,
-            },
-        };
+        }
         if let Some(active) = &mut self.active {
             (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
             let effect = if active.expire(now, &mut actions) { Effect::Replan } else { effect };
@@ -244,7 +262,9 @@ impl Active {
             since_ms: now.mono_ms,
             intent: Intent::default(),
             view,
+            planner: Planner::default(),
             plan: Plan::default(),
+            watched: BTreeSet::new(),
             seq: 0,
             links: BTreeMap::new(),
             last: BTreeMap::new(),
@@ -286,22 +306,11 @@ impl Active {
 
     /// Applies a newer ledger. Only the ledger adds and removes members (PROTOCOL 10).
     fn apply_ledger(&mut self, ledger: Arc<Ledger>, now: Now) {
-        self.intent = Intent::read(&ledger, &self.intent);
+        let intent = Intent::read(&ledger, &self.intent);
+        intent.changed_since(&self.intent).for_each(|job| self.planner.job_changed(job));
+        self.intent = intent;
         self.config.lost_after_ms = ledger.settings.lost_after_ms;
-        self.view.nodes.retain(|id, _| ledger.roster.contains_key(id));
-        self.links.retain(|id, _| ledger.roster.contains_key(id));
-        for (id, member) in &ledger.roster {
-            self.links.entry(*id).or_insert_with(|| Link { heard_ms: now.mono_ms, ..Link::default() });
-            let node = self.view.nodes.entry(*id).or_insert_with(|| {
-                // A member that was admitted later has never answered an older placer (PROTOCOL 8).
-                let new = member.admitted > self.activation.index;
-                let standing = if new { NodeStatus::Disconnected } else { NodeStatus::NotReported };
-                NodeView { status: standing, ..NodeView::default() }
-            });
-            node.name.clone_from(&member.name);
-            node.draining = member.draining;
-            node.labels.clone_from(&member.labels);
-        }
+        self.apply_roster(&ledger, now);
         let intent = &self.intent;
         let counts = |key: &TaskKey| matches!(intent.verdict(*key), Verdict::Wanted | Verdict::Finished);
         self.completing.retain(|key, completing| {
@@ -320,14 +329,52 @@ impl Active {
                 None => sent.update == 0 && !wanted.passed,
             }
         });
-        for node in self.view.nodes.values_mut() {
+        for (id, node) in self.view.nodes.iter_mut().filter(|(_, node)| !node.refusals.is_empty()) {
             node.refusals.retain(|key, _| counts(key));
+            self.planner.node_changed(*id);
         }
         self.forget_profiles();
         self.ledger = ledger;
     }
 
+    fn apply_roster(&mut self, ledger: &Ledger, now: Now) {
+        for (id, _) in self.view.nodes.extract_if(.., |id, _| !ledger.roster.contains_key(id)) {
+            self.links.remove(&id);
+            self.planner.node_changed(id);
+        }
+        for (id, member) in &ledger.roster {
+            let is_same = |node: &NodeView| {
+                (&node.name, node.draining, &node.labels) == (&member.name, member.draining, &member.labels)
+            };
+            if self.view.nodes.get(id).is_some_and(is_same) {
+                continue;
+            }
+            self.node_changed(*id);
+            self.links.entry(*id).or_insert_with(|| Link { heard_ms: now.mono_ms, ..Link::default() });
+            let node = self.view.nodes.entry(*id).or_insert_with(|| {
+                // A member that was admitted later has never answered an older placer (PROTOCOL 8).
+                let new = member.admitted > self.activation.index;
+                let standing = if new { NodeStatus::Disconnected } else { NodeStatus::NotReported };
+                NodeView { status: standing, ..NodeView::default() }
+            });
+            node.name.clone_from(&member.name);
+            node.draining = member.draining;
+            node.labels.clone_from(&member.labels);
+        }
+    }
+
+    /// Must be called for each change of a node's view or link.
+    fn node_changed(&mut self, id: NodeId) {
+        self.planner.node_changed(id);
+        self.watched.insert(id);
+    }
+
+    fn watched(&self) -> impl Iterator<Item = (&NodeView, &Link)> {
+        self.watched.iter().filter_map(|id| self.view.nodes.get(id).zip(self.links.get(id)))
+    }
+
     fn set_member_dead(&mut self, node: NodeId, dead_ms: Option<u64>) {
+        self.node_changed(node);
         if let Some(link) = self.links.get_mut(&node) {
             link.dead_ms = dead_ms.map(|now| link.dead_ms.unwrap_or(now));
         }

@@ -194,7 +194,7 @@ fn update_status() -> UpdateStatus {
 }
 
 fn reasons() -> Why {
-    let obstacle = Obstacle { reason: Infeasible::NoNode, nodes: vec!["n1".into()] };
+    let obstacle = Obstacle::on(Infeasible::NoNode, "n1");
     let fix = Fix { command: "covey scale web 2".into(), text: "one less".into(), cost: 20 };
     Why { obstacles: vec![obstacle], fixes: vec![fix] }
 }

@@ -71,6 +71,8 @@ const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout when no timer is set. Its length does not matter.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The most messages that are taken from the inbox at once.
+const MAX_MESSAGES_PER_PLAN: usize = 4096;
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
 
@@ -113,17 +115,17 @@ impl PlacerLoop {
                 Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(now + QUORUM_CHECK_INTERVAL),
                 None => self.patience.unwrap_or(now + IDLE_TIMEOUT),
             };
+            let mut messages = Vec::new();
             tokio::select! {
                 biased;
                 change = role.changed() => if change.is_err() { return },
-                message = self.inbox.recv() => match message {
-                    Some(message) => self.message(message).await,
-                    None => return,
-                },
                 change = applied.changed() => match change {
                     Ok(()) => {
                         self.event(PlacerEvent::Ledger(self.cell.state())).await;
                         self.update_liveness().await;
+                        // Neither a stream of entries nor one of reports may keep the other waiting.
+                        messages.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(MAX_MESSAGES_PER_PLAN));
+                        self.messages(messages).await;
                     }
                     Err(_) => return,
                 },
@@ -131,6 +133,10 @@ impl PlacerLoop {
                 change = members.changed() => match change {
                     Ok(()) => self.update_liveness().await,
                     Err(_) => return,
+                },
+                count = self.inbox.recv_many(&mut messages, MAX_MESSAGES_PER_PLAN) => match count {
+                    0 => return,
+                    _ => self.messages(messages).await,
                 },
                 () = sleep_until(next) => {
                     self.patience = None;
@@ -142,27 +148,32 @@ impl PlacerLoop {
         }
     }
 
-    async fn message(&mut self, message: PlacerMsg) {
-        match message {
-            PlacerMsg::Read(read) => read(&self.core),
-            PlacerMsg::Session(end) => {
-                if let Some(event) = self.session(end) {
-                    self.event(event).await;
+    /// Reports that arrive together get one plan. Reads see its result.
+    async fn messages(&mut self, messages: Vec<PlacerMsg>) {
+        let (mut events, mut reads) = (Vec::new(), Vec::new());
+        for message in messages {
+            match message {
+                PlacerMsg::Read(read) => reads.push(read),
+                PlacerMsg::Session(end) => events.extend(self.session(end)),
+                PlacerMsg::Over { node, attempt } => {
+                    if self.sessions.get(&node).is_some_and(|link| link.attempt == attempt) {
+                        self.sessions.remove(&node);
+                    }
                 }
-            }
-            PlacerMsg::Over { node, attempt } => {
-                if self.sessions.get(&node).is_some_and(|link| link.attempt == attempt) {
-                    self.sessions.remove(&node);
-                }
-            }
-            PlacerMsg::Proposed { done } => {
-                let step = self.lease.on_proposal_result(done, &self.observe_leader());
-                match step {
-                    Some(step) => self.step(step).await,
-                    None => self.patience = Some(Instant::now() + RETRY_INTERVAL),
+                PlacerMsg::Proposed { done } => {
+                    match self.lease.on_proposal_result(done, &self.observe_leader()) {
+                        Some(step) => {
+                            // They belong to the sessions of an earlier activation.
+                            events.clear();
+                            self.step(step).await;
+                        }
+                        None => self.patience = Some(Instant::now() + RETRY_INTERVAL),
+                    }
                 }
             }
         }
+        self.events(events).await;
+        reads.into_iter().for_each(|read| read(&self.core));
     }
 
     /// This node's present view of the ledger's leadership (PROTOCOL 3, 5, 6).
@@ -201,9 +212,7 @@ impl PlacerLoop {
                 if let Some(known) = self.own.read(|core| core.local_services()).await {
                     self.event(PlacerEvent::EarlierServices((*known.list).clone())).await;
                 }
-                for verdict in self.liveness.member_events() {
-                    self.event(verdict).await;
-                }
+                self.events(self.liveness.member_events()).await;
             }
             LeaseStep::Deactivate => {
                 // Commands that are still in the streams are dropped with them.
@@ -212,7 +221,7 @@ impl PlacerLoop {
                 }
                 self.wake = None;
                 self.journal.node("placer", "acts as the placer no more".to_string());
-                self.handle(PlacerEvent::Deposed);
+                self.handle(vec![PlacerEvent::Deposed]);
             }
         }
     }
@@ -244,21 +253,28 @@ impl PlacerLoop {
         let (ledger, alive) = (self.cell.state(), self.cell.peers.alive());
         let events = self.liveness.update(ledger.roster.keys().copied(), &alive, clock::now().mono_ms);
         drop(ledger);
-        for event in events {
-            if let PlacerEvent::MemberAlive(node) = event {
+        for event in &events {
+            if let PlacerEvent::MemberAlive(node) = *event {
                 // A node that is alive again is contacted at once, not after the last attempt has timed out.
                 if let Some(link) = self.sessions.get(&node).filter(|link| link.open.is_none()) {
                     link.task.abort();
                     self.sessions.remove(&node);
                 }
             }
-            self.event(event).await;
         }
+        self.events(events).await;
     }
 
-    /// Passes an event to the core. While this node is the active placer, the event waits until a majority
-    /// has answered recently: without a majority, the core must not send commands.
     async fn event(&mut self, event: PlacerEvent) {
+        self.events(vec![event]).await;
+    }
+
+    /// Passes events to the core. While this node is the active placer, they wait until a majority
+    /// has answered recently: without a majority, the core must not send commands.
+    async fn events(&mut self, events: Vec<PlacerEvent>) {
+        if events.is_empty() {
+            return;
+        }
         while self.lease.activation().is_some() && !self.lease.is_active(&self.observe_leader()) {
             if let Some(LeaseStep::Deactivate) = self.lease.update(&self.observe_leader()) {
                 Box::pin(self.step(LeaseStep::Deactivate)).await;
@@ -266,7 +282,7 @@ impl PlacerLoop {
             }
             tokio::time::sleep(NO_QUORUM_CHECK_INTERVAL).await;
         }
-        self.handle(event);
+        self.handle(events);
     }
 
     /// Opens a stream to each member that has none.
@@ -337,8 +353,8 @@ impl PlacerLoop {
         }
     }
 
-    fn handle(&mut self, event: PlacerEvent) {
-        for action in self.core.handle(clock::now(), event) {
+    fn handle(&mut self, events: Vec<PlacerEvent>) {
+        for action in self.core.handle_all(clock::now(), events) {
             match action {
                 PlacerAction::Send { node, message: order } => {
                     if let Some(Link { open: Some((session, orders)), .. }) = self.sessions.get(&node)

@@ -44,6 +44,10 @@ pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSe
         on(planned.node, &|node| update(node, planned.key, planned.version, &planned.spec));
     }
     for offer in &plan.offers {
+        for victim in &offer.victims {
+            on(offer.node, &|node| end(node, victim.key));
+            view.moving.insert(victim.key, offer.node);
+        }
         on(offer.node, &|node| start(node, running(offer.key, *next, offer.version, &offer.spec)));
         view.moving.remove(&offer.key);
         next.seq += 1;

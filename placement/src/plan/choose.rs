@@ -1,217 +1,121 @@
 //! Chooses nodes for tasks that are on no node.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
-use core::cmp::Reverse;
+use alloc::{boxed::Box, collections::VecDeque, format, string::String, sync::Arc, vec::Vec};
+use core::{cmp::Reverse, ops::Range};
 
-use super::{
-    Pending, Plan, PlannedOffer, copies::Copies, disruption::DownCause, node_avoidance::current_failure,
-    settle::JobProgress,
-};
+use super::{Pending, Plan, PlannedOffer, disruption::DownCause, request::Request, settle::JobProgress};
 use crate::{
-    feasible::{CandidateNode, Obstacles},
-    ids::Version,
-    intent::DesiredJob,
-    job::{Job, Template},
     obstacle::{Infeasible, Obstacle},
-    score::{Spread, score},
-    view::{NodeStatus, View},
-    volume_affinity::VolumeAffinity,
+    search::Nodes,
 };
 
-/// State of a job's placement, shared by all its tasks while a plan is made.
-struct Search<'a> {
-    job: &'a Job,
-    /// Candidates that accept tasks of the band and satisfy the job's constraints.
-    open: Vec<usize>,
-    spread: Spread,
-    /// For each candidate whether a task of the job failed there repeatedly. These nodes are chosen last.
-    failed: Vec<bool>,
-    /// Templates that fit on no node. Free capacity only shrinks while a plan is made, so they are not tried again.
-    hopeless: Vec<(*const Template, Arc<Vec<Obstacle>>)>,
-}
-
-/// Chooses a node for each missing task, or records why there is none. Ordered by priority; then those that were stopped to be
-/// replaced, which get their place back; then round-robin over owners (so that a large job of one owner does not delay the others),
-/// then by job and index.
-pub(super) fn choose<'a>(
-    mut jobs: Vec<JobProgress<'a>>,
-    view: &View,
-    copies: &Copies<'a>,
-    candidates: &mut [CandidateNode<'_>],
-    plan: &mut Plan,
-) -> Vec<JobProgress<'a>> {
-    let mut searches: BTreeMap<(usize, Version), Search<'a>> = BTreeMap::new();
-    for Waiting { at, index, has_ended } in queue(&jobs, view) {
-        let wanted = jobs[at].wanted;
-        let Ok(job) = wanted.job_of(index) else { continue };
-        let (key, version) = (wanted.task(index), wanted.version(index));
-        if view.older_jobs.contains(&wanted.key) && !view.all_reported() {
-            plan.pending.insert(
-                key,
-                Pending {
-                    unknown: true,
-                    obstacles: Arc::new(Vec::from([unheard(view, Infeasible::MayRunThere)])),
-                },
-            );
-            continue;
-        }
-        if view.gathering {
-            let obstacles = Arc::new(Vec::from([unheard(view, Infeasible::NotReported)]));
-            plan.pending.insert(key, Pending { unknown: false, obstacles });
-            continue;
-        }
-        let spec = match wanted.spec(index) {
-            Ok(spec) => spec,
-            Err(why) => {
-                let obstacles = Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
-                plan.pending.insert(key, Pending { unknown: false, obstacles });
-                continue;
-            }
-        };
-        let search =
-            searches.entry((at, version)).or_insert_with(|| Search::new(job, candidates, copies, wanted));
-        let volumes = VolumeAffinity::find(candidates, &wanted.key, index, job.template(index));
-        if has_ended {
-            // It is offered once its node has forgotten the last copy. Until then nobody else gets the place.
-            if let Ok(place) = search.place(wanted, index, &spec.digest, view, candidates, &volumes) {
-                candidates[place].allocate(job.band, job.template(index));
-            }
-            continue;
-        }
-        match search.place(wanted, index, &spec.digest, view, candidates, &volumes) {
-            Ok(place) => {
-                candidates[place].allocate(job.band, job.template(index));
-                search.spread.add(place);
-                jobs[at].down.add(index, DownCause::Ordered);
-                plan.offers.push(PlannedOffer {
-                    node: candidates[place].id,
-                    key,
-                    version,
-                    spec,
-                    remark: volumes.data_loss,
-                    beside: None,
-                });
-            }
-            Err(obstacles) => {
-                jobs[at].down.add(index, DownCause::Unplaced);
-                plan.pending.insert(key, Pending { unknown: false, obstacles });
-            }
-        }
-    }
-    jobs
-}
-
-/// A task that needs a place.
+/// Indexes of one job that are alike, and need a place.
 struct Waiting {
-    /// The position of its job.
+    /// The priority; and false for those that were stopped to be replaced, which get their place back.
+    order: (Reverse<u32>, bool),
+    /// The position of their job.
     at: usize,
-    index: u32,
-    /// Its last copy has ended, and its node still has the record.
+    indexes: Range<u32>,
+    /// The last copy has ended, and its node still has the record.
     has_ended: bool,
 }
 
-/// The tasks that need a place, in the order of placement.
-fn queue(jobs: &[JobProgress<'_>], view: &View) -> Vec<Waiting> {
-    let mut rounds: BTreeMap<(u32, &str), usize> = BTreeMap::new();
+/// Chooses a node for each missing task, or records why there is none. The highest priority chooses first (rule P7). Within a
+/// priority, owners take turns task by task, so that a large job of one owner does not delay the others.
+pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
+    for equals in queue(jobs).chunk_by_mut(|a, b| a.order == b.order) {
+        let owner = |waiting: &Waiting| &jobs[waiting.at].wanted.key.owner;
+        let mut turns: VecDeque<_> =
+            equals.chunk_by_mut(|a, b| owner(a) == owner(b)).map(|all| (all, None)).collect();
+        while let Some((all, mut request)) = turns.pop_front() {
+            let waiting = &mut all[0];
+            let now = &mut jobs[waiting.at];
+            if let Err(obstacles) = place_first(waiting, &mut request, now, nodes, plan) {
+                // Free capacity only shrinks while places are chosen, so the others need not try.
+                let indexes = core::mem::take(&mut waiting.indexes);
+                if !waiting.has_ended {
+                    now.down.add_all(indexes.clone(), DownCause::Unplaced);
+                    plan.pending.insert(now.wanted.uid(), indexes, Pending { unknown: false, obstacles });
+                }
+            }
+            if !waiting.indexes.is_empty() {
+                turns.push_back((all, request));
+                continue;
+            }
+            if all.get(1).is_none_or(|next| next.at != all[0].at) {
+                // It needs memory for each node.
+                now.spread = None;
+            }
+            if all.len() > 1 {
+                turns.push_back((&mut all[1..], None));
+            }
+        }
+    }
+}
+
+/// All that needs a place, by order, owner, job and index.
+fn queue(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
     let mut queue = Vec::new();
     for (at, now) in jobs.iter().enumerate() {
-        let Ok(job) = &now.wanted.job else { continue };
-        let ended = now.ended.iter().map(|index| (index, true));
-        for (index, has_ended) in now.missing.iter().map(|index| (index, false)).chain(ended) {
-            let is_new = !has_ended && !view.moving.contains_key(&now.wanted.task(*index));
-            let round = rounds.entry((job.priority, &now.wanted.key.owner)).or_insert(0);
-            queue.push((Reverse(job.priority), is_new, *round, at, *index, has_ended));
-            *round += 1;
+        let ended = now.ended.iter().map(|index| (*index..index + 1, true));
+        for (indexes, has_ended) in now.missing.iter().map(|indexes| (indexes.clone(), false)).chain(ended) {
+            let Ok(job) = now.wanted.job_of(indexes.start) else { continue };
+            let is_new = !has_ended && !now.cell.view.moving.contains_key(&now.wanted.task(indexes.start));
+            queue.push(Waiting { order: (Reverse(job.priority), is_new), at, indexes, has_ended });
         }
     }
-    queue.sort_unstable();
-    queue.into_iter().map(|(_, _, _, at, index, has_ended)| Waiting { at, index, has_ended }).collect()
+    queue.sort_by_key(|waiting| waiting.order);
+    queue
 }
 
-fn unheard(view: &View, reason: Infeasible) -> Obstacle {
-    let silent = view.nodes.values().filter(|n| n.status == NodeStatus::NotReported);
-    Obstacle { reason, nodes: silent.map(|n| n.name.clone()).collect::<Vec<String>>() }
-}
-
-impl<'a> Search<'a> {
-    fn new(job: &'a Job, candidates: &[CandidateNode<'_>], copies: &Copies<'_>, wanted: &DesiredJob) -> Self {
-        let name = &wanted.key;
-        let open = (0..candidates.len()).filter(|at| candidates[*at].is_open(job)).collect();
-        let mut spread = Spread::new(job, candidates);
-        for here in copies.range((name, 0)..=(name, u32::MAX)).flat_map(|(_, keys)| keys.values()) {
-            here.copies.iter().filter(|c| !c.has_ended()).for_each(|c| spread.add(c.at));
-            here.offers.iter().for_each(|o| spread.add(o.at));
+/// Places the first of the indexes, and removes it from them. `kept` is their request, once it is made.
+fn place_first<'a>(
+    waiting: &mut Waiting,
+    kept: &mut Option<Box<Request<'a>>>,
+    now: &mut JobProgress<'a>,
+    nodes: &mut Nodes,
+    plan: &mut Plan,
+) -> Result<(), Arc<Vec<Obstacle>>> {
+    let (wanted, index) = (now.wanted, waiting.indexes.start);
+    let key = wanted.task(index);
+    let mut request = match kept.take() {
+        Some(request) => request,
+        None => Box::new(Request::new(now, index, None, nodes)?),
+    };
+    let place = request.best(now, nodes).or_else(|| {
+        let left = nodes.table.row_of(*now.cell.view.moving.get(&key)?)?;
+        request.on_row(left, Some(Infeasible::Draining), nodes)
+    });
+    let Some(place) = place else { return Err(request.into_obstacles(nodes)) };
+    request.take(&place, now, nodes);
+    waiting.indexes.start += 1;
+    // Otherwise it is offered once its node has forgotten the last copy. Until then nobody else gets the place.
+    if !waiting.has_ended {
+        if request.spec.restart_at != wanted.restart_at(index) {
+            Arc::make_mut(&mut request.spec).restart_at = wanted.restart_at(index);
         }
-        let failed = candidates.iter().map(|p| current_failure(p.node, wanted).is_some()).collect();
-        Search { job, open, spread, failed, hopeless: Vec::new() }
-    }
-
-    /// The best candidate, or all obstacles.
-    fn place(
-        &mut self,
-        wanted: &DesiredJob,
-        index: u32,
-        digest: &str,
-        view: &View,
-        candidates: &[CandidateNode<'_>],
-        volumes: &VolumeAffinity,
-    ) -> Result<usize, Arc<Vec<Obstacle>>> {
-        let (key, task) = (wanted.task(index), self.job.template(index));
-        let (version, restart_at) = (wanted.version(index), wanted.restart_at(index));
-        let left = view.moving.get(&key);
-        if let Some((_, obstacles)) =
-            self.hopeless.iter().find(|(hopeless, _)| core::ptr::eq(*hopeless, task))
-            && volumes.node.is_none()
-            && left.is_none()
-        {
-            return Err(obstacles.clone());
-        }
-        let refused = |at: usize| candidates[at].node.refusal(key, version, restart_at, view.now_ms);
-        let band = self.job.band;
-        let may_start = |at: usize| wanted.may_start_on(index, |label| candidates[at].label(label));
-        let fits = |at: &usize| {
-            volumes.allows(*at)
-                && candidates[*at].fits(band, task)
-                && refused(*at).is_none()
-                && may_start(*at)
-        };
-        let fitting = self.open.iter().copied().filter(fits);
-        let best = fitting.max_by_key(|at| {
-            (!self.failed[*at], score(candidates, *at, self.job, task, digest, &self.spread))
+        now.down.add(index, DownCause::Ordered);
+        plan.offers.push(PlannedOffer {
+            node: nodes.table.rows[place.row].id,
+            key,
+            version: wanted.version(index),
+            spec: request.spec.clone(),
+            remark: request.data_loss.clone(),
+            beside: None,
+            alternatives: (!place.victims.is_empty())
+                .then(|| alternatives(nodes.considered(&mut request.search))),
+            victims: place.victims,
         });
-        let returns_to = |at: &usize| {
-            left == Some(&candidates[*at].id)
-                && candidates[*at].unavailable(band) == Some(Infeasible::Draining)
-                && fits(at)
-        };
-        if let Some(best) = best.or_else(|| (0..candidates.len()).find(returns_to)) {
-            return Ok(best);
-        }
-        let mut obstacles = Obstacles::default();
-        let mut own = volumes.node.is_some();
-        if let Some(at) = volumes.node {
-            obstacles.add(volumes.obstacle(), Some(&candidates[at].node.name));
-        }
-        for (at, place) in candidates.iter().enumerate().filter(|(at, _)| volumes.allows(*at)) {
-            let name = Some(place.node.name.as_str());
-            place.obstacles(self.job, task).into_iter().for_each(|reason| obstacles.add(reason, name));
-            if !may_start(at) {
-                own = true;
-                obstacles.add(Infeasible::OtherStage, name);
-            }
-            if let Some(refusal) = refused(at) {
-                own = true;
-                obstacles.add(Infeasible::Refused(refusal.reason.clone()), name);
-            }
-        }
-        obstacles.merge_unmet_constraints(candidates, &self.job.require);
-        if candidates.is_empty() {
-            obstacles.add(Infeasible::NoNode, None);
-        }
-        let obstacles = Arc::new(obstacles.into_list());
-        if !own {
-            self.hopeless.push((task, obstacles.clone()));
-        }
-        Err(obstacles)
+    }
+    *kept = Some(request);
+    Ok(())
+}
+
+/// For the event of a preemption. `considered` includes the chosen node.
+fn alternatives(considered: usize) -> String {
+    match considered.saturating_sub(1) {
+        0 => "no other node can run it".into(),
+        1 => "the other node had no room, and no lower or fewer victims".into(),
+        others => format!("the {others} other nodes had no room, and no lower or fewer victims"),
     }
 }

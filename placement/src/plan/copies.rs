@@ -1,15 +1,22 @@
 //! Copies and unanswered offers, by job name and index (PROTOCOL 2) and then by task key.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
+use super::directory::{Directory, Locations};
 use crate::{
-    ids::{JobKey, NodeId, TaskKey},
+    ids::{NodeId, TaskKey, Uid},
+    intent::{DesiredJob, Intent},
     task::{Report, State},
     view::{NodeStatus, NodeView, OpenOffer, View},
 };
 
-/// Everything with a name, including indexes of older jobs of that name.
-pub(super) type Copies<'a> = BTreeMap<(&'a JobKey, u32), BTreeMap<TaskKey, KeyCopies<'a>>>;
+/// What a plan is made from.
+#[derive(Clone, Copy)]
+pub(super) struct Cell<'a> {
+    pub(super) intent: &'a Intent,
+    pub(super) view: &'a View,
+    pub(super) directory: &'a Directory,
+}
 
 /// All copies and open offers of a task key.
 #[derive(Debug, Default)]
@@ -22,8 +29,6 @@ pub(super) struct KeyCopies<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Copy<'a> {
     pub(super) id: NodeId,
-    /// Position of the node among the candidates.
-    pub(super) at: usize,
     pub(super) node: &'a NodeView,
     pub(super) report: &'a Report,
 }
@@ -31,7 +36,6 @@ pub(super) struct Copy<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Offered<'a> {
     pub(super) id: NodeId,
-    pub(super) at: usize,
     pub(super) node: &'a NodeView,
     pub(super) offer: &'a OpenOffer,
 }
@@ -41,9 +45,9 @@ impl Copy<'_> {
         self.node.status == NodeStatus::Live
     }
 
-    /// A stop was sent for it. Stops are never withdrawn (PROTOCOL 16).
+    /// A stop was sent for it, or it is preempted. Neither is ever withdrawn (PROTOCOL 16).
     pub(super) fn is_stopping(&self) -> bool {
-        self.node.is_stopping(self.report.key, self.report.generation)
+        self.node.is_leaving(self.report)
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -72,22 +76,40 @@ impl Copy<'_> {
     }
 }
 
-/// Nodes that are gone are ignored, and copies on nodes that have not reported are unknown. (PROTOCOL 11 prevents the placer
-/// from starting second copies of them.)
-pub(super) fn collect_copies(view: &View) -> Copies<'_> {
-    let mut all: Copies<'_> = BTreeMap::new();
-    for (at, (id, node)) in view.nodes.iter().enumerate() {
-        if node.status == NodeStatus::Gone {
-            continue;
-        }
-        for (key, report) in &node.tasks {
-            let here = all.entry((&report.job, key.index)).or_default().entry(*key).or_default();
-            here.copies.push(Copy { id: *id, at, node, report });
-        }
-        for (key, offer) in &node.offers {
-            let here = all.entry((&offer.job, key.index)).or_default().entry(*key).or_default();
-            here.offers.push(Offered { id: *id, at, node, offer });
-        }
+impl<'a> Cell<'a> {
+    /// As `View::all_reported`.
+    pub(super) fn all_reported(self) -> bool {
+        self.directory.not_reported.is_empty()
     }
-    all
+
+    /// Whether no copy of the job can be on a node that has not reported yet (PROTOCOL 11).
+    pub(super) fn knows_copies(self, wanted: &DesiredJob) -> bool {
+        self.all_reported() || !self.view.older_jobs.contains(&wanted.key)
+    }
+
+    /// Everything of an index, including that of older jobs of the name. Nodes that are gone are ignored.
+    pub(super) fn copies(self, locations: &Locations, index: u32) -> Vec<(TaskKey, KeyCopies<'a>)> {
+        let mut all: Vec<(TaskKey, KeyCopies<'a>)> = Vec::new();
+        let from = locations.range((index, Uid { cell: 0, index: 0, part: 0 }, NodeId(0))..);
+        for (&(_, uid, id), _) in from.take_while(|((other, ..), _)| *other == index) {
+            let key = TaskKey { uid, index };
+            if all.last().is_none_or(|(last, _)| *last != key) {
+                all.push((key, KeyCopies::default()));
+            }
+            let (Some(node), Some((_, here))) = (self.view.nodes.get(&id), all.last_mut()) else { continue };
+            here.copies.extend(node.tasks.get(&key).map(|report| Copy { id, node, report }));
+            here.offers.extend(node.offers.get(&key).map(|offer| Offered { id, node, offer }));
+        }
+        all
+    }
+
+    /// The copy of a task with the highest generation.
+    pub(super) fn newest(self, locations: &Locations, key: TaskKey) -> Option<Copy<'a>> {
+        let here = locations.range((key.index, key.uid, NodeId(0))..=(key.index, key.uid, NodeId(u64::MAX)));
+        let copy = |id: NodeId| {
+            let node = self.view.nodes.get(&id)?;
+            Some(Copy { id, node, report: node.tasks.get(&key)? })
+        };
+        here.filter_map(|((.., id), _)| copy(*id)).max_by_key(|copy| copy.report.generation)
+    }
 }

@@ -1,15 +1,20 @@
 //! The limit for disruptions: how many tasks of a job covey takes down at a time, whatever for (docs/protocol.md, 60).
 
 use alloc::collections::BTreeMap;
+use core::ops::Range;
 
 use super::{copies::Copy, node_avoidance};
-use crate::{intent::DesiredJob, view::View};
+use crate::{intent::DesiredJob, task::State, view::View};
 
 /// Why a task is down, or will be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DownCause {
     /// It was ordered to stop or to start, was evicted, or its node was lost.
     Ordered,
+    /// It has a node, and waits for room there.
+    Displaced,
+    /// It fails by itself, and may still recover.
+    Failing,
     /// It fails by itself, in a version that will be replaced: the update may be the cure.
     Ill,
     /// No node has a place for it.
@@ -22,29 +27,48 @@ pub(super) enum Purpose {
     Update,
     /// A drain or a restart.
     Move,
+    Preemption {
+        /// Tasks that fail by themselves count, too.
+        counts_ill: bool,
+    },
 }
 
 /// The tasks of a job that are down.
 #[derive(Debug, Default)]
 pub(super) struct Disruptions {
-    down: BTreeMap<u32, DownCause>,
+    /// By the first of some indexes, with their number. Only indexes without a copy are not alone.
+    down: BTreeMap<u32, (DownCause, usize)>,
 }
 
 impl Disruptions {
     pub(super) fn add(&mut self, index: u32, cause: DownCause) {
-        self.down.entry(index).or_insert(cause);
+        self.add_all(index..index + 1, cause);
+    }
+
+    pub(super) fn add_all(&mut self, indexes: Range<u32>, cause: DownCause) {
+        self.down.entry(indexes.start).or_insert((cause, indexes.len()));
+    }
+
+    pub(super) fn contains(&self, index: u32) -> bool {
+        self.down.contains_key(&index)
     }
 
     /// The first of the tasks that must be ready before this one may be taken down. None: it may be now. One that is down already
     /// may always.
     pub(super) fn blocker(&self, index: u32, purpose: Purpose, limit: u32) -> Option<u32> {
-        if self.down.contains_key(&index) {
+        if self.contains(index) {
             return None;
         }
-        let counts = |cause: DownCause| purpose == Purpose::Move || cause == DownCause::Ordered;
-        let mut counted = self.down.iter().filter(|(_, cause)| counts(**cause)).map(|(index, _)| *index);
-        let first = counted.next()?;
-        (1 + counted.count() >= limit as usize).then_some(first)
+        let counts = |cause: DownCause| match (purpose, cause) {
+            (Purpose::Move, _) | (_, DownCause::Ordered) => true,
+            (Purpose::Update, _) => matches!(cause, DownCause::Displaced | DownCause::Failing),
+            (Purpose::Preemption { counts_ill }, DownCause::Failing | DownCause::Ill) => counts_ill,
+            // Otherwise one victim without a place would protect the rest of its job for ever (rule P8).
+            (Purpose::Preemption { .. }, DownCause::Displaced | DownCause::Unplaced) => false,
+        };
+        let counted = self.down.iter().filter(|(_, (cause, _))| counts(*cause));
+        let (first, _) = counted.clone().next()?;
+        (counted.map(|(_, (_, tasks))| tasks).sum::<usize>() >= limit as usize).then_some(*first)
     }
 }
 
@@ -61,5 +85,12 @@ pub(super) fn cause(copy: &Copy<'_>, is_replaced: bool, wanted: &DesiredJob, vie
         || node_avoidance::failure_of(copy).is_some()
         // Whatever keeps it: an update may end that.
         || unready_ms.is_some_and(|for_ms| for_ms > half_deadline);
-    if is_ill && (is_replaced || !has_tries_left) { DownCause::Ill } else { DownCause::Ordered }
+    let is_evicted =
+        report.state != State::Running && node_avoidance::failure_of(copy).is_some_and(|f| f.reclaimed);
+    match is_ill {
+        true if is_replaced || !has_tries_left => DownCause::Ill,
+        _ if is_evicted || !report.waits_for.is_empty() => DownCause::Displaced,
+        true => DownCause::Failing,
+        false => DownCause::Ordered,
+    }
 }

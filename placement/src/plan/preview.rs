@@ -1,21 +1,24 @@
 //! What a change of a job would do to each of its tasks, by the same rules as the plan. Nothing is carried out.
 
 use alloc::{
+    collections::{BTreeMap, BTreeSet},
     string::{String, ToString},
     vec::Vec,
 };
 
 use super::{
-    copies::{Copy, collect_copies},
-    plan,
+    Planner,
+    copies::Copy,
     replace::{Target, reserve_for_successor},
+    settle::JobProgress,
 };
 use crate::{
     change::{Change, growth},
-    feasible::candidates,
-    ids::JobKey,
+    ids::{JobKey, NodeId},
     intent::{Intent, Verdict},
     obstacle::Obstacle,
+    preemption::Victim,
+    search::Nodes,
     view::View,
 };
 
@@ -41,69 +44,84 @@ pub struct TaskEffect {
     pub to: Option<String>,
     /// Why it has no place.
     pub obstacle: Option<String>,
+    /// The tasks that would be preempted for it: job and index.
+    pub evicts: Vec<(JobKey, u32)>,
 }
 
 /// The effects on all tasks of a job. `next` has the job as it would be, without an update.
 pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
     let Some(wanted) = next.jobs.get(job) else { return Vec::new() };
-    let mut places = candidates(view);
-    let copies = collect_copies(view);
-    let planned = plan(next, view);
-    let running = |index: u32| -> Option<Copy<'_>> {
-        let here = copies.get(&(job, index))?.get(&wanted.task(index))?;
-        let newest = here.copies.iter().max_by_key(|copy| copy.report.generation)?;
-        (!newest.has_ended()).then_some(*newest)
-    };
-    let name = |at: usize| Some(view.nodes.values().nth(at)?.name.clone());
-    let first = |obstacles: &[Obstacle]| obstacles.first().map(ToString::to_string);
-    let last = copies.range((job, 0)..=(job, u32::MAX)).next_back().map_or(0, |((_, index), _)| index + 1);
+    let mut planner = Planner::default();
+    let planned = planner.plan(next, view);
+    let offers: BTreeMap<_, _> = planned.offers.iter().map(|offer| (offer.key, offer)).collect();
+    let (cell, nodes) = planner.prepare(next, view);
+    let locations = cell.directory.locations(job);
+    let mut now = JobProgress::new(cell, wanted, locations);
+    let last = locations.last_key_value().map_or(0, |((index, ..), _)| index + 1);
     let mut effects = Vec::new();
     for index in 0..last.max(wanted.record.count()) {
-        let (key, copy) = (wanted.task(index), running(index));
-        let none = TaskEffect { index, effect: Effect::None, node: None, to: None, obstacle: None };
-        let is_wanted = wanted.verdict(index) == Verdict::Wanted;
-        effects.push(match copy {
-            None if !is_wanted => continue,
-            None => {
-                let offer = planned.offers.iter().find(|offer| offer.key == key);
-                let to = offer.and_then(|offer| Some(view.nodes.get(&offer.node)?.name.clone()));
-                let obstacle = planned.pending.get(&key).and_then(|pending| first(&pending.obstacles));
-                TaskEffect { effect: Effect::Create, to, obstacle, ..none }
-            }
-            Some(copy) if !is_wanted => {
-                TaskEffect { effect: Effect::Stop, node: Some(copy.node.name.clone()), ..none }
-            }
-            Some(copy) => {
-                let node = Some(copy.node.name.clone());
-                let change = wanted.change(copy.report.version, index);
-                let more = wanted.template(index).map(|task| growth(&copy.report.limit, &task.limit));
-                let fits = more.is_some_and(|more| {
-                    places[copy.at].free.first_shortage(copy.report.band, &more).is_none()
-                });
-                match change {
-                    Change::None => TaskEffect { to: node.clone(), node, ..none },
-                    Change::Metadata | Change::InPlace if fits => {
-                        TaskEffect { effect: Effect::InPlace, to: node.clone(), node, ..none }
-                    }
-                    _ => match reserve_for_successor(
-                        wanted,
-                        &copy,
-                        Target::HereFirst,
-                        &mut places,
-                        view.now_ms,
-                    ) {
-                        Ok(at) if at == copy.at => {
-                            TaskEffect { effect: Effect::Restart, to: node.clone(), node, ..none }
-                        }
-                        Ok(at) => TaskEffect { effect: Effect::Move, to: name(at), node, ..none },
-                        Err(obstacles) => {
-                            let obstacle = first(&obstacles);
-                            TaskEffect { effect: Effect::Move, node, obstacle, ..none }
-                        }
-                    },
+        let key = wanted.task(index);
+        let copy = cell.newest(locations, key).filter(|copy| !copy.has_ended());
+        let node = copy.map(|copy| copy.node.name.clone());
+        let mut task =
+            TaskEffect { index, effect: Effect::Create, node, to: None, obstacle: None, evicts: Vec::new() };
+        match (copy, wanted.verdict(index) == Verdict::Wanted) {
+            (None, false) => continue,
+            (None, true) => match offers.get(&key) {
+                Some(offer) => task.goes_to(offer.node, &offer.victims, view),
+                None => {
+                    task.obstacle = planned.pending.get(&key).and_then(|pending| first(&pending.obstacles))
                 }
-            }
-        });
+            },
+            (Some(_), false) => task.effect = Effect::Stop,
+            (Some(copy), true) => task.effect = task.changes(&copy, &mut now, nodes),
+        }
+        effects.push(task);
     }
+    // Several tasks may share the room of one victim.
+    let mut named = BTreeSet::new();
+    effects.iter_mut().for_each(|task| task.evicts.retain(|victim| named.insert(victim.clone())));
     effects
+}
+
+fn first(obstacles: &[Obstacle]) -> Option<String> {
+    obstacles.first().map(ToString::to_string)
+}
+
+impl TaskEffect {
+    fn goes_to(&mut self, id: NodeId, victims: &[Victim], view: &View) {
+        let Some(node) = view.nodes.get(&id) else { return };
+        self.to = Some(node.name.clone());
+        let victims = victims.iter().filter_map(|victim| node.tasks.get(&victim.key));
+        self.evicts = victims
+            .filter(|copy| !node.is_leaving(copy))
+            .map(|copy| (copy.job.clone(), copy.key.index))
+            .collect();
+    }
+
+    /// Finds what happens to a running copy.
+    fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> Effect {
+        let more = now.wanted.template(self.index).map(|task| growth(&copy.report.limit, &task.limit));
+        let more = more.map(|more| nodes.table.demand(copy.report.band, &more, 0));
+        let here = nodes
+            .table
+            .row_of(copy.id)
+            .zip(more)
+            .filter(|(row, more)| nodes.table.shortage(*row, more).is_none());
+        self.to.clone_from(&self.node);
+        match (now.wanted.change(copy.report.version, self.index), here) {
+            (Change::None, _) => Effect::None,
+            (Change::Metadata | Change::InPlace, Some((row, more))) => {
+                nodes.table.allocate(row, &more);
+                Effect::InPlace
+            }
+            _ => {
+                match reserve_for_successor(now, copy, Target::HereFirst, nodes) {
+                    Ok(place) => self.goes_to(nodes.table.rows[place.row].id, &place.victims, now.cell.view),
+                    Err(obstacles) => (self.to, self.obstacle) = (None, first(&obstacles)),
+                }
+                if self.to == self.node { Effect::Restart } else { Effect::Move }
+            }
+        }
+    }
 }

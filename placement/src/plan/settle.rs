@@ -1,29 +1,36 @@
 //! Decides what happens to existing copies, and which indexes have none.
 
-use alloc::{collections::BTreeMap, format, string::ToString, sync::Arc, vec::Vec};
+use alloc::{format, string::ToString, vec::Vec};
+use core::ops::Range;
 
 use super::{
     Pending, Plan, PlannedKeep, PlannedStop,
-    copies::{Copies, Copy, KeyCopies, Offered},
+    copies::{Cell, Copy, KeyCopies, Offered},
+    directory::Locations,
     disruption::{self, Disruptions, DownCause},
-    node_avoidance, start_first,
+    missing, node_avoidance,
+    planner::OpenJob,
+    start_first,
 };
 use crate::{
     change::Change,
     ids::{Generation, TaskKey},
-    intent::{DesiredJob, Intent, Verdict},
-    job::{Kind, Template},
+    intent::{DesiredJob, Verdict},
+    job::{Job, Kind, Template},
     ledger::Completion,
     obstacle::{Infeasible, Obstacle},
+    search::Spread,
     task::{Cause, Exit, State},
-    view::{NodeStatus, OpenUpdate, View},
+    view::{NodeStatus, OpenUpdate},
 };
 
-/// The indexes of a job, grouped by what they need next.
+/// The open indexes of a job, grouped by what they need next.
 pub(super) struct JobProgress<'a> {
     pub(super) wanted: &'a DesiredJob,
-    /// Have no copy.
-    pub(super) missing: Vec<u32>,
+    pub(super) cell: Cell<'a>,
+    pub(super) locations: &'a Locations,
+    /// Have no copy. The indexes of each range are alike.
+    pub(super) missing: Vec<Range<u32>>,
     /// Are starting, not healthy, or without a place.
     pub(super) down: Disruptions,
     /// Run an old version and can be updated in place.
@@ -38,24 +45,91 @@ pub(super) struct JobProgress<'a> {
     pub(super) stopping: Vec<Copy<'a>>,
     /// Have ended, and start again once their nodes have forgotten them.
     pub(super) ended: Vec<u32>,
+    /// Wait on their node for victims to end.
+    pub(super) preempting: Vec<Copy<'a>>,
+    /// The rows that this plan has chosen for the job.
+    pub(super) placed: Vec<usize>,
+    /// Counts those and its copies, by the labels of this version. None until it is needed.
+    pub(super) spread: Option<(&'a Job, Spread)>,
 }
 
-pub(super) fn settle<'a>(
-    intent: &'a Intent,
-    view: &View,
-    copies: &Copies<'a>,
-    plan: &mut Plan,
-) -> Vec<JobProgress<'a>> {
-    for here in copies.values() {
-        for (key, here) in here {
-            match intent.verdict(*key) {
-                Verdict::Wanted | Verdict::Unmanaged(_) => {}
-                Verdict::Unwanted(why) => end(*key, here, why, plan),
-                Verdict::Finished => end(*key, here, "its completion is recorded", plan),
-            }
+impl<'a> JobProgress<'a> {
+    pub(super) fn new(cell: Cell<'a>, wanted: &'a DesiredJob, locations: &'a Locations) -> Self {
+        JobProgress {
+            wanted,
+            cell,
+            locations,
+            missing: Vec::new(),
+            down: Disruptions::default(),
+            update: Vec::new(),
+            outdated: Vec::new(),
+            restart: Vec::new(),
+            failing: Vec::new(),
+            stopping: Vec::new(),
+            ended: Vec::new(),
+            preempting: Vec::new(),
+            placed: Vec::new(),
+            spread: None,
         }
     }
-    intent.jobs.values().map(|wanted| job(wanted, view, copies, plan)).collect()
+
+    /// The number of copies with which something has to be done.
+    fn listed(&self) -> usize {
+        let lists =
+            [&self.update, &self.outdated, &self.restart, &self.failing, &self.stopping, &self.preempting];
+        lists.iter().map(|list| list.len()).sum()
+    }
+
+    pub(super) fn needs_nodes(&self) -> bool {
+        self.listed() > 0 || !self.missing.is_empty()
+    }
+}
+
+/// Looks at the open indexes of a job name, and closes those that add nothing to the plan. None: the ledger has no such job.
+pub(super) fn settle<'a>(
+    cell: Cell<'a>,
+    wanted: Option<&'a DesiredJob>,
+    locations: &'a Locations,
+    open: &mut OpenJob,
+    plan: &mut Plan,
+) -> Option<JobProgress<'a>> {
+    let mut now = wanted.map(|wanted| JobProgress::new(cell, wanted, locations));
+    open.indexes.retain(|&index| {
+        let (of_name, commands) = (cell.copies(locations, index), plan.commands());
+        of_name.iter().for_each(|(key, here)| end_unwanted(cell, wanted, *key, here, plan));
+        let now = now.as_mut().filter(|now| now.wanted.verdict(index) == Verdict::Wanted);
+        !of_name.is_empty()
+            && (now.is_none_or(|now| settle_name(now, index, &of_name, plan)) || plan.commands() > commands)
+    });
+    let mut now = now?;
+    if let (Err(text), false) = (&now.wanted.job, now.wanted.record.stopped) {
+        let unreadable =
+            Obstacle::everywhere(Infeasible::Job(format!("its document cannot be read: {text}")));
+        plan.pending.insert(now.wanted.uid(), 0..1, Pending::because(unreadable));
+    }
+    open.missing.iter().for_each(|indexes| missing::add(&mut now, indexes, plan));
+    Some(now)
+}
+
+/// Ends what is not wanted of a key: its copies, or the gates that no open update needs.
+fn end_unwanted(
+    cell: Cell<'_>,
+    of_name: Option<&DesiredJob>,
+    key: TaskKey,
+    here: &KeyCopies<'_>,
+    plan: &mut Plan,
+) {
+    let wanted = of_name.filter(|wanted| wanted.uid() == key.uid);
+    match wanted.map_or_else(|| cell.intent.verdict(key), |wanted| wanted.verdict(key.index)) {
+        Verdict::Wanted | Verdict::Unmanaged(_) => {}
+        Verdict::Unwanted(why) => end(key, here, why, plan),
+        Verdict::Finished => end(key, here, "its completion is recorded", plan),
+    }
+    for copy in here.copies.iter().filter(|copy| copy.is_connected() && copy.report.gate.is_some()) {
+        if !wanted.is_some_and(|wanted| wanted.is_judged(copy.report.version)) {
+            plan.ended_gates.push((copy.id, key, copy.report.generation));
+        }
+    }
 }
 
 /// Stops running copies, withdraws offers and deletes records of ended copies. Records of successes are deleted only
@@ -89,55 +163,34 @@ fn forget(copy: &Copy<'_>, plan: &mut Plan) {
     }
 }
 
-fn job<'a>(wanted: &'a DesiredJob, view: &View, copies: &Copies<'a>, plan: &mut Plan) -> JobProgress<'a> {
-    let mut now = JobProgress {
-        wanted,
-        missing: Vec::new(),
-        down: Disruptions::default(),
-        update: Vec::new(),
-        outdated: Vec::new(),
-        restart: Vec::new(),
-        failing: Vec::new(),
-        stopping: Vec::new(),
-        ended: Vec::new(),
-    };
-    if let (Err(text), false) = (&wanted.job, wanted.record.stopped) {
-        let text = format!("its document cannot be read: {text}");
-        plan.pending.insert(wanted.task(0), waits(Obstacle::everywhere(Infeasible::Job(text))));
-    }
-    let none = BTreeMap::new();
-    for index in wanted.indexes() {
-        let key = wanted.task(index);
-        let of_name = copies.get(&(&wanted.key, index)).unwrap_or(&none);
-        if let Some(here) = of_name.get(&key) {
-            let waits = settle_index(&mut now, key, here, view, plan);
-            plan.pending.extend(waits.map(|p| (key, p)));
-        } else if !of_name.is_empty() {
+/// Handles a wanted index of which something exists. Returns whether it stays open.
+fn settle_name<'a>(
+    now: &mut JobProgress<'a>,
+    index: u32,
+    of_name: &[(TaskKey, KeyCopies<'a>)],
+    plan: &mut Plan,
+) -> bool {
+    let (key, listed) = (now.wanted.task(index), now.listed());
+    let pending = match of_name.iter().find(|(other, _)| *other == key) {
+        Some((_, here)) => settle_index(now, key, here, plan),
+        None => {
             // An older job of this name still has this index (PROTOCOL 2).
             let nodes = of_name
-                .values()
-                .flat_map(|h| h.copies.iter().map(|c| c.node).chain(h.offers.iter().map(|o| o.node)));
-            let nodes = nodes.map(|n| n.name.clone()).collect();
-            plan.pending.insert(key, waits(Obstacle { reason: Infeasible::OlderJob, nodes }));
-        } else if view.completing.contains(&key) {
-            // Its record may be deleted already. The proposed completion may still be applied.
-            plan.pending.insert(key, waits(Obstacle::everywhere(Infeasible::RecordingCompletion)));
-        } else if wanted.record.queued {
-            let job = wanted.job.as_ref().ok().and_then(|job| job.after.first()).cloned().unwrap_or_default();
-            plan.pending.insert(key, waits(Obstacle::everywhere(Infeasible::After { job })));
-        } else if wanted.is_untried(index) && !view.moving.contains_key(&key) {
-            // Its node was lost, maybe because of the new version.
-            now.down.add(index, DownCause::Ordered);
-            plan.pending.insert(key, waits(Obstacle::everywhere(Infeasible::Untried)));
-        } else {
-            now.missing.push(index);
+                .iter()
+                .flat_map(|(_, h)| h.copies.iter().map(|c| c.node).chain(h.offers.iter().map(|o| o.node)));
+            Some(Obstacle::on_many(
+                Infeasible::OlderJob,
+                nodes.clone().map(|n| n.name.as_str()),
+                nodes.count(),
+            ))
         }
+    };
+    if let Some(obstacle) = pending {
+        plan.pending.insert(key.uid, index..index + 1, Pending::because(obstacle));
+        return true;
     }
-    now
-}
-
-fn waits(obstacle: Obstacle) -> Pending {
-    Pending { unknown: false, obstacles: Arc::new(Vec::from([obstacle])) }
+    let has_ended = of_name.iter().any(|(_, here)| here.copies.iter().any(Copy::has_ended));
+    has_ended || of_name.len() > 1 || now.down.contains(index) || now.listed() > listed
 }
 
 /// Handles an index that should run and has copies or offers. Returns why it is pending, if it is.
@@ -145,14 +198,13 @@ fn settle_index<'a>(
     now: &mut JobProgress<'a>,
     key: TaskKey,
     here: &KeyCopies<'a>,
-    view: &View,
     plan: &mut Plan,
-) -> Option<Pending> {
+) -> Option<Obstacle> {
     let batch = now.wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Batch);
     if batch && let Some(success) = here.copies.iter().find(|c| c.report.state == State::Succeeded) {
         // A success is final (PROTOCOL 24). It is committed only when nothing else of this key is left (26).
         end_others(key, here, None, "it has succeeded", plan);
-        complete(key, here, success, true, view, plan);
+        complete(key, here, success, true, now.cell, plan);
         return None;
     }
     let newest_copy = here.copies.iter().max_by_key(|c| c.report.generation);
@@ -167,17 +219,19 @@ fn settle_index<'a>(
     }
     let newest_offer = here.offers.iter().max_by_key(|o| o.offer.generation);
     let newest = newest_copy.map(|c| c.report.generation).max(newest_offer.map(|o| o.offer.generation))?;
-    end_others(key, here, Some(newest), &format!("replaced by generation {newest}"), plan);
+    if here.copies.len() + here.offers.len() > 1 {
+        end_others(key, here, Some(newest), &format!("replaced by generation {newest}"), plan);
+    }
 
     let copy = match newest_copy {
         Some(copy) if copy.report.generation == newest => copy,
         _ => {
             now.down.add(key.index, DownCause::Ordered);
             let offer = here.offers.iter().find(|o| o.offer.generation == newest)?;
-            return Some(waits(Obstacle::on(Infeasible::Offered, &offer.node.name)));
+            return Some(Obstacle::on(Infeasible::Offered, &offer.node.name));
         }
     };
-    settle_copy(now, key, here, copy, view, plan)
+    settle_copy(now, key, here, copy, plan)
 }
 
 /// Handles the newest copy of an index. Returns why the index is pending, if it is.
@@ -186,9 +240,8 @@ fn settle_copy<'a>(
     key: TaskKey,
     here: &KeyCopies<'a>,
     copy: &Copy<'a>,
-    view: &View,
     plan: &mut Plan,
-) -> Option<Pending> {
+) -> Option<Obstacle> {
     let batch = now.wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Batch);
     let newest = copy.report.generation;
     let mut change = now.wanted.change(copy.report.version, key.index);
@@ -197,15 +250,6 @@ fn settle_copy<'a>(
     if is_kept {
         change = Change::None;
     }
-    let wanted_version = now.wanted.version(key.index);
-    let restart_at = now.wanted.restart_at(key.index);
-    let refused = copy.node.needs_restart(key, wanted_version, restart_at);
-    let cannot_update = refused.is_some();
-    // Nothing ends for a version that has failed.
-    let has_failed = refused.is_some_and(|refused| refused.failed) && now.wanted.is_tried(wanted_version);
-    let outdated = change == Change::Restart || change == Change::InPlace && cannot_update && !has_failed;
-    // Whether an outdated version has health checks is not known here.
-    let checked = !outdated && now.wanted.template(key.index).is_some_and(Template::is_checked);
     if let Some(next) = start_first::on_trial(copy)
         && !copy.has_ended()
         && !copy.is_stopping()
@@ -226,7 +270,7 @@ fn settle_copy<'a>(
         if is_known && !now.wanted.is_untried(key.index) {
             stop(copy, "its machine went down soon after the new version had started", plan);
         }
-        return Some(waits(Obstacle::on(Infeasible::Untried, &copy.node.name)));
+        return Some(Obstacle::on(Infeasible::Untried, &copy.node.name));
     }
     if copy.report.replaces.is_some() {
         // Its predecessor has not ended yet.
@@ -240,7 +284,7 @@ fn settle_copy<'a>(
             // With other limits it may succeed.
             && change < Change::InPlace;
         if failed_for_good {
-            complete(key, here, copy, false, view, plan);
+            complete(key, here, copy, false, now.cell, plan);
             return None;
         }
         forget(copy, plan);
@@ -249,9 +293,41 @@ fn settle_copy<'a>(
         now.down.add(key.index, DownCause::Ordered);
         match copy.has_ended() {
             true => now.ended.push(key.index),
+            // A victim has no claim to a place.
+            false if copy.report.preempted_by.is_some() => {}
             false => now.stopping.push(*copy),
         }
-        return Some(waits(Obstacle::on(Infeasible::StoppingCopy { generation: newest }, &copy.node.name)));
+        return Some(Obstacle::on(Infeasible::StoppingCopy { generation: newest }, &copy.node.name));
+    }
+    if copy.node.is_named(copy.report) {
+        now.down.add(key.index, DownCause::Ordered);
+    } else {
+        settle_staying(now, here, copy, (change, is_kept), plan);
+    }
+    None
+}
+
+/// Handles the newest copy of an index, which was not told to end. `is_kept`: it stays in another version for now.
+fn settle_staying<'a>(
+    now: &mut JobProgress<'a>,
+    here: &KeyCopies<'a>,
+    copy: &Copy<'a>,
+    (change, is_kept): (Change, bool),
+    plan: &mut Plan,
+) {
+    let batch = now.wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Batch);
+    let (key, newest) = (copy.report.key, copy.report.generation);
+    let wanted_version = now.wanted.version(key.index);
+    let restart_at = now.wanted.restart_at(key.index);
+    let refused = copy.node.needs_restart(key, wanted_version, restart_at);
+    let cannot_update = refused.is_some();
+    // Nothing ends for a version that has failed.
+    let has_failed = refused.is_some_and(|refused| refused.failed) && now.wanted.is_tried(wanted_version);
+    let outdated = change == Change::Restart || change == Change::InPlace && cannot_update && !has_failed;
+    // Whether an outdated version has health checks is not known here.
+    let checked = !outdated && now.wanted.template(key.index).is_some_and(Template::is_checked);
+    if !copy.report.waits_for.is_empty() && copy.is_connected() && !copy.node.draining {
+        now.preempting.push(*copy);
     }
     let only = here.copies.iter().filter(|c| !c.has_ended()).count() + here.offers.len() == 1;
     // A service restarts without a `Keep`, unless its node's data directory was restored from a backup (PROTOCOL 22).
@@ -261,7 +337,7 @@ fn settle_copy<'a>(
     if waits_for_keep
         && only
         && copy.is_connected()
-        && view.all_reported()
+        && now.cell.all_reported()
         && copy.node.sent_keeps.get(&key) != Some(&newest)
     {
         // PROTOCOL 23: for the only copy. Whether it is the only one is not known before all nodes have reported.
@@ -273,14 +349,14 @@ fn settle_copy<'a>(
     let replaced = outdated || copy.node.draining;
     let settled = if replaced || is_kept { copy.serves() } else { copy.is_settled(checked) };
     if !settled || restarting {
-        now.down.add(key.index, disruption::cause(copy, replaced, now.wanted, view));
+        now.down.add(key.index, disruption::cause(copy, replaced, now.wanted, now.cell.view));
     }
     if replaced {
         // While another copy ends, a successor beside this one would be the third.
         if only {
             now.outdated.push(*copy);
         }
-        return None;
+        return;
     }
     let sent = |a: &OpenUpdate| a.generation == newest && a.version == wanted_version;
     let update = change != Change::None && !cannot_update;
@@ -292,7 +368,6 @@ fn settle_copy<'a>(
     } else if !update && !copy.is_settled(checked) && node_avoidance::is_unwanted(copy, now.wanted) {
         now.failing.push(*copy);
     }
-    None
 }
 
 /// Stops everything of the key except for the generation that stays.
@@ -316,11 +391,11 @@ fn complete(
     here: &KeyCopies<'_>,
     copy: &Copy<'_>,
     success: bool,
-    view: &View,
+    cell: Cell<'_>,
     plan: &mut Plan,
 ) {
     let alone = here.offers.is_empty() && here.copies.iter().all(|c| c.has_ended());
-    if alone && view.all_reported() && !view.completing.contains(&key) {
+    if alone && cell.all_reported() && !cell.view.completing.contains(&key) {
         let exit =
             copy.report.exit.clone().unwrap_or(Exit { code: None, signal: None, cause: Cause::Exited });
         let restart_at = copy.report.restart_at;

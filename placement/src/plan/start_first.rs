@@ -1,15 +1,16 @@
 //! Start first: the successor of a copy runs beside it, on the same node, and takes over once it is ready (docs/protocol.md, Start
 //! first). So a bad version takes nothing down, and a job of one task loses no request.
 
-use alloc::boxed::Box;
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use super::{PlannedOffer, copies::Copy};
 use crate::{
-    feasible::CandidateNode,
+    feasible::satisfies,
     intent::DesiredJob,
     job::{Job, Kind, Template, container::Source, expand::variables},
     ledger::UpdateState,
     obstacle::{Infeasible, Obstacle},
+    table::Table,
     task::{State, Successor},
 };
 
@@ -37,12 +38,7 @@ pub(super) fn may_restart(wanted: &DesiredJob) -> bool {
 }
 
 /// Decides how to replace a copy, and allocates the resources of a successor that runs beside it.
-pub(super) fn start(
-    wanted: &DesiredJob,
-    copy: &Copy<'_>,
-    candidates: &mut [CandidateNode<'_>],
-    now_ms: u64,
-) -> Start {
+pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now_ms: u64) -> Start {
     let (key, report) = (copy.report.key, copy.report);
     let (Ok(settings), Ok(job), Ok(spec)) = (&wanted.job, wanted.job_of(key.index), wanted.spec(key.index))
     else {
@@ -60,16 +56,29 @@ pub(super) fn start(
     if let Some(refusal) = copy.node.refusal(key, version, spec.restart_at, now_ms) {
         return Start::Later(Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &copy.node.name));
     }
-    let place = &mut candidates[copy.at];
-    if place.is_open(job) && place.fits(job.band, task) {
-        place.allocate(job.band, task);
+    let Some(row) = table.row_of(copy.id) else { return Start::StopFirst };
+    let demand = table.demand(job.band, &task.limit, task.ports.len());
+    let is_open = table.rows[row].unavailable[demand.side].is_none()
+        && job.require.iter().all(|constraint| satisfies(constraint, copy.node.label(&constraint.label)));
+    let shortage = table.shortage(row, &demand);
+    if is_open && shortage.is_none() {
+        table.allocate(row, &demand);
         let beside = Some(report.generation);
-        let offer = PlannedOffer { node: copy.id, key, version, spec, remark: None, beside };
+        let offer = PlannedOffer {
+            node: copy.id,
+            key,
+            version,
+            spec: Arc::new(spec),
+            remark: None,
+            beside,
+            victims: Vec::new(),
+            alternatives: None,
+        };
         return Start::Beside(Box::new(offer));
     }
     // A copy that serves does not end for a version that has failed beside it.
     let has_failed = report.successor.as_ref().is_some_and(|next| next.version == version);
-    match place.shortages(job.band, task).into_iter().next() {
+    match shortage {
         Some(shortage) if chosen == Some(true) || has_failed => {
             Start::Later(Obstacle::on(shortage, &copy.node.name))
         }

@@ -7,22 +7,16 @@ use core::cmp::Reverse;
 use super::{Plan, PlannedUpdate, settle::JobProgress};
 use crate::{
     change::growth,
-    feasible::CandidateNode,
     obstacle::{Infeasible, Obstacle},
-    view::View,
+    table::Table,
 };
 
-pub(super) fn update_in_place(
-    jobs: &mut [JobProgress<'_>],
-    view: &View,
-    candidates: &mut [CandidateNode<'_>],
-    plan: &mut Plan,
-) {
+pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, plan: &mut Plan) {
     // Order for the remaining capacity of a node: by priority, then by job and index.
     let mut queue = Vec::new();
     for (at, now) in jobs.iter_mut().enumerate() {
         // PROTOCOL 11: the reported copy may have been replaced by one on a node that has not reported yet.
-        let may = view.all_reported() || !view.older_jobs.contains(&now.wanted.key);
+        let may = now.cell.knows_copies(now.wanted);
         let priority = now.wanted.job.as_ref().map_or(0, |job| job.priority);
         let copies = core::mem::take(&mut now.update).into_iter().filter(|copy| may && copy.is_connected());
         queue.extend(copies.map(|copy| (Reverse(priority), at, copy.report.key.index, copy)));
@@ -30,7 +24,8 @@ pub(super) fn update_in_place(
     queue.sort_unstable_by_key(|(priority, at, index, _)| (*priority, *at, *index));
 
     for (_, at, index, copy) in queue {
-        let wanted = jobs[at].wanted;
+        let (wanted, view) = (jobs[at].wanted, jobs[at].cell.view);
+        let Some(row) = table.row_of(copy.id) else { continue };
         let (key, version) = (copy.report.key, wanted.version(index));
         let spec = match wanted.spec(index) {
             Ok(spec) => spec,
@@ -40,8 +35,8 @@ pub(super) fn update_in_place(
             }
         };
         let more = growth(&copy.report.limit, &spec.limit);
-        let band = copy.report.band;
-        if candidates[copy.at].free.first_shortage(band, &more).is_some() {
+        let demand = table.demand(copy.report.band, &more, 0);
+        if table.shortage(row, &demand).is_some() {
             jobs[at].outdated.push(copy);
             continue;
         }
@@ -50,7 +45,7 @@ pub(super) fn update_in_place(
             plan.blocked.insert(key, Arc::new(Vec::from([obstacle])));
             continue;
         }
-        candidates[copy.at].free.allocate(band, &more);
+        table.allocate(row, &demand);
         let generation = copy.report.generation;
         plan.updates.push(PlannedUpdate { node: copy.id, key, generation, version, spec, added: more });
     }

@@ -12,13 +12,15 @@ use alloc::{
 
 use super::{
     Plan, PlannedStep,
-    copies::{Copies, Copy},
+    copies::{Cell, Copy},
+    directory::Locations,
+    settle::JobProgress,
     start_first,
 };
 use crate::{
     change::Change,
     ids::{Generation, JobKey, NodeId, TaskKey},
-    intent::{DesiredJob, Intent},
+    intent::{DesiredJob, Intent, Verdict},
     job::{Job, Kind, quantity::format_duration, update::Stage},
     ledger::{Update, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
@@ -52,30 +54,46 @@ enum Next {
     Nothing,
 }
 
-pub(super) fn update_steps(intent: &Intent, view: &View, copies: &Copies<'_>, plan: &mut Plan) {
+/// Whether the job may need a step although none of its tasks has changed.
+pub(super) fn has_steps(intent: &Intent, wanted: &DesiredJob) -> bool {
+    let record = &wanted.record;
+    let is_unproven =
+        !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Service && job.count > 0);
+    intent.level >= UPDATE_LEVEL
+        && !record.stopped
+        && (record.queued || record.open_update().is_some() || is_unproven)
+}
+
+pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut Plan) {
     // Until all nodes have reported, tasks seem to be missing.
-    if intent.level < UPDATE_LEVEL || !view.all_reported() {
+    if !cell.all_reported() {
         return;
     }
-    for wanted in intent.jobs.values().filter(|wanted| !wanted.record.stopped) {
+    let view = cell.view;
+    for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(cell.intent, now.wanted))
+    {
         let Ok(job) = &wanted.job else { continue };
         let update = wanted.record.open_update();
         let queued = update.filter(|update| update.state == UpdateState::Queued);
         if wanted.record.queued || queued.is_some() {
-            if job.after.iter().all(|name| is_ready(intent, &wanted.key, name, copies)) {
+            if job.after.iter().all(|name| is_ready(cell, &wanted.key, name)) {
                 let (id, seq) = queued.map_or((0, 0), |update| (update.id, update.seq));
                 propose(wanted, (id, seq), UpdateStep::Begin, view, plan);
             }
             continue;
         }
-        if job.kind != Kind::Service || update.is_none() && wanted.passed {
+        if job.kind != Kind::Service {
             continue;
         }
-        let seen: Vec<Seen<'_>> = wanted.indexes().map(|index| look(wanted, index, copies)).collect();
+        let look = |index| look(cell, wanted, locations, index);
+        let mut present = locations.keys().map(|(index, ..)| *index);
         let (id, seq, next) = match update {
-            Some(update) => (update.id, update.seq, next_step(wanted, job, update, &seen, view, plan)),
+            Some(update) => {
+                let seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
+                (update.id, update.seq, next_step(wanted, job, update, &seen, cell, plan))
+            }
             // Not only after the whole watch: a user who corrects a version soon after its start may go back to it, too.
-            None if seen.iter().any(|task| task.is_ready) => {
+            None if present.any(|index| wanted.verdict(index) == Verdict::Wanted && look(index).is_ready) => {
                 let version = wanted.record.version;
                 (0, 0, Next::Step(UpdateStep::Passed { version }))
             }
@@ -83,19 +101,8 @@ pub(super) fn update_steps(intent: &Intent, view: &View, copies: &Copies<'_>, pl
         };
         match next {
             Next::Step(step) => propose(wanted, (id, seq), step, view, plan),
-            Next::At(ms) => plan.wake_ms = Some(plan.wake_ms.map_or(ms, |other| other.min(ms))),
+            Next::At(ms) => plan.wake_at(ms),
             Next::Nothing => {}
-        }
-    }
-}
-
-/// Tells nodes to read no metrics any more of tasks that no open update judges.
-pub(super) fn end_gates(intent: &Intent, view: &View, plan: &mut Plan) {
-    for (id, node) in view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
-        for report in node.tasks.values().filter(|report| report.gate.is_some()) {
-            if !intent.by_uid(report.key.uid).is_some_and(|wanted| wanted.is_judged(report.version)) {
-                plan.ended_gates.push((*id, report.key, report.generation));
-            }
         }
     }
 }
@@ -109,9 +116,9 @@ fn propose(wanted: &DesiredJob, (update, seq): (u64, u32), step: UpdateStep, vie
 }
 
 /// Whether a job that others start after is ready: a service runs completely in its version, a batch job has succeeded.
-fn is_ready(intent: &Intent, waiting: &JobKey, name: &str, copies: &Copies<'_>) -> bool {
+fn is_ready(cell: Cell<'_>, waiting: &JobKey, name: &str) -> bool {
     let key = JobKey { owner: waiting.owner.clone(), name: name.into() };
-    let Some(other) = intent.jobs.get(&key) else { return false };
+    let Some(other) = cell.intent.jobs.get(&key) else { return false };
     let Ok(job) = &other.job else { return false };
     if job.kind == Kind::Batch {
         return (0..job.count).all(|index| other.record.has_succeeded(index));
@@ -119,12 +126,12 @@ fn is_ready(intent: &Intent, waiting: &JobKey, name: &str, copies: &Copies<'_>) 
     let is_empty = other.indexes().next().is_none();
     let settled =
         !other.record.stopped && !other.record.queued && (is_empty || other.record.open_update().is_none());
-    settled && other.indexes().all(|index| look(other, index, copies).is_ready)
+    let locations = cell.directory.locations(&key);
+    settled && other.indexes().all(|index| look(cell, other, locations, index).is_ready)
 }
 
-fn look<'a>(wanted: &DesiredJob, index: u32, copies: &Copies<'a>) -> Seen<'a> {
-    let here = copies.get(&(&wanted.key, index)).and_then(|here| here.get(&wanted.task(index)));
-    let newest = here.and_then(|here| here.copies.iter().max_by_key(|copy| copy.report.generation)).copied();
+fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u32) -> Seen<'a> {
+    let newest = cell.newest(locations, wanted.task(index));
     let is_lost =
         |copy: &Copy<'_>| copy.report.machine_lost && wanted.knows_loss(copy.id, copy.report).is_some();
     let copy = newest.filter(|copy| !copy.has_ended() && !copy.is_stopping() && !is_lost(copy));
@@ -159,26 +166,27 @@ fn next_step(
     job: &Job,
     update: &Update,
     seen: &[Seen<'_>],
-    view: &View,
+    cell: Cell<'_>,
     plan: &Plan,
 ) -> Next {
     // A job that was scaled to 0 goes on once it has tasks again: until then nothing can be tried.
     if update.state != UpdateState::Moving || seen.is_empty() {
         return Next::Nothing;
     }
+    let view = cell.view;
     let give_up = |index: Option<u32>, reason: String| {
         Next::Step(match job.update.rollback {
             true => UpdateStep::GoBack { reason, index },
             false => UpdateStep::Halt { reason, index },
         })
     };
-    let failed = failed_tasks(wanted, job, update, seen, view);
+    let failed = failed_tasks(wanted, job, update, seen, cell);
     if failed.len() > job.update.failures as usize
         && let Some((index, reason)) = failed.iter().next()
     {
         return give_up(Some(*index), reason.clone());
     }
-    let lost = lost_nodes(wanted, update, view);
+    let lost = lost_nodes(wanted, update, cell);
     if !lost.is_empty() {
         return Next::Step(UpdateStep::LostNodes { nodes: lost });
     }
@@ -221,9 +229,9 @@ fn next_step(
 
 /// The nodes that were lost while a copy of the new version was in its watch there, and are not in the ledger yet. A node that
 /// has returned says so itself.
-fn lost_nodes(wanted: &DesiredJob, update: &Update, view: &View) -> BTreeMap<NodeId, Generation> {
+fn lost_nodes(wanted: &DesiredJob, update: &Update, cell: Cell<'_>) -> BTreeMap<NodeId, Generation> {
     let lost_copy = |node: &NodeView, key: &TaskKey, report: &Report| {
-        if key.uid != wanted.uid() || wanted.update_change(key.index) != Some(Change::Restart) {
+        if wanted.update_change(key.index) != Some(Change::Restart) {
             return None;
         }
         let is_gone = node.status == NodeStatus::Gone;
@@ -233,11 +241,14 @@ fn lost_nodes(wanted: &DesiredJob, update: &Update, view: &View) -> BTreeMap<Nod
         let lost = report.version == update.to && (in_watch || report.machine_lost);
         next.or(lost.then_some(report.generation))
     };
-    let of_node = |(id, node): (&NodeId, &NodeView)| {
-        let newest = node.tasks.iter().filter_map(|(key, report)| lost_copy(node, key, report)).max()?;
+    let of_node = |id: &NodeId| {
+        let node = cell.view.nodes.get(id)?;
+        let copies = node.tasks.range(wanted.task(0)..=wanted.task(u32::MAX));
+        let newest = copies.filter_map(|(key, report)| lost_copy(node, key, report)).max()?;
         (!update.knows_loss(*id, newest)).then_some((*id, newest))
     };
-    view.nodes.iter().filter_map(of_node).collect()
+    let present = cell.directory.locations(&wanted.key).keys().map(|(.., id)| id);
+    present.chain(&cell.directory.gone).collect::<BTreeSet<_>>().into_iter().filter_map(of_node).collect()
 }
 
 /// Goes on within the stage, or to the next one. None: it waits for tasks.
@@ -332,7 +343,7 @@ fn failed_tasks(
     job: &Job,
     update: &Update,
     seen: &[Seen<'_>],
-    view: &View,
+    cell: Cell<'_>,
 ) -> BTreeMap<u32, String> {
     let failed = |task: &Seen<'_>| -> Option<String> {
         let (key, name) = (wanted.task(task.index), &wanted.key.name);
@@ -343,8 +354,8 @@ fn failed_tasks(
         let (restart_at, retries) = (wanted.restart_at(task.index), job.update.retries);
         let is_new = |version, restarted| version == update.to && restarted >= restart_at;
         // The task may have moved since.
-        let records =
-            view.nodes.values().filter_map(|node| node.info.as_ref()).flat_map(|info| &info.failures);
+        let nodes = cell.directory.failures.get(key.uid).filter_map(|id| cell.view.nodes.get(&id));
+        let records = nodes.filter_map(|node| node.info.as_ref()).flat_map(|info| &info.failures);
         let mut records = records.filter(|record| {
             record.key == key && is_new(record.version, record.restart_at) && !record.reclaimed
         });

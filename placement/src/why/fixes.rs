@@ -22,7 +22,7 @@ use crate::{
     obstacle::{Infeasible, format_amount},
     plan::{Plan, is_current, plan},
     resources::{MEMORY, Resources},
-    view::{OpenOffer, View},
+    view::View,
 };
 
 /// How many other jobs are tried, and how many are suggested.
@@ -76,7 +76,7 @@ impl<'a> Question<'a> {
         let mut question = Question { intent, view, wanted, name, index, whole, now, waiting: Vec::new() };
         let Some(index) = index else { return question };
         let of_job = wanted.task(0)..=wanted.task(u32::MAX);
-        let keys = now.pending.range(of_job.clone()).map(|(key, _)| *key);
+        let keys = now.pending.of_job(wanted.uid()).map(|(key, _)| key);
         let keys: BTreeSet<TaskKey> = keys.chain(now.blocked.range(of_job).map(|(key, _)| *key)).collect();
         let waits = |key: &TaskKey| question.is_alike(index, key.index) && is_hindered(now, *key);
         question.waiting = keys.into_iter().filter(waits).collect();
@@ -354,17 +354,7 @@ fn carried_out(view: &View, plan: &Plan) -> View {
     }
     for offer in &plan.offers {
         let Some(node) = view.nodes.get_mut(&offer.node) else { continue };
-        let open = OpenOffer {
-            beside: offer.beside,
-            job: offer.spec.job.clone(),
-            generation: Generation::default(),
-            version: offer.version,
-            band: offer.spec.band,
-            restart_at: offer.spec.restart_at,
-            limit: offer.spec.limit.clone(),
-            ports: offer.spec.ports.len() as u32,
-        };
-        node.offers.insert(offer.key, open);
+        node.offers.insert(offer.key, offer.open(Generation::default()));
     }
     view
 }

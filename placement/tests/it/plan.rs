@@ -204,10 +204,8 @@ fn with_equal_fit_the_node_that_holds_the_image_comes_first() {
         assert_eq!(world.spread("me", "web", "node").len(), 3);
     }
     world.node(1).info.as_mut().unwrap().images.insert(DIGEST.into());
-    world
-        .submit("you", "big", json!({"require": ["node=n2"], "task.cpu": 2, "task.memory": "2GiB"}))
-        .settle();
-    world.submit("me", "web", json!({})).settle();
+    world.submit("you", "big", json!({"require": ["node=n2"], "task.cpu": 2})).settle();
+    world.submit("me", "web", json!({"task.memory": "1GiB"})).settle();
     assert_eq!(world.at("me", "web"), [(0, 2)]);
 }
 

@@ -15,7 +15,7 @@ fn an_old_name_waits_for_every_member_and_a_new_one_does_not() {
     world.node(3).status = NodeStatus::NotReported;
     let plan = world.plan();
     assert_eq!(plan.offers.iter().map(|o| o.spec.job.name.as_str()).collect::<Vec<_>>(), ["new"]);
-    let waits = &plan.pending[&world.key("me", "old", 0)];
+    let waits = plan.pending.get(&world.key("me", "old", 0)).unwrap();
     assert!(waits.unknown);
     let text = "it may be running on n3, which has not reported to the new placer yet";
     assert_eq!(waits.obstacles[0].text(), text);

@@ -58,7 +58,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         job: job.clone(),
         kind: spec.as_ref().map_or(placement::job::Kind::Service, |s| s.kind),
         band: spec.as_ref().map_or(placement::job::Band::Batch, |s| s.band),
-        priority: 150,
+        priority: spec.as_ref().map_or(150, |s| s.priority),
         generation: world.generation(generation),
         version: wanted.by_uid(key.uid).map_or(Version::default(), |w| w.record.version),
         state,
@@ -225,6 +225,7 @@ impl World {
             limit,
             ports: 0,
             beside: None,
+            victims: Vec::new(),
         };
         self.node(node).offers.insert(key, offer);
     }
@@ -253,6 +254,7 @@ impl World {
             count(node);
         }
         for offer in &plan.offers {
+            offer.victims.iter().for_each(|victim| self.end(offer.node, victim.key));
             self.view.moving.remove(&offer.key);
             self.seq += 1;
             let mut new = report(self, offer.key, &offer.spec.job, self.seq, State::Running);

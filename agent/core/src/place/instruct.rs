@@ -1,12 +1,14 @@
 //! Carries out a plan. Each command is recorded in the view when it is sent, so that the next plan does not repeat it.
 
+use std::sync::Arc;
+
 use placement::{
     ids::{Generation, NodeId, TaskKey},
     intent::Verdict,
     ledger::Command,
     plan::{Plan, PlannedOffer, PlannedRestart, PlannedStep, PlannedStop, PlannedUpdate, plan},
     time::Now,
-    view::{NodeStatus, NodeView, OpenOffer, OpenUpdate, SentStep},
+    view::{NodeStatus, NodeView, OpenUpdate, SentStep},
 };
 use wire::{Offer, PlacerCommand, ToAgent};
 
@@ -17,7 +19,10 @@ impl Active {
     pub(super) fn replan(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
         self.repeat_stops(actions);
         for _ in 0..4 {
-            self.plan = plan(&self.intent, &self.view);
+            self.plan = self.planner.plan(&self.intent, &self.view);
+            if self.config.checks_plans {
+                assert_eq!(self.plan, plan(&self.intent, &self.view), "the planner has missed a change");
+            }
             if self.plan.is_empty() {
                 break;
             }
@@ -116,39 +121,20 @@ impl Active {
 
     fn send_offer(&mut self, planned: PlannedOffer, now: Now, actions: &mut Vec<PlacerAction>) {
         let generation = self.next_generation();
-        let open = OpenOffer {
-            beside: planned.beside,
-            job: planned.spec.job.clone(),
-            generation,
-            version: planned.version,
-            band: planned.spec.band,
-            restart_at: planned.spec.restart_at,
-            limit: planned.spec.limit.clone(),
-            ports: planned.spec.ports.len() as u32,
-        };
+        let open = planned.open(generation);
         self.update_view(planned.node, |node| {
             node.offers.insert(planned.key, open);
         });
         if let Some(link) = self.links.get_mut(&planned.node) {
             link.offered_ms.get_or_insert(now.mono_ms);
         }
-        let (version, remark) = (planned.version, planned.remark);
         let profile = self.profile_for(&planned.spec.job, now).map(Box::new);
         let moved = self.moved(planned.key, planned.node);
-        let (key, spec, beside) = (planned.key, planned.spec, planned.beside);
-        let offer = Offer {
-            key,
-            generation,
-            version,
-            spec,
-            remark,
-            moved,
-            beside,
-            profile,
-            victims: Vec::new(),
-            alternatives: None,
-        };
-        self.send(planned.node, PlacerCommand::Offer(Box::new(offer)), actions);
+        let PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives } = planned;
+        let spec = Arc::unwrap_or_clone(spec);
+        let offer =
+            Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives };
+        self.send(node, PlacerCommand::Offer(Box::new(offer)), actions);
     }
 
     /// From where a task moves to this node, and why. None if it was nowhere else before.
@@ -170,7 +156,8 @@ impl Active {
     /// Repeats in each new session the stops that no report has confirmed (PROTOCOL 16).
     fn repeat_stops(&mut self, actions: &mut Vec<PlacerAction>) {
         let mut again = Vec::new();
-        for (id, node) in self.view.nodes.iter().filter(|(_, n)| n.status == NodeStatus::Live) {
+        let watched = self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id));
+        for (id, node) in watched.filter(|(_, n)| n.status == NodeStatus::Live) {
             for (key, generation) in &node.stops {
                 if self.sent_stops.insert((*id, *key)) {
                     again.push((*id, *key, *generation));
@@ -193,6 +180,7 @@ impl Active {
     fn update_view(&mut self, id: NodeId, f: impl FnOnce(&mut NodeView)) {
         if let Some(node) = self.view.nodes.get_mut(&id) {
             f(node);
+            self.node_changed(id);
         }
     }
 

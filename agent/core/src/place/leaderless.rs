@@ -2,13 +2,7 @@
 
 use std::sync::Arc;
 
-use placement::{
-    ids::Activation,
-    ledger::Ledger,
-    plan::{Plan, plan},
-    time::Now,
-    view::NodeStatus,
-};
+use placement::{ids::Activation, ledger::Ledger, plan::Plan, time::Now, view::NodeStatus};
 use wire::peer_request::NodeSnapshot;
 
 use super::{Active, PlacerConfig, PlacerCore};
@@ -47,7 +41,7 @@ impl PlacerCore {
             node.info = Some(part.node);
         }
         active.view.now_ms = now.mono_ms;
-        let planned = plan(&active.intent, &active.view);
+        let planned = active.planner.plan(&active.intent, &active.view);
         // The plan is not carried out. Only its reasons for pending tasks are shown.
         active.plan = Plan { pending: planned.pending, blocked: planned.blocked, ..Plan::default() };
         PlacerCore { config: PlacerConfig::default(), active: Some(active) }

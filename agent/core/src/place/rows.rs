@@ -188,7 +188,8 @@ impl Active {
 
     /// The node on which it failed before it was moved to this one.
     fn came_from(&self, here: NodeId, report: &Report) -> Option<String> {
-        let others = self.view.nodes.iter().filter(|(id, _)| **id != here).map(|(_, node)| node);
+        let others = self.planner.nodes_with_failures(report.key.uid).filter(|id| *id != here);
+        let others = others.filter_map(|id| self.view.nodes.get(&id));
         let failed = others.flat_map(|node| {
             let bad = node.info.iter().flat_map(|info| &info.failures);
             let is_current = |bad: &&FailureRecord| {

@@ -18,6 +18,9 @@ use wire::{
 use super::{Active, PlacerAction};
 use crate::services::{ServiceList, endpoint};
 
+/// Collecting the list reads all tasks. After that it pauses for a millisecond for each so many of them.
+const TASKS_PER_MS: usize = 200;
+
 /// The list, as the nodes have it.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
@@ -50,15 +53,17 @@ impl Active {
             let newest = self.collect_services(now);
             let mut changes = self.services.list.update(newest);
             changes.lost_nodes = self.newly_gone();
+            self.services.next_ms = now.mono_ms + (self.last.len() / TASKS_PER_MS) as u64;
             if !changes.is_empty() {
-                self.services.next_ms = now.mono_ms + (self.links.len() as u64 * 3).div_ceil(10);
+                self.services.next_ms += (self.links.len() as u64 * 3).div_ceil(10);
                 let up_to_date = self.links.iter().filter(|(_, link)| link.has_services);
                 for (id, session) in up_to_date.filter_map(|(id, link)| Some((*id, link.session?))) {
                     actions.push(message(id, session, changes.clone()));
                 }
             }
         }
-        for (id, link) in &mut self.links {
+        for id in &self.watched {
+            let Some(link) = self.links.get_mut(id) else { continue };
             let (Some(session), Some(digests)) = (link.session, link.service_digests.take()) else {
                 continue;
             };
@@ -126,7 +131,9 @@ impl Active {
             )
         };
         let starts = |pending: &Pending| pending.obstacles.iter().any(passes);
-        wanted.indexes().any(|index| self.plan.pending.get(&wanted.task(index)).is_none_or(starts))
+        let stuck = self.plan.pending.ranges_of(wanted.uid()).filter(|(_, pending)| !starts(pending));
+        let all = wanted.indexes_without([].into_iter());
+        stuck.map(|(indexes, _)| indexes.len()).sum::<usize>() < all.iter().map(|indexes| indexes.len()).sum()
     }
 }
 

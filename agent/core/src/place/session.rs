@@ -52,6 +52,7 @@ impl Active {
 
     /// Marks a node as disconnected. Its last report stays valid until it reports again or is gone.
     fn disconnect(&mut self, id: NodeId) {
+        self.node_changed(id);
         if let Some(link) = self.links.get_mut(&id) {
             link.offered_ms = None;
         }
@@ -67,6 +68,7 @@ impl Active {
         now: Now,
         actions: &mut Vec<PlacerAction>,
     ) -> Effect {
+        self.node_changed(id);
         let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
             return Effect::Nothing;
         };

@@ -1,7 +1,7 @@
 //! What changes with time alone: silent members are gone, refusals expire, proposals are repeated.
 
 use placement::{
-    ids::{NodeId, TaskKey},
+    ids::TaskKey,
     intent::Verdict,
     ledger::Command,
     obstacle::Infeasible,
@@ -18,13 +18,16 @@ impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
     pub(super) fn expire(&mut self, now: Now, actions: &mut Vec<PlacerAction>) -> bool {
         let mut changed = false;
-        for (id, node) in &mut self.view.nodes {
-            let Some(link) = self.links.get_mut(id) else { continue };
+        for id in &self.watched {
+            let Some((node, link)) = self.view.nodes.get_mut(id).zip(self.links.get_mut(id)) else {
+                continue;
+            };
             let Some(at) = link.deadline(node, &self.config) else { continue };
             if at > now.mono_ms {
                 continue;
             }
             changed = true;
+            self.planner.node_changed(*id);
             if let Some(session) = link.session.take() {
                 // It does not report, or does not answer offers. A new session will show its state.
                 actions.push(PlacerAction::CloseSession { node: *id, session });
@@ -50,11 +53,9 @@ impl Active {
 
     /// The end of the wait for first reports. None: all live members have reported.
     fn gathers_until(&self) -> Option<u64> {
-        let missing = |(id, node): (&NodeId, &NodeView)| {
-            node.status == NodeStatus::NotReported
-                && self.links.get(id).is_some_and(|link| link.dead_ms.is_none())
-        };
-        let missing = self.view.nodes.iter().any(missing);
+        let missing = self
+            .watched()
+            .any(|(node, link)| node.status == NodeStatus::NotReported && link.dead_ms.is_none());
         missing.then(|| self.since_ms.saturating_add(self.config.gather_timeout_ms))
     }
 
@@ -82,15 +83,18 @@ impl Active {
             let all = pending.into_iter().chain(self.plan.blocked.get(key));
             all.flat_map(|o| o.iter()).any(|o| refused(&o.reason))
         };
-        let refusals = self.view.nodes.values().flat_map(|n| &n.refusals);
+        let refusals = self.watched().flat_map(|(node, _)| &node.refusals);
         refusals.filter(move |(key, _)| waits(key)).map(|(_, r)| r.until_ms)
     }
 
     pub(super) fn ask_to_wake(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
-        let nodes =
-            self.view.nodes.iter().filter_map(|(id, node)| {
-                self.links.get(id).and_then(|link| link.deadline(node, &self.config))
-            });
+        self.watched.retain(|id| {
+            let known = self.view.nodes.get(id).zip(self.links.get(id));
+            known.is_some_and(|(node, link)| {
+                !node.refusals.is_empty() || link.deadline(node, &self.config).is_some()
+            })
+        });
+        let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config));
         let gathered = self.gathers_until().filter(|_| self.view.gathering);
         let nodes = nodes.chain(gathered);
         let others = self.refusals().chain(self.services_due());

@@ -103,7 +103,7 @@ impl Cell {
             dice: Dice::new(seed),
             now: 1_000,
             ledger: Ledger::default(),
-            place: PlacerCore::new(PlacerConfig::default()),
+            place: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
             wake: None,
             proposed: VecDeque::new(),
             nodes: BTreeMap::new(),

@@ -84,7 +84,7 @@ struct Script {
 impl Script {
     fn new() -> Script {
         Script {
-            core: PlacerCore::new(PlacerConfig::default()),
+            core: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
             ledger: Ledger::default(),
             now: 1_000,
             nodes: BTreeMap::new(),
@@ -111,7 +111,7 @@ impl Script {
             }
             "admit" => self.admit(words[1]),
             "activate" => {
-                self.core = PlacerCore::new(PlacerConfig::default());
+                self.core = PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() });
                 self.sessions.clear();
                 self.nodes.values_mut().for_each(|n| n.offers.clear());
                 self.wake = None;

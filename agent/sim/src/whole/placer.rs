@@ -69,7 +69,7 @@ impl Placer {
         heard: ResponseTracker,
     ) -> Placer {
         Placer {
-            core: PlacerCore::new(PlacerConfig::default()),
+            core: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
             lease: PlacerLease::new(id),
             liveness: NodeLiveness::default(),
             metrics: raft.metrics(),

@@ -1,0 +1,132 @@
+//! Which nodes have what of a job, so that a plan never searches all nodes for it.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
+use core::ops::RangeInclusive;
+
+use crate::{
+    ids::{JobKey, NodeId, TaskKey, Uid},
+    view::{NodeStatus, NodeView},
+};
+
+/// The view, inverted.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Directory {
+    /// The copies and open offers by job name (PROTOCOL 2). Nodes that are gone are left out.
+    jobs: BTreeMap<Arc<JobKey>, Locations>,
+    on_node: BTreeMap<NodeId, Vec<(TaskKey, Arc<JobKey>)>>,
+    pub(super) not_reported: BTreeSet<NodeId>,
+    pub(super) gone: BTreeSet<NodeId>,
+    pub(super) failures: NodesBy<Uid>,
+    pub(super) refusals: NodesBy<TaskKey>,
+    /// By `OWNER/NAME` and index.
+    pub(super) volumes: NodesBy<(String, u32)>,
+}
+
+/// Index, uid and node; and whether something there has not ended.
+pub(super) type Locations = BTreeMap<(u32, Uid, NodeId), bool>;
+
+/// The nodes that have something with a key.
+#[derive(Debug, Clone)]
+pub(super) struct NodesBy<K> {
+    pairs: BTreeSet<(K, NodeId)>,
+    keys: BTreeMap<NodeId, Vec<K>>,
+}
+
+impl Directory {
+    /// Reads a node again. None: it was removed. Calls `touched` for each index that was or is there, and says whether it has come or gone.
+    pub(super) fn read(
+        &mut self,
+        id: NodeId,
+        node: Option<&NodeView>,
+        mut touched: impl FnMut(&Arc<JobKey>, u32, bool),
+    ) {
+        for (set, status) in
+            [(&mut self.not_reported, NodeStatus::NotReported), (&mut self.gone, NodeStatus::Gone)]
+        {
+            match node.is_some_and(|node| node.status == status) {
+                true => set.insert(id),
+                false => set.remove(&id),
+            };
+        }
+        let info = || node.and_then(|node| node.info.as_ref()).into_iter();
+        self.failures.set(id, info().flat_map(|info| &info.failures).map(|failure| failure.key.uid));
+        self.refusals.set(id, node.into_iter().flat_map(|node| node.refusals.keys().copied()));
+        let volumes = info().flat_map(|info| &info.volumes);
+        self.volumes
+            .set(id, volumes.flat_map(|(job, indexes)| indexes.keys().map(|index| (job.clone(), *index))));
+
+        let mut present = BTreeMap::new();
+        if let Some(node) = node.filter(|node| node.status != NodeStatus::Gone) {
+            present.extend(node.tasks.iter().map(|(key, copy)| (*key, (&copy.job, !copy.state.is_final()))));
+            present.extend(node.offers.iter().map(|(key, offer)| (*key, (&offer.job, true))));
+        }
+        let mut known = self.on_node.remove(&id).unwrap_or_default();
+        known.retain(|(key, job)| {
+            let is_live = present.get(key).filter(|(name, _)| **name == **job).map(|(_, is_live)| *is_live);
+            if is_live.is_some() {
+                present.remove(key);
+            }
+            self.locate(job, *key, id, is_live);
+            touched(job, key.index, is_live.is_none());
+            is_live.is_some()
+        });
+        for (key, (name, is_live)) in present {
+            let job =
+                self.jobs.get_key_value(name).map_or_else(|| Arc::new(name.clone()), |(job, _)| job.clone());
+            self.locate(&job, key, id, Some(is_live));
+            touched(&job, key.index, true);
+            known.push((key, job));
+        }
+        if !known.is_empty() {
+            self.on_node.insert(id, known);
+        }
+    }
+
+    fn locate(&mut self, job: &Arc<JobKey>, key: TaskKey, id: NodeId, is_live: Option<bool>) {
+        let locations = self.jobs.entry(job.clone()).or_default();
+        match is_live {
+            Some(is_live) => locations.insert((key.index, key.uid, id), is_live),
+            None => locations.remove(&(key.index, key.uid, id)),
+        };
+        if locations.is_empty() {
+            self.jobs.remove(job);
+        }
+    }
+
+    pub(super) fn locations(&self, job: &JobKey) -> &Locations {
+        static NONE: Locations = Locations::new();
+        self.jobs.get(job).unwrap_or(&NONE)
+    }
+}
+
+impl<K> Default for NodesBy<K> {
+    fn default() -> Self {
+        NodesBy { pairs: BTreeSet::new(), keys: BTreeMap::new() }
+    }
+}
+
+impl<K: Ord + Clone> NodesBy<K> {
+    fn set(&mut self, id: NodeId, keys: impl Iterator<Item = K>) {
+        for key in self.keys.remove(&id).unwrap_or_default() {
+            self.pairs.remove(&(key, id));
+        }
+        for key in keys {
+            self.pairs.insert((key.clone(), id));
+            self.keys.entry(id).or_default().push(key);
+        }
+    }
+
+    pub(super) fn range(&self, keys: RangeInclusive<K>) -> impl Iterator<Item = &(K, NodeId)> + Clone {
+        let (first, last) = keys.into_inner();
+        self.pairs.range((first, NodeId(0))..=(last, NodeId(u64::MAX)))
+    }
+
+    pub(super) fn get(&self, key: K) -> impl Iterator<Item = NodeId> + Clone {
+        self.range(key.clone()..=key).map(|(_, id)| *id)
+    }
+}

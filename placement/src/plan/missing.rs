@@ -1,0 +1,59 @@
+//! The wanted indexes that have neither a copy nor an offer: which are alike, and which may not start yet.
+
+use alloc::{collections::BTreeSet, string::ToString};
+use core::ops::Range;
+
+use super::{Pending, Plan, disruption::DownCause, settle::JobProgress};
+use crate::obstacle::{Infeasible, Obstacle};
+
+/// Cuts the indexes into ranges in which all are alike, and adds each to those that need a place or to the pending ones.
+pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Plan) {
+    let ends = exceptions(now, indexes).into_iter().flat_map(|index| [index, index + 1]).chain([indexes.end]);
+    let mut start = indexes.start;
+    for alike in ends.map(|end| core::mem::replace(&mut start, end)..end).filter(|alike| !alike.is_empty()) {
+        match must_wait(now, alike.start) {
+            Some(pending) => plan.pending.insert(now.wanted.uid(), alike, pending),
+            None => now.missing.push(alike),
+        }
+    }
+}
+
+/// The indexes of which anything is known that is not true of all.
+fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
+    let (wanted, view, directory) = (now.wanted, now.cell.view, now.cell.directory);
+    let (first, last) = (indexes.start, indexes.end - 1);
+    let keys = || wanted.task(first)..=wanted.task(last);
+    let mut all: BTreeSet<u32> = wanted.exceptions(indexes).collect();
+    all.extend(view.completing.range(keys()).map(|key| key.index));
+    all.extend(view.moving.range(keys()).map(|(key, _)| key.index));
+    all.extend(directory.refusals.range(keys()).map(|(key, _)| key.index));
+    let name = wanted.key.to_string();
+    all.extend(directory.volumes.range((name.clone(), first)..=(name, last)).map(|((_, index), _)| *index));
+    all
+}
+
+/// Why an index must not start now, wherever there is room.
+fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
+    let (wanted, cell, key) = (now.wanted, now.cell, now.wanted.task(index));
+    let everywhere = |reason| Some(Pending::because(Obstacle::everywhere(reason)));
+    let unheard = |reason| {
+        let silent = &cell.directory.not_reported;
+        let names = silent.iter().filter_map(|id| Some(cell.view.nodes.get(id)?.name.as_str()));
+        Pending::because(Obstacle::on_many(reason, names, silent.len()))
+    };
+    if cell.view.completing.contains(&key) {
+        // Its record may be deleted already. The proposed completion may still be applied.
+        everywhere(Infeasible::RecordingCompletion)
+    } else if wanted.record.queued {
+        let job = wanted.job.as_ref().ok().and_then(|job| job.after.first()).cloned().unwrap_or_default();
+        everywhere(Infeasible::After { job })
+    } else if wanted.is_untried(index) && !cell.view.moving.contains_key(&key) {
+        // Its node was lost, maybe because of the new version.
+        now.down.add(index, DownCause::Ordered);
+        everywhere(Infeasible::Untried)
+    } else if !cell.knows_copies(wanted) {
+        Some(Pending { unknown: true, ..unheard(Infeasible::MayRunThere) })
+    } else {
+        cell.view.gathering.then(|| unheard(Infeasible::NotReported))
+    }
+}

@@ -1,0 +1,136 @@
+//! What the planner keeps between plans, so that what has not changed costs nothing.
+//!
+//! A plan looks only at *open* indexes. An index that added nothing to a plan is closed, until its job or one of its nodes changes.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    vec::Vec,
+};
+use core::ops::Range;
+
+use super::{
+    Plan, choose,
+    copies::Cell,
+    directory::{Directory, Locations},
+    preempt, replace,
+    settle::{self, JobProgress},
+    update_in_place, update_step,
+};
+use crate::{
+    ids::{JobKey, NodeId, Uid},
+    intent::{DesiredJob, Intent},
+    search::Nodes,
+    view::View,
+};
+
+/// Makes the same plans as [`plan`](super::plan), if it is told of each node and job that has changed since the last one. Changes of
+/// the view's other fields need no notice.
+#[derive(Debug, Clone, Default)]
+pub struct Planner {
+    /// False before the first plan, which reads everything.
+    has_planned: bool,
+    changed_nodes: BTreeSet<NodeId>,
+    directory: Directory,
+    /// None while it has to be made anew. That happens when a plan needs it: once, however many nodes have joined.
+    nodes: Option<Nodes>,
+    open: BTreeMap<Arc<JobKey>, OpenJob>,
+    /// Whether all nodes had reported, and the ledger's level. Every job depends on them.
+    conditions: (bool, u32),
+}
+
+/// A job name at which the next plan looks.
+#[derive(Debug, Clone, Default)]
+pub(super) struct OpenJob {
+    /// The job itself has changed, so all its indexes are open.
+    has_changed: bool,
+    /// Open indexes that have copies or offers.
+    pub(super) indexes: BTreeSet<u32>,
+    /// The wanted indexes that have none, and whether they have to be found again.
+    pub(super) missing: Vec<Range<u32>>,
+    has_moved: bool,
+}
+
+impl Planner {
+    /// The node was added to the view, changed or removed.
+    pub fn node_changed(&mut self, id: NodeId) {
+        self.changed_nodes.insert(id);
+    }
+
+    /// The job was added to the intent, changed or removed.
+    pub fn job_changed(&mut self, job: &JobKey) {
+        self.open.entry(Arc::new(job.clone())).or_default().has_changed = true;
+    }
+
+    /// Plans the next steps for the whole cell. It does not assume that an earlier plan was carried out.
+    pub fn plan(&mut self, intent: &Intent, view: &View) -> Plan {
+        self.read_changes(intent, view);
+        let cell = Cell { intent, view, directory: &self.directory };
+        let mut plan = Plan::default();
+        let mut jobs = Vec::new();
+        self.open.retain(|name, open| {
+            let (wanted, locations) =
+                (intent.jobs.get(&**name).map(|w| &**w), cell.directory.locations(name));
+            open.update(wanted, locations);
+            jobs.extend(settle::settle(cell, wanted, locations, open, &mut plan));
+            let is_busy = |wanted: &DesiredJob| wanted.job.is_err() || update_step::has_steps(intent, wanted);
+            !open.indexes.is_empty() || !open.missing.is_empty() || wanted.is_some_and(is_busy)
+        });
+        if jobs.iter().any(JobProgress::needs_nodes) {
+            let nodes = self.nodes.get_or_insert_with(|| Nodes::new(view));
+            update_in_place::update_in_place(&mut jobs, &mut nodes.table, &mut plan);
+            choose::choose(&mut jobs, nodes, &mut plan);
+            preempt::end_victims(&mut jobs, cell, &mut plan);
+            replace::replace(&mut jobs, nodes, &mut plan);
+        }
+        update_step::update_steps(&jobs, cell, &mut plan);
+        plan
+    }
+
+    /// The nodes with a failure record of this job, as of the last plan.
+    pub fn nodes_with_failures(&self, job: Uid) -> impl Iterator<Item = NodeId> {
+        self.directory.failures.get(job)
+    }
+
+    /// What a plan begins with.
+    pub(super) fn prepare<'a>(&'a mut self, intent: &'a Intent, view: &'a View) -> (Cell<'a>, &'a mut Nodes) {
+        self.read_changes(intent, view);
+        (
+            Cell { intent, view, directory: &self.directory },
+            self.nodes.get_or_insert_with(|| Nodes::new(view)),
+        )
+    }
+
+    fn read_changes(&mut self, intent: &Intent, view: &View) {
+        let is_first = !core::mem::replace(&mut self.has_planned, true);
+        let mut changed = core::mem::take(&mut self.changed_nodes);
+        if is_first {
+            changed = view.nodes.keys().copied().collect();
+        }
+        for id in &changed {
+            self.directory.read(*id, view.nodes.get(id), |job, index, has_moved| {
+                let open = self.open.entry(job.clone()).or_default();
+                open.indexes.insert(index);
+                open.has_moved |= has_moved;
+            });
+        }
+        self.nodes.take_if(|nodes| !nodes.table.update(view, &changed));
+        let conditions = (self.directory.not_reported.is_empty(), intent.level);
+        if core::mem::replace(&mut self.conditions, conditions) != conditions || is_first {
+            intent.jobs.keys().for_each(|job| self.job_changed(job));
+        }
+    }
+}
+
+impl OpenJob {
+    fn update(&mut self, wanted: Option<&DesiredJob>, locations: &Locations) {
+        let present = || locations.keys().map(|(index, ..)| *index);
+        if self.has_changed {
+            self.indexes = present().collect();
+        }
+        if self.has_changed || self.has_moved {
+            self.missing = wanted.map(|wanted| wanted.indexes_without(present())).unwrap_or_default();
+        }
+        (self.has_changed, self.has_moved) = (false, false);
+    }
+}

@@ -1,0 +1,148 @@
+//! The request for a place: a search, narrowed by what is known of one index. That is its volumes, the nodes that refused it, and the
+//! stage of its update.
+
+use alloc::{
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use super::{node_avoidance, settle::JobProgress};
+use crate::{
+    job::Job,
+    obstacle::{Infeasible, Obstacle},
+    search::{Nodes, Place, Search},
+    table::{RowSet, Table},
+    task::TaskSpec,
+    volume_affinity::VolumeAffinity,
+};
+
+/// For one index, and all that are alike (`missing::add`).
+pub(super) struct Request<'a> {
+    job: &'a Job,
+    pub(super) spec: Arc<TaskSpec>,
+    pub(super) search: Search,
+    /// A remark for the owner if the task starts without its newest data.
+    pub(super) data_loss: Option<String>,
+    /// The nodes of which obstacles speak. None: all.
+    scope: Option<RowSet>,
+    /// What its class does not know.
+    obstacles: Vec<Obstacle>,
+}
+
+impl<'a> Request<'a> {
+    /// `failed_on`: the row of a copy that fails there. Then neither that node is used, nor one where a task of the job has failed.
+    ///
+    /// # Errors
+    /// The index has no specification.
+    pub(super) fn new(
+        now: &JobProgress<'a>,
+        index: u32,
+        failed_on: Option<usize>,
+        nodes: &Nodes,
+    ) -> Result<Request<'a>, Arc<Vec<Obstacle>>> {
+        let (cell, wanted, table) = (now.cell, now.wanted, &nodes.table);
+        let unusable = |why| Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
+        let spec = Arc::new(wanted.spec(index).map_err(unusable)?);
+        let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
+        let (key, task) = (wanted.task(index), job.template(index));
+        let search = nodes.search(job, task, &spec.digest);
+        let mut request = Request { job, spec, search, data_loss: None, scope: None, obstacles: Vec::new() };
+        let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
+
+        if !task.container.volumes.is_empty() {
+            let holders = cell.directory.volumes.get((wanted.key.to_string(), index)).filter_map(located);
+            let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
+            if let Some(row) = volumes.node {
+                request.scope = Some(RowSet::of(table, [row]));
+                request.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
+            }
+            request.data_loss = volumes.data_loss;
+        }
+        if let Some(row) = failed_on {
+            request.scope.get_or_insert_with(|| RowSet::all(table)).remove(table.place(row));
+        }
+        if let Some(scope) = &request.scope {
+            request.search.only(table).clone_from(scope);
+        }
+        if !wanted.may_start_on(index, |_| None) {
+            let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
+            request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
+        }
+        for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
+            if let Some(refusal) =
+                node.refusal(key, wanted.version(index), wanted.restart_at(index), cell.view.now_ms)
+            {
+                request.exclude(table, RowSet::of(table, [row]), Infeasible::Refused(refusal.reason.clone()));
+            }
+        }
+        for (row, node) in cell.directory.failures.get(key.uid).filter_map(located) {
+            match node_avoidance::current_failure(node, wanted) {
+                Some(failure) if failed_on.is_some() => {
+                    request.exclude(table, RowSet::of(table, [row]), node_avoidance::obstacle(failure));
+                }
+                Some(_) => request.search.avoid(table, row),
+                None => {}
+            }
+        }
+        Ok(request)
+    }
+
+    fn exclude(&mut self, table: &Table, rows: RowSet, reason: Infeasible) {
+        let only = self.search.only(table);
+        let rows = rows.and(|block| only.0[block]);
+        *only = core::mem::take(only).and(|block| !rows.0[block]);
+        self.obstacles.extend(table.obstacle(reason, &rows));
+    }
+
+    /// The best place for one task.
+    pub(super) fn best(&mut self, now: &mut JobProgress<'a>, nodes: &mut Nodes) -> Option<Place> {
+        now.spread.take_if(|(job, _)| job.spread != self.job.spread);
+        // Counting the tasks of a large job costs more than this.
+        if now.spread.is_none() && !nodes.may_have_place(&mut self.search) {
+            return None;
+        }
+        let (_, spread) = now.spread.get_or_insert_with(|| {
+            let present = now.locations.iter().filter(|(_, is_live)| **is_live);
+            let rows: Vec<usize> = present.filter_map(|((.., id), _)| nodes.table.row_of(*id)).collect();
+            (self.job, nodes.spread(self.job, rows.iter().chain(&now.placed).copied()))
+        });
+        loop {
+            let place = nodes.best(&mut self.search, spread)?;
+            // Its older copies may still have a lower priority. They end only by the rules of its update.
+            if place.victims.iter().all(|victim| victim.key.uid != now.wanted.uid()) {
+                return Some(place);
+            }
+            self.search.only(&nodes.table).remove(nodes.table.place(place.row));
+        }
+    }
+
+    /// This row, if the task may run and fits there, and the node is available or is not for this very reason.
+    pub(super) fn on_row(&mut self, row: usize, but: Option<Infeasible>, nodes: &mut Nodes) -> Option<Place> {
+        let demand = self.search.demand();
+        let fits = nodes.table.rows[row].unavailable[demand.side] == but
+            && nodes.table.shortage(row, demand).is_none();
+        (fits && nodes.allows(&mut self.search, row)).then(|| Place { row, victims: Vec::new() })
+    }
+
+    /// Takes the place for the rest of this plan.
+    pub(super) fn take(&self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
+        nodes.table.claim(place.row, &place.victims);
+        nodes.table.allocate(place.row, self.search.demand());
+        now.placed.push(place.row);
+        if let Some((_, spread)) = &mut now.spread {
+            spread.add(place.row);
+        }
+    }
+
+    /// Why there is no place.
+    pub(super) fn into_obstacles(mut self, nodes: &mut Nodes) -> Arc<Vec<Obstacle>> {
+        if self.scope.is_none() && self.obstacles.is_empty() {
+            return nodes.obstacles(&mut self.search);
+        }
+        let scope = self.scope.unwrap_or_else(|| RowSet::all(&nodes.table));
+        let mut all = nodes.obstacles_on(&mut self.search, &scope);
+        self.obstacles.into_iter().for_each(|obstacle| all.merge(obstacle));
+        Arc::new(all.into_list())
+    }
+}

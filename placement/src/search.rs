@@ -1,0 +1,208 @@
+//! Finds the best node for a task without looking at every node (docs/placement.md).
+//!
+//! Tasks of one shape are a class, which caches the best row of each block (equivalence classes and score caching: Verma et al.,
+//! EuroSys 2015, 3.4). A search is a branch and bound over blocks. Its result is always the best row of the present table, whatever
+//! was cached.
+
+mod class;
+mod obstacles;
+mod spread;
+
+use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+
+use self::class::{Cached, Class, Mode, Shape, Tier, Top};
+use self::spread::Crowd;
+pub(crate) use self::spread::Spread;
+use crate::{
+    job::{Job, Template},
+    preemption::Victim,
+    score::Scored,
+    table::{Demand, Labels, RowSet, Table, least},
+    view::View,
+};
+
+/// All classes are dropped when there are so many. One takes at most 200 bytes for each block.
+const MAX_CLASSES: usize = 2048;
+
+/// The table, with all that is cached about it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Nodes {
+    pub(crate) table: Table,
+    labels: Labels,
+    classes: Vec<Class>,
+    by_shape: BTreeMap<Arc<Shape>, usize>,
+}
+
+/// The search for equal tasks of one job, during one plan.
+#[derive(Debug)]
+pub(crate) struct Search {
+    shape: Arc<Shape>,
+    /// Where its class was last.
+    class: usize,
+    /// The rows that they may use, apart from their constraints. None: all.
+    only: Option<RowSet>,
+    /// Rows that are chosen last.
+    avoided: Option<RowSet>,
+    /// For blocks whose best row for the class is not the best for these tasks. Without the crowd of the block itself.
+    own: Vec<Cached<Option<Rank>>>,
+}
+
+/// A row, and the tasks that have to end there.
+#[derive(Debug)]
+pub(crate) struct Place {
+    pub(crate) row: usize,
+    pub(crate) victims: Vec<Victim>,
+}
+
+/// Compared field by field; less is better.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    tier: Tier,
+    crowd: Crowd,
+    scored: Scored,
+}
+
+impl Nodes {
+    pub(crate) fn new(view: &View) -> Nodes {
+        Nodes { table: Table::new(view), ..Nodes::default() }
+    }
+
+    /// Begins a search for tasks whose image has this digest.
+    pub(crate) fn search(&self, job: &Job, task: &Template, digest: &str) -> Search {
+        let shape = Shape {
+            priority: job.priority,
+            demand: self.table.demand(job.band, &task.limit, task.ports.len()),
+            image: self.table.digests.get(digest).copied(),
+            require: job.require.clone(),
+            prefer: job.prefer.clone(),
+        };
+        Search { shape: Arc::new(shape), class: usize::MAX, only: None, avoided: None, own: Vec::new() }
+    }
+
+    /// The spread of a job that has tasks on these rows.
+    pub(crate) fn spread(&mut self, job: &Job, rows: impl Iterator<Item = usize>) -> Spread {
+        Spread::new(&self.table, &mut self.labels, job, rows)
+    }
+
+    /// The position of the search's class.
+    fn class_of(&mut self, search: &mut Search) -> usize {
+        if self.classes.get(search.class).is_some_and(|class| Arc::ptr_eq(&class.shape, &search.shape)) {
+            return search.class;
+        }
+        if self.classes.len() == MAX_CLASSES {
+            self.classes.clear();
+            self.by_shape.clear();
+        }
+        search.class = *self.by_shape.entry(search.shape.clone()).or_insert(self.classes.len());
+        match self.classes.get(search.class) {
+            Some(class) => search.shape = class.shape.clone(),
+            None => self.classes.push(Class::new(&self.table, &mut self.labels, search.shape.clone())),
+        }
+        search.class
+    }
+
+    /// False if `best` would find nothing. It needs no spread.
+    pub(crate) fn may_have_place(&mut self, search: &mut Search) -> bool {
+        let class = self.class_of(search);
+        self.classes[class].has_place(&self.table)
+    }
+
+    /// Whether the constraints and the search allow this row.
+    pub(crate) fn allows(&mut self, search: &mut Search, row: usize) -> bool {
+        let (class, place) = (self.class_of(search), self.table.place(row));
+        self.classes[class].allowed.contains(place)
+            && search.only.as_ref().is_none_or(|only| only.contains(place))
+    }
+
+    /// The best row with room. If there is none, the row where preemption costs least.
+    pub(crate) fn best(&mut self, search: &mut Search, spread: &Spread) -> Option<Place> {
+        let class = self.class_of(search);
+        let (table, class) = (&self.table, &mut self.classes[class]);
+        if let Some(row) = search.best(table, class, spread, Mode::Room) {
+            return Some(Place { row, victims: Vec::new() });
+        }
+        let row = search.best(table, class, spread, Mode::Preempt)?;
+        let (_, victims) = table.victims(row, search.shape.preemptor())?;
+        Some(Place { row, victims: victims.collect() })
+    }
+
+    /// The number of rows that accept tasks and satisfy the constraints.
+    pub(crate) fn considered(&mut self, search: &mut Search) -> usize {
+        let class = self.class_of(search);
+        let rows = search.only.clone().unwrap_or_else(|| RowSet::all(&self.table));
+        rows.and(|block| self.classes[class].usable(&self.table, block)).count()
+    }
+}
+
+impl Search {
+    pub(crate) fn demand(&self) -> &Demand {
+        &self.shape.demand
+    }
+
+    /// The rows that the tasks may use, to remove some.
+    pub(crate) fn only(&mut self, table: &Table) -> &mut RowSet {
+        self.own.clear();
+        self.only.get_or_insert_with(|| RowSet::all(table))
+    }
+
+    /// Chooses this row last.
+    pub(crate) fn avoid(&mut self, table: &Table, row: usize) {
+        self.own.clear();
+        self.avoided.get_or_insert_with(|| RowSet::empty(table)).insert(table.place(row));
+    }
+
+    fn best(&mut self, table: &Table, class: &mut Class, spread: &Spread, mode: Mode) -> Option<usize> {
+        let mut best = Rank { tier: Tier::NONE, crowd: Crowd::MAX, scored: Scored::default() };
+        let least = spread.least_crowd()?;
+        // The least crowded blocks come first: mostly one of them wins, and then no other is looked at.
+        for is_least in [true, false] {
+            for (block, crowd) in spread.blocks().filter(|(_, crowd)| (*crowd == least) == is_least) {
+                let first = Scored::new(0.0, table.blocks[block].rows.start);
+                let may_win = |tier, scored| Rank { tier, crowd, scored } < best;
+                if may_win(Tier::BEST, first)
+                    && class.bound(table, block, mode).is_some_and(|tier| may_win(tier, first))
+                    && let Some(top) = class.top(table, block, mode)
+                    && may_win(top.tier, top.scored)
+                    && let Some(own) = self.in_block(table, (class, mode), spread, (block, top))
+                {
+                    best = best.min(Rank { crowd: crowd | own.crowd, ..own });
+                }
+            }
+            if best.tier == Tier::BEST && best.crowd == least {
+                break;
+            }
+        }
+        (best.tier != Tier::NONE).then(|| best.scored.row())
+    }
+
+    /// The best row of a block for these tasks. `top`: that for their class.
+    fn in_block(
+        &mut self,
+        table: &Table,
+        (class, mode): (&Class, Mode),
+        spread: &Spread,
+        (block, top): (usize, Top),
+    ) -> Option<Rank> {
+        let only = self.only.as_ref().map_or(u64::MAX, |only| only.0[block]);
+        let liked = only & !self.avoided.as_ref().map_or(0, |avoided| avoided.0[block]);
+        let is_liked = top.rows & !liked == 0;
+        if is_liked && spread.within_block(top.scored.row()) == 0 {
+            return Some(Rank { tier: top.tier, crowd: 0, scored: top.scored });
+        }
+        let find = || {
+            let avoided =
+                || class.best_tier(table, block, only, mode).map(|(tier, rows)| (tier.avoided(), rows));
+            let (tier, rows) = match is_liked {
+                true => (top.tier, top.rows),
+                false => class.best_tier(table, block, liked, mode).or_else(avoided)?,
+            };
+            let start = table.blocks[block].rows.start;
+            let (crowd, rows) = least(rows, |offset| Some(spread.within_block(start + offset)))?;
+            Some(Rank { tier, crowd, scored: class.cheapest(table, block, rows, mode) })
+        };
+        match mode == Mode::Room && spread.changes_with_blocks() {
+            true => Cached::get(&mut self.own, table, block, find),
+            false => find(),
+        }
+    }
+}

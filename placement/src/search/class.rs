@@ -1,0 +1,211 @@
+//! A class: the tasks for which every node is equally good, whatever their job.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use super::obstacles::KnownObstacles;
+use crate::{
+    job::Constraint,
+    score::{Scored, Scorer},
+    table::{Demand, EvictionCost, Labels, NON_PROD, PROD, RowSet, Table, least},
+};
+
+/// What the tasks of a class have in common.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Shape {
+    pub(super) priority: u32,
+    pub(super) demand: Demand,
+    /// The position of their image in the table. None: no node has it.
+    pub(super) image: Option<usize>,
+    pub(super) require: Vec<Constraint>,
+    pub(super) prefer: Vec<Constraint>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Class {
+    pub(super) shape: Arc<Shape>,
+    /// The rows that satisfy `require`, and those that satisfy each constraint of `prefer`.
+    pub(super) allowed: RowSet,
+    preferred: Vec<Arc<RowSet>>,
+    scorer: Scorer,
+    /// By mode and block.
+    tops: [Vec<Cached<Option<Top>>>; 2],
+    eviction_bounds: Vec<Cached<Option<Tier>>>,
+    /// The version of the table in which it had no place.
+    no_place_in: u64,
+    pub(super) obstacles: KnownObstacles,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Rows on which a task fits now.
+    Room,
+    /// Rows on which it fits if others end.
+    Preempt,
+}
+
+/// What counts more than spread and score, in one number; less is better. From the most important:
+///
+/// 1. A task of the job has failed there repeatedly.
+/// 2. The highest priority of the victims, then their number.
+/// 3. The constraints of `prefer` that the node does not satisfy.
+/// 4. Prod may have to reclaim from other tasks there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Tier(u32);
+
+/// The best rows of a block.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Top {
+    pub(super) tier: Tier,
+    /// All rows of that tier, and the cheapest of them.
+    pub(super) rows: u64,
+    pub(super) scored: Scored,
+}
+
+/// A result for one version of a block.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Cached<T> {
+    version: u64,
+    value: T,
+}
+
+impl<T: Copy + Default> Cached<T> {
+    #[inline]
+    pub(super) fn get(all: &mut Vec<Self>, table: &Table, block: usize, compute: impl FnOnce() -> T) -> T {
+        Cached::valid(all, table, block).unwrap_or_else(|| Cached::set(all, table, block, compute()))
+    }
+
+    #[inline]
+    fn valid(all: &[Self], table: &Table, block: usize) -> Option<T> {
+        all.get(block).filter(|known| known.version == table.blocks[block].version).map(|known| known.value)
+    }
+
+    fn set(all: &mut Vec<Self>, table: &Table, block: usize, value: T) -> T {
+        all.resize(table.blocks.len(), Cached::default());
+        all[block] = Cached { version: table.blocks[block].version, value };
+        value
+    }
+}
+
+impl Tier {
+    pub(super) const BEST: Tier = Tier(0);
+    pub(super) const NONE: Tier = Tier(u32::MAX);
+
+    /// There are fewer than 1,024 victims and preferences.
+    fn new(cost: EvictionCost, unmet_preferences: u32, reclaims: bool) -> Tier {
+        Tier(
+            u32::from(cost.rank) << 21
+                | u32::from(cost.victims) << 11
+                | unmet_preferences << 1
+                | u32::from(reclaims),
+        )
+    }
+
+    pub(super) fn avoided(self) -> Tier {
+        Tier(self.0 | 1 << 30)
+    }
+}
+
+impl Shape {
+    pub(super) fn preemptor(&self) -> (&Demand, u32) {
+        (&self.demand, self.priority)
+    }
+}
+
+impl Class {
+    pub(super) fn new(table: &Table, labels: &mut Labels, shape: Arc<Shape>) -> Class {
+        let all = if shape.demand.unknown.is_empty() { RowSet::all(table) } else { RowSet::empty(table) };
+        let required = shape.require.iter().map(|constraint| labels.satisfying(table, constraint));
+        Class {
+            allowed: required.fold(all, |allowed, rows| allowed.and(|block| rows.0[block])),
+            preferred: shape.prefer.iter().map(|constraint| labels.satisfying(table, constraint)).collect(),
+            scorer: Scorer::new(table, &shape.demand, shape.image),
+            tops: Default::default(),
+            eviction_bounds: Vec::new(),
+            no_place_in: 0,
+            obstacles: KnownObstacles::default(),
+            shape,
+        }
+    }
+
+    /// The rows of a block that satisfy the constraints and accept tasks.
+    pub(super) fn usable(&self, table: &Table, block: usize) -> u64 {
+        self.allowed.0[block] & table.blocks[block].open[self.shape.demand.side]
+    }
+
+    pub(super) fn has_place(&mut self, table: &Table) -> bool {
+        let found = self.no_place_in != table.version
+            && [Mode::Room, Mode::Preempt].into_iter().any(|mode| {
+                (0..table.blocks.len()).any(|block| {
+                    self.bound(table, block, mode).is_some() && self.top(table, block, mode).is_some()
+                })
+            });
+        if !found {
+            self.no_place_in = table.version;
+        }
+        found
+    }
+
+    /// No row of the block has a better tier. None: it has no place. Cheaper than `top`.
+    #[inline]
+    pub(super) fn bound(&mut self, table: &Table, block: usize, mode: Mode) -> Option<Tier> {
+        match (self.usable(table, block), mode) {
+            (0, _) => None,
+            (_, Mode::Room) => Some(Tier::BEST),
+            (rows, Mode::Preempt) => Cached::get(&mut self.eviction_bounds, table, block, || {
+                let (cost, _) = table.eviction_bound(block, rows, self.shape.preemptor())?;
+                Some(Tier::new(cost, 0, false))
+            }),
+        }
+    }
+
+    #[inline]
+    pub(super) fn top(&mut self, table: &Table, block: usize, mode: Mode) -> Option<Top> {
+        Cached::valid(&self.tops[mode as usize], table, block).unwrap_or_else(|| {
+            let best = self.best_tier(table, block, u64::MAX, mode);
+            let top =
+                best.map(|(tier, rows)| Top { tier, rows, scored: self.cheapest(table, block, rows, mode) });
+            Cached::set(&mut self.tops[mode as usize], table, block, top)
+        })
+    }
+
+    /// The best tier among some rows of a block, and the rows that have it.
+    pub(super) fn best_tier(
+        &self,
+        table: &Table,
+        block: usize,
+        rows: u64,
+        mode: Mode,
+    ) -> Option<(Tier, u64)> {
+        let (demand, rows) = (&self.shape.demand, rows & self.usable(table, block));
+        let (cost, rows) = match mode {
+            Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand, demand.side)),
+            Mode::Preempt => {
+                let (start, preemptor) = (table.blocks[block].rows.start, self.shape.preemptor());
+                let (_, rows) = table.eviction_bound(block, rows, preemptor)?;
+                least(rows, |offset| Some(table.victims(start + offset, preemptor)?.0))?
+            }
+        };
+        let preferred = || self.preferred.iter().map(|preferred| preferred.0[block]);
+        let (unmet, rows) = match preferred().fold(rows, |rows, preferred| rows & preferred) {
+            0 => {
+                least(rows, |offset| Some(preferred().filter(|rows| rows >> offset & 1 == 0).count() as u32))?
+            }
+            with_all => (0, with_all),
+        };
+        let may_reclaim = demand.side == PROD && mode == Mode::Room;
+        Some(match if may_reclaim { table.fitting(block, rows, demand, NON_PROD) } else { rows } {
+            0 => (Tier::new(cost, unmet, true), rows),
+            rows => (Tier::new(cost, unmet, false), rows),
+        })
+    }
+
+    /// The row with the best score. Rows without room have none, so the first is taken.
+    pub(super) fn cheapest(&self, table: &Table, block: usize, rows: u64, mode: Mode) -> Scored {
+        match mode {
+            Mode::Room => self.scorer.cheapest(table, block, rows),
+            Mode::Preempt => {
+                Scored::new(0.0, table.blocks[block].rows.start + rows.trailing_zeros() as usize)
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The distribution of a job's tasks over failure domains.
+
+use alloc::{string::String, sync::Arc, vec, vec::Vec};
+
+use crate::{
+    job::{Job, document::MAX_SPREAD_LABELS},
+    table::{Domains, Labels, Table},
+};
+
+/// The numbers of the job's tasks in the domains of a row, 16 bits for each label. The widest domains count most: tasks are spread over
+/// racks before they are spread over nodes, even if the racks differ in size.
+pub(super) type Crowd = u128;
+const _: () = assert!(MAX_SPREAD_LABELS as u32 * u16::BITS <= Crowd::BITS);
+
+const DEFAULT_LABELS: [&str; 3] = ["zone", "rack", "node"];
+
+/// Counts the tasks of one job.
+#[derive(Debug)]
+pub(crate) struct Spread {
+    /// Labels that are equal within each block, and the others.
+    of_blocks: Vec<Counts>,
+    of_rows: Vec<Counts>,
+    /// The crowd of each block, by `of_blocks`.
+    blocks: Vec<Crowd>,
+}
+
+#[derive(Debug)]
+struct Counts {
+    domains: Arc<Domains>,
+    /// By domain.
+    tasks: Vec<u16>,
+    /// What one task adds to a crowd.
+    unit: Crowd,
+}
+
+impl Spread {
+    pub(super) fn new(
+        table: &Table,
+        labels: &mut Labels,
+        job: &Job,
+        rows: impl Iterator<Item = usize>,
+    ) -> Spread {
+        let default = DEFAULT_LABELS.into_iter().filter(|_| job.spread.is_empty());
+        let names = job.spread.iter().take(MAX_SPREAD_LABELS).map(String::as_str).chain(default);
+        let mut all: Vec<_> =
+            names.filter(|_| job.count > 1).map(|label| labels.domains(table, label)).collect();
+        all.retain(|domains| domains.values.len() > 1);
+        all.sort_by_key(|domains| domains.values.len());
+        let counts = all.into_iter().rev().zip(0..).map(|(domains, at)| Counts {
+            tasks: vec![0; domains.values.len()],
+            unit: 1 << (at * u16::BITS),
+            domains,
+        });
+        let (of_blocks, of_rows) = counts.partition(|counts| counts.domains.blocks.is_some());
+        let mut spread = Spread { of_blocks, of_rows, blocks: vec![0; table.blocks.len()] };
+        rows.for_each(|row| spread.add(row));
+        spread
+    }
+
+    /// Counts another task of the job on this row.
+    pub(crate) fn add(&mut self, row: usize) {
+        for Counts { domains, tasks, unit } in self.of_blocks.iter_mut().chain(&mut self.of_rows) {
+            let domain = domains.of[row] as usize;
+            let Some(more) = tasks[domain].checked_add(1) else { continue };
+            tasks[domain] = more;
+            if let Some(blocks) = &domains.blocks {
+                blocks[domain].iter().for_each(|block| self.blocks[*block] += *unit);
+            }
+        }
+    }
+
+    /// Each block, with the part of the crowd that its rows share.
+    pub(super) fn blocks(&self) -> impl Iterator<Item = (usize, Crowd)> {
+        self.blocks.iter().copied().enumerate()
+    }
+
+    pub(super) fn least_crowd(&self) -> Option<Crowd> {
+        self.blocks.iter().copied().min()
+    }
+
+    /// The other part of a row's crowd.
+    pub(super) fn within_block(&self, row: usize) -> Crowd {
+        self.of_rows.iter().map(|c| Crowd::from(c.tasks[c.domains.of[row] as usize]) * c.unit).sum()
+    }
+
+    /// Whether `within_block` changes only for the row that gets a task.
+    pub(super) fn changes_with_blocks(&self) -> bool {
+        self.of_rows.iter().all(|counts| counts.tasks.len() == counts.domains.of.len())
+    }
+}

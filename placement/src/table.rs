@@ -1,0 +1,383 @@
+//! The nodes as rows of numbers, so that a search compares no names.
+//!
+//! Rows are sorted by zone, rack and id, and cut into blocks of at most 64 within one rack. A set of rows of a block is one `u64`.
+//! Whatever changes a row gives its block a new version. Results are cached by block with that version, so nothing is invalidated by
+//! hand.
+
+mod labels;
+mod row_set;
+mod victims;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec,
+    vec::Vec,
+};
+use core::ops::Range;
+
+use self::victims::{Holder, LEVELS};
+pub(crate) use self::{
+    labels::{Domains, Labels},
+    row_set::{RowSet, bits, least, mask_of},
+    victims::EvictionCost,
+};
+use crate::{
+    capacity::is_reclaimable,
+    feasible::{CandidateNode, MAX_PORTS_PER_NODE},
+    ids::NodeId,
+    job::Band,
+    obstacle::Infeasible,
+    resources::Resources,
+    task::Report,
+    view::{NodeStatus, NodeView, View},
+};
+
+pub(crate) const MAX_BLOCK_ROWS: usize = u64::BITS as usize;
+/// The column of ports. The resources follow it.
+pub(crate) const PORTS: usize = 0;
+/// Larger amounts count as this one, so that no sum overflows. 4 PiB.
+const MAX_AMOUNT: u64 = 1 << 52;
+/// The table is made anew after so many new images, which drops those that no node has any more.
+const MAX_NEW_IMAGES: usize = 4096;
+
+/// Index into pairs: what batch and free tasks can get, and what prod can (`capacity`).
+pub(crate) type Side = usize;
+pub(crate) const NON_PROD: Side = 0;
+pub(crate) const PROD: Side = 1;
+const BAND_OF: [Band; 2] = [Band::Batch, Band::Production];
+
+pub(crate) fn side(band: Band) -> Side {
+    usize::from(band.is_prod())
+}
+
+/// What a task asks for, in the columns of one table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Demand {
+    pub(crate) side: Side,
+    pub(crate) amounts: Vec<i64>,
+    /// Resources that no node has.
+    pub(crate) unknown: Resources,
+}
+
+/// All nodes of a view.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Table {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) blocks: Vec<Block>,
+    pub(crate) columns: Vec<Column>,
+    /// For each row the number of resources that its node has.
+    pub(crate) dimensions: Vec<f32>,
+    /// For each row the lowest priority of its prod tasks.
+    pub(crate) lowest_prod: Vec<u32>,
+    /// For each level and row the lowest rank of its possible victims.
+    lowest_rank: [Vec<u8>; LEVELS],
+    /// The rows that have an image, and the position of that set by digest.
+    pub(crate) images: Vec<RowSet>,
+    pub(crate) digests: BTreeMap<String, usize>,
+    max_images: usize,
+    positions: BTreeMap<NodeId, usize>,
+    /// The newest version of any block. Never 0.
+    pub(crate) version: u64,
+    /// Rows that differ from the view, since a plan has changed them.
+    planned: RowSet,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Row {
+    pub(crate) id: NodeId,
+    pub(crate) name: String,
+    pub(crate) block: usize,
+    /// Why it accepts no task, by side.
+    pub(crate) unavailable: [Option<Infeasible>; 2],
+    /// The labels of operators, and those that the node has reported.
+    labels: [BTreeMap<String, String>; 2],
+    capacity: Resources,
+    images: BTreeSet<String>,
+    is_predicted: bool,
+    holders: Vec<Holder>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Block {
+    pub(crate) rows: Range<usize>,
+    pub(crate) version: u64,
+    /// The rows that accept tasks, by side.
+    pub(crate) open: [u64; 2],
+    /// The rows whose capacity is known, and that are not gone.
+    pub(crate) known: u64,
+    /// The rows whose labels will be known later.
+    pub(crate) expected: u64,
+}
+
+/// One resource of all rows.
+#[derive(Debug, Clone)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    is_reclaimable: bool,
+    /// One unit as a share of the cell's capacity.
+    pub(crate) weight: f64,
+    pub(crate) capacity: Vec<i64>,
+    /// By side. Below 0 where more is allocated than there is.
+    pub(crate) free: [Vec<i64>; 2],
+    /// By side (`score`).
+    pub(crate) stranded: [Vec<f32>; 2],
+    /// What the possible victims up to each level hold.
+    evictable: [Vec<i64>; LEVELS],
+}
+
+fn amount(amount: u64) -> i64 {
+    amount.min(MAX_AMOUNT) as i64
+}
+
+impl Demand {
+    /// The columns of which it needs something, with the amount.
+    pub(crate) fn asked(&self) -> impl Iterator<Item = (usize, i64)> + Clone {
+        self.amounts.iter().copied().enumerate().filter(|(_, amount)| *amount > 0)
+    }
+}
+
+impl Row {
+    fn new(id: NodeId, node: &NodeView) -> Row {
+        let reported = node.info.as_ref().map(|info| (info.labels.clone(), info.capacity.clone()));
+        let (labels, capacity) = reported.unwrap_or_default();
+        Row { id, name: node.name.clone(), labels: [node.labels.clone(), labels], capacity, ..Row::default() }
+    }
+
+    /// Whether the node still has the name, labels and capacity from which the table was made.
+    fn describes(&self, node: &NodeView) -> bool {
+        (&self.name, &self.labels[0]) == (&node.name, &node.labels)
+            && match &node.info {
+                Some(info) => (&self.labels[1], &self.capacity) == (&info.labels, &info.capacity),
+                None => self.labels[1].is_empty() && self.capacity.is_empty(),
+            }
+    }
+
+    /// As `NodeView::label`.
+    pub(crate) fn label(&self, label: &str) -> Option<&str> {
+        let value = self.labels.iter().find_map(|labels| labels.get(label));
+        value.or((label == "node").then_some(&self.name)).map(String::as_str)
+    }
+}
+
+impl Block {
+    pub(crate) fn all(&self) -> u64 {
+        u64::MAX >> (MAX_BLOCK_ROWS - self.rows.len())
+    }
+}
+
+impl Column {
+    fn new(name: &str, capacity: Vec<i64>) -> Column {
+        let rows = capacity.len();
+        Column {
+            name: name.into(),
+            is_reclaimable: is_reclaimable(name),
+            weight: 1.0 / capacity.iter().map(|amount| *amount as f64).sum::<f64>(),
+            capacity,
+            free: core::array::from_fn(|_| vec![0; rows]),
+            stranded: core::array::from_fn(|_| vec![0.0; rows]),
+            evictable: core::array::from_fn(|_| vec![0; rows]),
+        }
+    }
+
+    /// What the end of a copy frees, by side, as in `FreeCapacity::release`.
+    fn held_by(&self, at: usize, copy: &Report, is_predicted: bool) -> [i64; 2] {
+        let limit = if at == PORTS { copy.ports.len() as u64 } else { copy.limit.get(&self.name) };
+        let needed =
+            if is_predicted && self.is_reclaimable { copy.reservation.get(&self.name) } else { limit };
+        [amount(needed), if copy.band.is_prod() || !self.is_reclaimable { amount(limit) } else { 0 }]
+    }
+}
+
+impl Table {
+    pub(crate) fn new(view: &View) -> Table {
+        let domain = |node| (NodeView::label(node, "zone"), NodeView::label(node, "rack"));
+        let mut nodes: Vec<_> = view.nodes.iter().map(|(id, node)| (domain(node), *id, node)).collect();
+        nodes.sort_by_key(|(domain, ..)| *domain);
+        let mut table = Table { version: 1, ..Table::default() };
+        for block in nodes.chunk_by(|a, b| a.0 == b.0).flat_map(|rack| rack.chunks(MAX_BLOCK_ROWS)) {
+            let (start, at) = (table.rows.len(), table.blocks.len());
+            table.rows.extend(block.iter().map(|(_, id, node)| Row { block: at, ..Row::new(*id, node) }));
+            table.blocks.push(Block { rows: start..table.rows.len(), ..Block::default() });
+        }
+        let rows = &table.rows;
+        let resources = || rows.iter().map(|row| row.capacity.0.iter().filter(|(_, amount)| **amount > 0));
+        let mut names = BTreeSet::new();
+        names.extend(resources().flatten().map(|(name, _)| name));
+        table.columns.push(Column::new("", vec![i64::from(MAX_PORTS_PER_NODE); rows.len()]));
+        for name in names {
+            table
+                .columns
+                .push(Column::new(name, rows.iter().map(|row| amount(row.capacity.get(name))).collect()));
+        }
+        table.dimensions = resources().map(|resources| resources.count() as f32).collect();
+        table.lowest_prod = vec![0; rows.len()];
+        table.lowest_rank = core::array::from_fn(|_| vec![0; rows.len()]);
+        table.positions = rows.iter().enumerate().map(|(at, row)| (row.id, at)).collect();
+        table.planned = RowSet::empty(&table);
+        nodes.iter().enumerate().for_each(|(row, (.., node))| table.read(row, node));
+        table.max_images = table.images.len() + MAX_NEW_IMAGES;
+        table
+    }
+
+    /// Reads these nodes again, and those that the last plan has changed. Returns false if the table has to be made anew.
+    pub(crate) fn update(&mut self, view: &View, changed: &BTreeSet<NodeId>) -> bool {
+        for id in changed {
+            match (self.row_of(*id), view.nodes.get(id)) {
+                (Some(row), Some(node)) if self.rows[row].describes(node) => {
+                    self.planned.insert(self.place(row))
+                }
+                (None, None) => {}
+                _ => return false,
+            }
+        }
+        for row in self.planned.rows(self).collect::<Vec<_>>() {
+            let Some(node) = view.nodes.get(&self.rows[row].id) else { return false };
+            self.read(row, node);
+        }
+        self.planned.0.fill(0);
+        self.images.len() <= self.max_images
+    }
+
+    fn read(&mut self, row: usize, node: &NodeView) {
+        let candidate = CandidateNode::new(self.rows[row].id, node);
+        let (block, bit) = self.place(row);
+        let set = |rows: &mut u64, is_in: bool| *rows = *rows & !bit | if is_in { bit } else { 0 };
+        for (side, band) in BAND_OF.into_iter().enumerate() {
+            let unavailable = candidate.unavailable(band);
+            set(&mut self.blocks[block].open[side], unavailable.is_none());
+            self.rows[row].unavailable[side] = unavailable;
+            for (at, column) in self.columns.iter_mut().enumerate() {
+                let held = match at {
+                    PORTS => u64::from(candidate.used_ports()),
+                    _ => candidate.free.held(band, &column.name),
+                };
+                column.free[side][row] = column.capacity[row] - amount(held);
+            }
+        }
+        let is_here = node.status != NodeStatus::Gone;
+        set(&mut self.blocks[block].known, is_here && node.info.is_some());
+        set(&mut self.blocks[block].expected, is_here && node.info.is_none());
+        self.rows[row].is_predicted = node.allocations.predicted.is_some();
+        self.read_images(row, node.info.as_ref().map_or(&BTreeSet::new(), |info| &info.images));
+        self.read_holders(row, node);
+        self.changed(row);
+    }
+
+    fn read_images(&mut self, row: usize, images: &BTreeSet<String>) {
+        if self.rows[row].images == *images {
+            return;
+        }
+        let (block, bit) = self.place(row);
+        let before = core::mem::replace(&mut self.rows[row].images, images.clone());
+        for digest in before.symmetric_difference(images) {
+            let at = *self.digests.entry(digest.clone()).or_insert(self.images.len());
+            if at == self.images.len() {
+                self.images.push(RowSet::empty(self));
+            }
+            self.images[at].0[block] ^= bit;
+        }
+    }
+
+    fn changed(&mut self, row: usize) {
+        crate::score::measure_stranded(&mut self.columns, row);
+        self.version += 1;
+        self.blocks[self.rows[row].block].version = self.version;
+    }
+
+    pub(crate) fn row_of(&self, id: NodeId) -> Option<usize> {
+        self.positions.get(&id).copied()
+    }
+
+    /// The block of a row, and its bit there.
+    pub(crate) fn place(&self, row: usize) -> (usize, u64) {
+        let block = self.rows[row].block;
+        (block, 1 << (row - self.blocks[block].rows.start))
+    }
+
+    pub(crate) fn demand(&self, band: Band, limit: &Resources, ports: usize) -> Demand {
+        let mut demand =
+            Demand { side: side(band), amounts: vec![0; self.columns.len()], unknown: Resources::default() };
+        demand.amounts[PORTS] = ports as i64;
+        for (name, wanted) in limit.0.iter().filter(|(_, wanted)| **wanted > 0) {
+            match self.columns.iter().position(|column| column.name == *name) {
+                Some(at) => demand.amounts[at] = amount(*wanted),
+                None => demand.unknown.set(name, *wanted),
+            }
+        }
+        demand
+    }
+
+    /// Those of `rows` in a block that have the amounts free on this side.
+    pub(crate) fn fitting(&self, block: usize, mut rows: u64, demand: &Demand, side: Side) -> u64 {
+        let range = &self.blocks[block].rows;
+        for (at, wanted) in demand.asked() {
+            if rows != 0 {
+                rows &=
+                    mask_of(self.columns[at].free[side][range.clone()].iter().map(|free| *free >= wanted));
+            }
+        }
+        rows
+    }
+
+    /// The first resource of which the row has too little.
+    pub(crate) fn shortage(&self, row: usize, demand: &Demand) -> Option<Infeasible> {
+        let short = demand.asked().find(|(at, wanted)| self.columns[*at].free[demand.side][row] < *wanted);
+        short.map(|(at, _)| self.insufficient(at, row, demand)).or_else(|| Table::absent(demand).next())
+    }
+
+    /// The obstacle of a row that has too little in this column.
+    pub(crate) fn insufficient(&self, at: usize, row: usize, demand: &Demand) -> Infeasible {
+        let column = &self.columns[at];
+        let (wanted, free) = (demand.amounts[at] as u64, column.free[demand.side][row].max(0) as u64);
+        let (resource, capacity) = (column.name.clone(), column.capacity[row] as u64);
+        match at {
+            PORTS => Infeasible::InsufficientPorts { wanted, free },
+            _ => Infeasible::InsufficientResource { resource, wanted, free, capacity },
+        }
+    }
+
+    /// The obstacles of resources that no node has.
+    pub(crate) fn absent(demand: &Demand) -> impl Iterator<Item = Infeasible> {
+        demand.unknown.0.iter().map(|(name, wanted)| Infeasible::InsufficientResource {
+            resource: name.clone(),
+            wanted: *wanted,
+            free: 0,
+            capacity: 0,
+        })
+    }
+
+    /// Allocates until the end of this plan, as `FreeCapacity::allocate` does.
+    pub(crate) fn allocate(&mut self, row: usize, demand: &Demand) {
+        self.change_free(row, |at, column| {
+            let for_prod = demand.side == PROD || !column.is_reclaimable;
+            [-demand.amounts[at], if for_prod { -demand.amounts[at] } else { 0 }]
+        });
+    }
+
+    /// Releases what a copy holds until the end of this plan. Returns the amounts, for `take_back`.
+    pub(crate) fn release(&mut self, row: usize, copy: &Report) -> Vec<[i64; 2]> {
+        let released = self.columns.iter().enumerate().map(|(at, column)| {
+            let held = column.held_by(at, copy, self.rows[row].is_predicted);
+            [NON_PROD, PROD].map(|side| held[side].min(column.capacity[row] - column.free[side][row]))
+        });
+        let released: Vec<[i64; 2]> = released.collect();
+        self.change_free(row, |at, _| released[at]);
+        released
+    }
+
+    /// Undoes `release`.
+    pub(crate) fn take_back(&mut self, row: usize, released: &[[i64; 2]]) {
+        self.change_free(row, |at, _| released[at].map(|amount| -amount));
+    }
+
+    fn change_free(&mut self, row: usize, by: impl Fn(usize, &Column) -> [i64; 2]) {
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            for (side, amount) in by(at, column).into_iter().enumerate() {
+                column.free[side][row] += amount;
+            }
+        }
+        self.planned.insert(self.place(row));
+        self.changed(row);
+    }
+}

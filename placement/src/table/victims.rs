@@ -1,0 +1,194 @@
+//! Which tasks of a node have to end for another one (docs/placement.md, Preemption).
+
+use alloc::{collections::BTreeSet, vec::Vec};
+use core::cmp::Reverse;
+
+use super::{Column, Demand, NON_PROD, Table, bits, mask_of};
+use crate::{
+    job::Band,
+    preemption::{MAX_VICTIMS, MIN_NODE_LEVEL, Victim, may_preempt},
+    task::Report,
+    view::NodeView,
+};
+
+/// The table sums what possible victims hold by levels of priority: below 50, 100, 150 and 200. These sums rule out most nodes
+/// without a look at their tasks.
+pub(super) const LEVELS: usize = 4;
+const PRIORITIES_PER_LEVEL: u32 = 50;
+
+/// A task that may become a victim.
+#[derive(Debug, Clone)]
+pub(super) struct Holder {
+    victim: Victim,
+    band: Band,
+    priority: u32,
+    /// It ends anyway, so it costs nothing.
+    is_leaving: bool,
+    /// By column.
+    amounts: Vec<i64>,
+}
+
+/// Less is better. Victims that end anyway do not count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EvictionCost {
+    /// The highest priority of a victim, plus 1. 0: there is no victim.
+    pub(crate) rank: u8,
+    pub(crate) victims: u16,
+}
+
+impl Holder {
+    fn rank(&self) -> u8 {
+        if self.is_leaving { 0 } else { self.priority.min(u32::from(u8::MAX) - 2) as u8 + 1 }
+    }
+}
+
+/// The highest level with priorities below this one.
+fn level_below(priority: u32) -> usize {
+    ((priority.saturating_sub(1) / PRIORITIES_PER_LEVEL) as usize).min(LEVELS - 1)
+}
+
+impl Column {
+    /// Prod gets CPU and memory by its limits, and the node reclaims them when they are needed (rule P14).
+    fn is_freed_for(&self, demand: &Demand) -> bool {
+        demand.side == NON_PROD || !self.is_reclaimable
+    }
+}
+
+impl Table {
+    pub(super) fn read_holders(&mut self, row: usize, node: &NodeView) {
+        let copies = || node.tasks.values().filter(|copy| copy.state.holds_resources());
+        let prod = copies().filter(|copy| copy.band.is_prod());
+        self.lowest_prod[row] = prod.map(|copy| copy.priority).min().unwrap_or(u32::MAX);
+        let awaited = copies().filter(|copy| !node.is_leaving(copy)).flat_map(|copy| &copy.waits_for);
+        let awaited = awaited.chain(node.offers.values().flat_map(|offer| &offer.victims));
+        let awaited: BTreeSet<_> = awaited.map(|victim| (victim.key, victim.generation)).collect();
+        let held = |copy: &Report, (at, column): (usize, &Column)| {
+            column.held_by(at, copy, self.rows[row].is_predicted)[NON_PROD]
+        };
+        let holder = |copy: &Report| Holder {
+            victim: Victim { key: copy.key, generation: copy.generation, deferred: false },
+            band: copy.band,
+            priority: copy.priority,
+            is_leaving: node.is_leaving(copy) || awaited.contains(&(copy.key, copy.generation)),
+            amounts: self.columns.iter().enumerate().map(|column| held(copy, column)).collect(),
+        };
+        // An older agent would ignore the victims of an offer.
+        let preempts = node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);
+        let holders = copies().filter(|copy| preempts && may_preempt(u32::MAX, copy.band, copy.priority));
+        self.rows[row].holders = holders.map(holder).collect();
+        self.sum_holders(row);
+    }
+
+    /// Sorts the holders in the order in which they become victims, and sums them by level.
+    fn sum_holders(&mut self, row: usize) {
+        let (holders, columns) = (&mut self.rows[row].holders, &mut self.columns);
+        let size = |holder: &Holder| -> f64 {
+            holder.amounts.iter().zip(&*columns).map(|(amount, column)| *amount as f64 * column.weight).sum()
+        };
+        // Of equal ones the newest: it loses the least work.
+        holders.sort_by_key(|h| {
+            (h.rank(), Reverse(size(h).to_bits()), Reverse(h.victim.generation), h.victim.key)
+        });
+        let mut start = 0;
+        for level in 0..LEVELS {
+            let end = holders.partition_point(|holder| level_below(holder.rank().into()) <= level);
+            self.lowest_rank[level][row] = holders[start..end].first().map_or(u8::MAX, Holder::rank);
+            for (at, column) in columns.iter_mut().enumerate() {
+                let amounts = holders[..end].iter().map(|holder| holder.amounts[at]);
+                column.evictable[level][row] = amounts.fold(0, i64::saturating_add);
+            }
+            start = end;
+        }
+    }
+
+    /// Counts these tasks as leaving until the end of this plan. `allocate` for their preemptor must follow.
+    pub(crate) fn claim(&mut self, row: usize, victims: &[Victim]) {
+        if !victims.is_empty() {
+            self.rows[row].holders.iter_mut().for_each(|h| h.is_leaving |= victims.contains(&h.victim));
+            self.sum_holders(row);
+        }
+    }
+
+    /// Those of `rows` in a block where the demand fits without all possible victims up to this level.
+    fn fitting_without(&self, block: usize, mut rows: u64, demand: &Demand, level: usize) -> u64 {
+        let range = &self.blocks[block].rows;
+        for (at, wanted) in demand.asked() {
+            let column = &self.columns[at];
+            let free = column.free[demand.side][range.clone()].iter();
+            let freed = &column.evictable[level][range.clone()];
+            rows &= match column.is_freed_for(demand) {
+                _ if rows == 0 => break,
+                true => mask_of(free.zip(freed).map(|(free, freed)| *freed >= wanted - free)),
+                false => mask_of(free.map(|free| *free >= wanted)),
+            };
+        }
+        rows
+    }
+
+    /// Those of `rows` in a block where victims may make room, and a cost that none of them is below. Rows that have room are left out.
+    pub(crate) fn eviction_bound(
+        &self,
+        block: usize,
+        rows: u64,
+        (demand, priority): (&Demand, u32),
+    ) -> Option<(EvictionCost, u64)> {
+        let mut level = level_below(priority);
+        let possible = self.fitting_without(block, rows, demand, level);
+        let possible = possible & !self.fitting(block, possible, demand, demand.side);
+        let mut cheapest = possible;
+        while level > 0 {
+            match self.fitting_without(block, cheapest, demand, level - 1) {
+                0 => break,
+                lower => (cheapest, level) = (lower, level - 1),
+            }
+        }
+        let start = self.blocks[block].rows.start;
+        let rank = bits(cheapest).map(|offset| self.lowest_rank[level][start + offset]).min()?;
+        (u32::from(rank) <= priority)
+            .then_some((EvictionCost { rank, victims: rank.min(1).into() }, possible))
+    }
+
+    /// The victims on a row, in the order in which they should end. None: all that may be preempted there is not enough.
+    ///
+    /// It takes the lowest priorities and of those the largest tasks until the demand fits, and then spares whoever need not end,
+    /// the highest first.
+    pub(crate) fn victims(
+        &self,
+        row: usize,
+        (demand, priority): (&Demand, u32),
+    ) -> Option<(EvictionCost, impl Iterator<Item = Victim>)> {
+        let mut short = Vec::new();
+        for (at, wanted) in demand.asked() {
+            let column = &self.columns[at];
+            match wanted - column.free[demand.side][row] {
+                ..=0 => {}
+                _ if wanted > column.capacity[row] || !column.is_freed_for(demand) => return None,
+                missing => short.push((at, missing)),
+            }
+        }
+        let mut left = self.rows[row].holders.iter().filter(|h| may_preempt(priority, h.band, h.priority));
+        let mut taken: Vec<&Holder> = Vec::new();
+        while short.iter().any(|(_, missing)| *missing > 0) {
+            let next = left.find(|h| short.iter().any(|(at, missing)| *missing > 0 && h.amounts[*at] > 0))?;
+            // The smallest one of this priority that is enough, if there is one.
+            let is_enough = |h: &&Holder| short.iter().all(|(at, missing)| h.amounts[*at] >= *missing);
+            let equals = [next].into_iter().chain(left.clone().take_while(|h| h.rank() == next.rank()));
+            let smallest = equals.filter(is_enough).reduce(|a, b| if a.amounts == b.amounts { a } else { b });
+            let next = smallest.unwrap_or(next);
+            short.iter_mut().for_each(|(at, missing)| *missing -= next.amounts[*at]);
+            taken.push(next);
+            if taken.len() > MAX_VICTIMS {
+                return None;
+            }
+        }
+        for position in (0..taken.len()).rev() {
+            if short.iter().all(|(at, missing)| missing + taken[position].amounts[*at] <= 0) {
+                let spared = taken.remove(position);
+                short.iter_mut().for_each(|(at, missing)| *missing += spared.amounts[*at]);
+            }
+        }
+        let victims = taken.iter().filter(|holder| !holder.is_leaving).count() as u16;
+        let cost = EvictionCost { rank: taken.last()?.rank(), victims };
+        Some((cost, taken.into_iter().map(|holder| holder.victim)))
+    }
+}
