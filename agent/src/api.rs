@@ -198,6 +198,10 @@ pub(crate) fn whole_job(
     coverage: Coverage,
 ) -> JobDetails {
     let succeeded = || record.finished.values().filter(|done| done.success).count();
+    let mut preempted_by = BTreeMap::new();
+    for by in tasks.iter().filter_map(TaskRow::preempted_by) {
+        *preempted_by.entry(by.to_string()).or_default() += 1;
+    }
     JobDetails {
         coverage,
         job: job(row),
@@ -207,6 +211,7 @@ pub(crate) fn whole_job(
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),
         update: update.map(job_update),
+        preempted_by,
         succeeded: (row.kind == Kind::Batch).then(succeeded),
     }
 }

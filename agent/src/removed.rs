@@ -56,9 +56,11 @@ pub(crate) fn stop_all(records: &mut [TaskRecord]) {
 
 fn stop(record: &mut TaskRecord) {
     if record.outcome.is_none() {
-        record
-            .stopping
-            .get_or_insert_with(|| Stopping { reason: NODE_REMOVED_REASON.to_string(), sigterm_ms: None });
+        record.stopping.get_or_insert_with(|| Stopping {
+            reason: NODE_REMOVED_REASON.to_string(),
+            sigterm_ms: None,
+            preempted_by: None,
+        });
     }
     if let Some(newer) = &mut record.newer {
         stop(newer);

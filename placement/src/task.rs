@@ -123,7 +123,8 @@ impl fmt::Display for Exit {
             Cause::OomLimit => ": it reached its memory limit",
             Cause::OomHost => ": the machine was out of memory",
             Cause::Reclaimed => ": evicted",
-            Cause::Exited | Cause::Preempted | Cause::Disk | Cause::NodeLost | Cause::ShimLost => "",
+            Cause::Preempted => ": preempted",
+            Cause::Exited | Cause::Disk | Cause::NodeLost | Cause::ShimLost => "",
         })
     }
 }

@@ -14,6 +14,7 @@ mod gate;
 mod health;
 mod oom;
 mod ports;
+mod preempt;
 mod profiles;
 mod reconcile;
 pub mod removed;
@@ -238,6 +239,7 @@ impl NodeCore {
     }
 
     fn finish(&mut self) -> Vec<Action> {
+        self.advance_preemptions();
         self.flush();
         let opening = self.opening.as_ref().and_then(|o| o.retry_at);
         let forget = self.failures_expire.values().min().copied();

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use placement::{
-    ids::{Generation, TaskKey, Version},
+    ids::{Generation, JobKey, TaskKey, Version},
     job::container::Network,
+    preemption::Victim,
     task::{Exit, State, Successor, TaskSpec},
 };
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ pub struct TaskRecord {
     /// The task is to end for good. Stored, so that a stop survives a restart of the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopping: Option<Stopping>,
+    /// Set until its victims have left the node (PROTOCOL 76).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preemption: Option<Box<Preemption>>,
     /// An update in place that is not yet in force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_update: Option<Box<PendingUpdate>>,
@@ -109,6 +113,18 @@ pub struct Stopping {
     /// Wall time of the first SIGTERM; a success before it is a success (PROTOCOL 25).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sigterm_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preempted_by: Option<JobKey>,
+}
+
+/// For whom an accepted task waits, and why.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preemption {
+    pub victims: Vec<Victim>,
+    /// What was short when it was accepted, and what else the placer considered. For the victims' events.
+    pub shortage: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alternatives: Option<String>,
 }
 
 /// Health check results of a run, without those that are still undecided. An agent that finds the run running continues from

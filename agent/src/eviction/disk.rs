@@ -165,7 +165,14 @@ mod tests {
         writes(&bundle.log(), 1);
         writes(&anonymous.path(runs[0], Path::new("/var/lib/x")), 4);
         writes(&dir.path().join("volumes/ann/web/0/data"), 8);
-        let candidate = |run: RunId| Candidate { run, band: Band::Batch, used: 9, reserved: 0, since_ms: 0 };
+        let candidate = |run: RunId| Candidate {
+            run,
+            band: Band::Batch,
+            priority: 100,
+            used: 9,
+            reserved: 0,
+            since_ms: 0,
+        };
         let mut candidates = runs.map(candidate);
         measure(&bundles, &anonymous, &mut candidates);
         assert_eq!(candidates.map(|candidate| candidate.used >> 20), [7, 0]);

@@ -98,6 +98,10 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
             text.push_str(&paragraph(&format!("{most}: {}", by.join("; "))));
         }
     }
+    if !details.preempted_by.is_empty() {
+        let by = details.preempted_by.iter().map(|(by, tasks)| format!("{tasks} by {}", printable(by)));
+        text.push_str(&paragraph(&format!("preempted tasks: {}", by.collect::<Vec<_>>().join(", "))));
+    }
     text.push_str(&format!("\n{}", task_table(&details.tasks, false, now).render("no tasks")));
     if details.versions.len() > 1 {
         let name = full_name(&job.owner, &job.name, None);

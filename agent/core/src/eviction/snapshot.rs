@@ -36,6 +36,7 @@ pub struct GateSource {
 pub struct Preemptible {
     pub run: RunId,
     pub band: Band,
+    pub priority: u32,
     /// Memory reserved for it, in bytes.
     pub reserved: u64,
     /// What it has written to disk, as last measured, in bytes.
@@ -50,7 +51,14 @@ impl Preemptible {
     /// The candidate for a shortage of memory. `used`: the task's memory now, in bytes.
     pub fn memory_candidate(&self, used: u64) -> Candidate {
         let since_ms = self.since_ms.unwrap_or(u64::MAX);
-        Candidate { run: self.run, band: self.band, used, reserved: self.reserved, since_ms }
+        Candidate {
+            run: self.run,
+            band: self.band,
+            priority: self.priority,
+            used,
+            reserved: self.reserved,
+            since_ms,
+        }
     }
 
     /// The candidate for a shortage of disk, for which there are no reservations.

@@ -1,8 +1,8 @@
-//! Which tasks are evicted when memory or disk is short: free before batch; within a band the task furthest above its
+//! Which tasks are evicted when memory or disk is short: the lowest priority first; among equals the task furthest above its
 //! reservation first, then the youngest; as few as possible; never production. There are no reservations of disk: there, the
 //! task that uses most goes first. No I/O, no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
     job::Band,
@@ -34,6 +34,7 @@ pub struct Shortage {
 pub struct Candidate {
     pub run: RunId,
     pub band: Band,
+    pub priority: u32,
     /// Usage and reservation of the resource that is short, in bytes.
     pub used: u64,
     pub reserved: u64,
@@ -111,11 +112,13 @@ impl VictimSelector {
                 need = need.saturating_sub(going.bytes);
             }
         }
-        for band in [Band::Free, Band::Batch] {
+        let ranks: BTreeSet<_> =
+            candidates.iter().filter(|t| !t.band.is_prod()).map(|t| (t.band, t.priority)).collect();
+        for (band, priority) in ranks {
             if need == 0 {
                 break;
             }
-            let here = candidates.iter().filter(|t| t.band == band && t.used > 0);
+            let here = candidates.iter().filter(|t| (t.band, t.priority) == (band, priority) && t.used > 0);
             let mut order: Vec<&Candidate> = here.filter(|t| !self.going.contains_key(&t.run)).collect();
             order.sort_by_key(|t| std::cmp::Reverse((t.excess(), t.since_ms, t.run)));
             let chosen = fewest(need, order);

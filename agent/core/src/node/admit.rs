@@ -19,7 +19,8 @@ use crate::{
 
 impl NodeCore {
     pub(crate) fn on_offer(&mut self, offer: Offer) {
-        let Offer { key, generation, version, spec, remark, moved, beside, profile, .. } = offer;
+        let Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives } =
+            offer;
         let copy = CopyId { key, generation };
         if self.answer_known_offer(copy) {
             return;
@@ -28,14 +29,12 @@ impl NodeCore {
         session.seen.insert(key, (generation, Answer::None));
         let session = session.id;
         self.update_task_list();
-        let allotted = self.admit(copy, beside, &spec).and_then(|()| {
-            let used = self.ports_used();
-            self.ports
-                .allot(&spec.ports, &used, self.now.mono_ms)
-                .map_err(|free| OfferRefusal::NoPort { free })
-        });
-        let ports = match allotted {
-            Ok(ports) => ports,
+        // The report of a successor could not show for whom it waits.
+        let victims = if beside.is_some() { Vec::new() } else { victims };
+        let room =
+            self.admit(copy, beside, &spec).and_then(|()| self.find_room(&spec, &victims, alternatives));
+        let (ports, preemption) = match room {
+            Ok(room) => room,
             Err(refused) => {
                 let task = TaskRef { job: spec.job, index: key.index, generation };
                 self.out.push(Action::RecordEvent(TaskEvent {
@@ -62,6 +61,7 @@ impl NodeCore {
             remark: remark.clone(),
             since_ms: self.now.wall_ms,
             stopping: None,
+            preemption,
             pending_update: None,
             check_results: None,
             watched: false,
@@ -118,7 +118,7 @@ impl NodeCore {
         true
     }
 
-    /// Whether the node can accept the offer.
+    /// Whether the node can accept the offer, if it has room.
     fn admit(&self, copy: CopyId, beside: Option<Generation>, spec: &TaskSpec) -> Result<(), OfferRefusal> {
         let CopyId { key, generation } = copy;
         if generation.placer() < self.promise {
@@ -148,17 +148,7 @@ impl NodeCore {
         if let Some(task) = namesake {
             return Err(OfferRefusal::Busy { generation: task.record.generation });
         }
-        let room = self.allocations().free_capacity(&self.config.node.capacity);
-        if let Some((resource, _)) = room.reserved_from(spec.band) {
-            let (wanted, free) = (spec.limit.get(resource), 0);
-            return Err(OfferRefusal::Short { resource: resource.to_string(), wanted, free });
-        }
-        match room.first_shortage(spec.band, &spec.limit) {
-            Some((resource, wanted, free)) => {
-                Err(OfferRefusal::Short { resource: resource.to_string(), wanted, free })
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     pub(crate) fn accept(&mut self, copy: CopyId) {

@@ -111,6 +111,11 @@ impl TaskNeed {
         reservation
     }
 
+    /// Must be called when the task begins to be estimated.
+    pub(crate) fn list_again(&mut self) {
+        self.listed = None;
+    }
+
     /// Must be called when the run has ended.
     pub(crate) fn ended(&mut self) {
         self.now = [0; 2];

@@ -192,6 +192,7 @@ impl NodeCore {
                 snapshot.preemptible.push(Preemptible {
                     run: id,
                     band: spec.band,
+                    priority: spec.priority,
                     reserved,
                     disk: task.usage.get(DISK),
                     cpu_milli: spec.limit.get(CPU),

@@ -1,7 +1,7 @@
 //! Compares a task's run with its goal and takes at most one step. The result comes as an event, after which this runs again.
 
 use placement::{
-    ids::TaskKey,
+    ids::{JobKey, TaskKey},
     job::{Kind, quantity::format_duration},
     task::Cause,
 };
@@ -73,6 +73,7 @@ impl NodeCore {
                     self.write(copy, Writing::Save);
                 }
             }
+            (None, _) if !task.victims().is_empty() => {}
             (None, _) => self.start_when_due(copy),
         }
     }
@@ -81,6 +82,7 @@ impl NodeCore {
     fn end_run(&mut self, copy: CopyId) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&copy) else { return };
+        let grace_ms = task.grace_ms();
         let Some(run) = task.run.as_mut() else { return };
         let number = run.number;
         // A task above its disk limit would continue to write.
@@ -108,10 +110,10 @@ impl NodeCore {
                 let ago = told_ms
                     .and_then(|at| now.wall_ms.checked_sub(at))
                     .filter(|ago| *ago > SIGTERM_SENT_AFTER_MS);
-                let grace_ms = task.record.spec.grace_ms.saturating_sub(ago.unwrap_or(0));
-                let kill_at = Some(now.mono_ms.saturating_add(grace_ms));
+                let kill_at = Some(now.mono_ms.saturating_add(grace_ms.saturating_sub(ago.unwrap_or(0))));
+                let notice = if grace_ms < task.record.spec.grace_ms { Notice::Short } else { Notice::Whole };
                 let wall_ms = now.wall_ms - ago.unwrap_or(0);
-                run.termination = Some(Termination { wall_ms, kill_at, notice: Notice::Whole });
+                run.termination = Some(Termination { wall_ms, kill_at, notice });
                 ago.is_none().then_some(Signal::Term)
             }
             Some(Termination { kill_at, notice, .. })
@@ -131,7 +133,6 @@ impl NodeCore {
             }
             _ => false,
         };
-        let grace_ms = task.record.spec.grace_ms;
         let run = task.run_id(number);
         if probing {
             self.out.push(Action::StopProbes { run });
@@ -269,15 +270,22 @@ impl NodeCore {
 
     /// Stops a task for good. This cannot be undone (PROTOCOL 16).
     pub(crate) fn end_for_good(&mut self, copy: CopyId, reason: String) {
+        self.begin_removal(copy, reason, None);
+    }
+
+    pub(crate) fn begin_removal(&mut self, copy: CopyId, reason: String, preempted_by: Option<JobKey>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal == Goal::Remove {
             return;
         }
         task.goal = Goal::Remove;
         let told_ms = task.run.as_ref().and_then(|r| r.termination).map(|t| t.wall_ms);
-        task.record.stopping = Some(Stopping { reason: reason.clone(), sigterm_ms: told_ms });
+        let is_preempted = preempted_by.is_some();
+        task.record.stopping = Some(Stopping { reason: reason.clone(), sigterm_ms: told_ms, preempted_by });
         if task.record.outcome.is_none() {
-            task.record.reason = Some(format!("stopping: {reason}"));
+            // The reason of a preemption is still shown when the task is pending again.
+            task.record.reason =
+                Some(if is_preempted { reason.clone() } else { format!("stopping: {reason}") });
         }
         // Store the stop, so that it survives a restart of the agent. `end_run` does that for a running container.
         let mark = matches!(&task.run, Some(r) if r.stage == Stage::Starting || told_ms.is_some());
@@ -285,7 +293,9 @@ impl NodeCore {
             self.save(copy.key);
         }
         self.dirty.insert(copy.key);
-        self.record_event(copy, "stopping", reason);
+        if !is_preempted {
+            self.record_event(copy, "stopping", reason);
+        }
         self.reconcile(copy);
     }
 

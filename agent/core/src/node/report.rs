@@ -15,7 +15,10 @@ use placement::{
 };
 use wire::usage::EndedRuns;
 
-use super::{NodeCore, task::WaitsFor};
+use super::{
+    NodeCore,
+    task::{Stage, Task, WaitsFor},
+};
 use crate::{
     event::{Action, CopyId, RunId, TaskEvent, TaskRef},
     history::History,
@@ -72,7 +75,7 @@ impl NodeCore {
 
     /// All runs whose containers exist now, with their bands and disk limits.
     pub fn running_containers(&self) -> Vec<(RunId, Band, Option<u64>)> {
-        let of = |task: &super::task::Task| {
+        let of = |task: &Task| {
             let (run, _) = task.running_container()?;
             let disk = Some(task.record.spec.limit.get(DISK)).filter(|most| *most > 0);
             Some((run, task.record.spec.band, disk))
@@ -82,7 +85,7 @@ impl NodeCore {
 
     /// Running containers that have a block IO limit and are not being stopped.
     pub fn io_limits(&self) -> Vec<(RunId, Band, Io)> {
-        let limited = |task: &super::task::Task| {
+        let limited = |task: &Task| {
             let spec = &task.record.spec;
             let (run, _) = task.running_container()?;
             let io = spec.container.io;
@@ -182,5 +185,58 @@ impl NodeCore {
         let about =
             TaskRef { job: task.record.spec.job.clone(), index: copy.key.index, generation: copy.generation };
         self.out.push(Action::RecordEvent(TaskEvent { kind, task: Some(about), text, duration_ms: ms }));
+    }
+}
+
+impl Task {
+    /// Without the other copy of the task.
+    pub(crate) fn report(&self) -> Report {
+        let record = &self.record;
+        let pid = match self.run.as_ref().map(|r| r.stage) {
+            Some(Stage::Running { pid, .. }) => Some(pid),
+            _ => None,
+        };
+        Report {
+            key: record.key,
+            job: record.spec.job.clone(),
+            kind: record.spec.kind,
+            band: record.spec.band,
+            priority: record.spec.priority,
+            generation: record.generation,
+            version: record.version,
+            state: self.state,
+            image: record.spec.image.clone(),
+            digest: record.spec.digest.clone(),
+            pid,
+            ports: record.ports.clone(),
+            address: self.run.as_ref().and_then(|r| r.address).map(|address| address.to_string()),
+            restarts: record.restarts,
+            restart_at: record.restart_at,
+            healthy: self.healthy(),
+            ready: self.ready(),
+            settling_ms: self
+                .settles_at()
+                .map(|_| record.spec.settle_ms)
+                .filter(|_| self.state == State::Running),
+            since_ms: record.since_ms,
+            reason: self.write_error.clone().or_else(|| record.reason.clone()),
+            exit: record.exit.clone(),
+            limit: record.spec.limit.clone(),
+            reservation: match self.holds_resources() {
+                true => self.need.reservation(&record.spec.limit),
+                false => Resources::default(),
+            },
+            usage: self.usage.clone(),
+            pressure: self.pressure,
+            oom_kills: self.run.as_ref().and_then(|run| run.oom_kills).map(|killed| killed.kills),
+            watched: self.run.as_ref().is_some_and(|run| run.watched),
+            machine_lost: record.machine_lost,
+            failures: record.failures,
+            successor: record.failed_successor.as_deref().cloned(),
+            replaces: None,
+            waits_for: self.victims().to_vec(),
+            preempted_by: self.preempted_by().cloned(),
+            gate: self.gate_report(),
+        }
     }
 }

@@ -47,6 +47,7 @@ impl NodeCore {
             core.adopt_run(id.copy(), found);
         }
         core.restore_trials();
+        core.defer_victims();
         core.reconcile_all();
         let actions = core.finish();
         (core, actions)

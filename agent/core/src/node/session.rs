@@ -238,7 +238,7 @@ impl NodeCore {
                 // A stop never erases a success (PROTOCOL 25): it is reported again.
                 self.dirty.insert(key);
             } else if copy.generation <= generation {
-                self.end_for_good(*copy, reason.clone());
+                self.stop_or_preempt(*copy, reason.clone());
             }
         }
         copies.into_iter().for_each(|copy| self.check_trial(copy));
@@ -307,6 +307,8 @@ impl NodeCore {
         // reported once the record is deleted.
         self.record_event(copy, "accepted", text.to_string());
         self.reconcile(copy);
+        // The answer shows which victims end.
+        self.advance_preemptions();
         if answers {
             self.accept(copy);
         }

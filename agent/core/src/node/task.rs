@@ -9,7 +9,7 @@ use placement::{
     ids::Version,
     job::{Kind, container::ProcessKind},
     resources::Resources,
-    task::{Cause, Report, ResourcePressure, State},
+    task::{Cause, ResourcePressure, State},
 };
 use wire::SessionId;
 
@@ -107,6 +107,8 @@ pub(crate) struct Task {
     /// Number of evictions, for the pause after the next one.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
+    /// It is ending, and a task of higher priority waits for its room.
+    pub(crate) awaited: bool,
     /// The write of `record.pending_update`.
     pub(crate) update_write: Option<Ticket>,
     pub(crate) usage: Resources,
@@ -260,6 +262,7 @@ impl Task {
             failures: 0,
             evictions: 0,
             evicted_for: None,
+            awaited: false,
             update_write: None,
             usage: Resources::default(),
             reported_usage: Resources::default(),
@@ -349,7 +352,7 @@ impl Task {
 
     /// Whether its reservation may be below its limit.
     pub(crate) fn is_estimated(&self) -> bool {
-        self.record.spec.estimate && self.holds_resources()
+        self.record.spec.estimate && self.holds_resources() && self.record.preemption.is_none()
     }
 
     /// Its reservation now: what it is expected to need.
@@ -366,9 +369,10 @@ impl Task {
         if ended.shim_lost {
             Cause::ShimLost
         } else if told_ms.is_some_and(|told| !is_before(ended.at_ms, told)) {
-            match self.goal {
-                Goal::Restart(cause) => cause,
-                Goal::Run | Goal::Remove => Cause::Stopped,
+            match (self.goal, self.preempted_by()) {
+                (_, Some(_)) => Cause::Preempted,
+                (Goal::Restart(cause), None) => cause,
+                (Goal::Run | Goal::Remove, None) => Cause::Stopped,
             }
         } else {
             ended.oom.unwrap_or(Cause::Exited)
@@ -408,57 +412,6 @@ impl Task {
     pub(crate) fn reset_failures(&mut self) {
         if !self.is_batch() {
             self.record.failures = 0;
-        }
-    }
-
-    /// Without the other copy of the task.
-    pub(crate) fn report(&self) -> Report {
-        let record = &self.record;
-        let pid = match self.run.as_ref().map(|r| r.stage) {
-            Some(Stage::Running { pid, .. }) => Some(pid),
-            _ => None,
-        };
-        Report {
-            key: record.key,
-            job: record.spec.job.clone(),
-            kind: record.spec.kind,
-            band: record.spec.band,
-            priority: record.spec.priority,
-            generation: record.generation,
-            version: record.version,
-            state: self.state,
-            image: record.spec.image.clone(),
-            digest: record.spec.digest.clone(),
-            pid,
-            ports: record.ports.clone(),
-            address: self.run.as_ref().and_then(|r| r.address).map(|address| address.to_string()),
-            restarts: record.restarts,
-            restart_at: record.restart_at,
-            healthy: self.healthy(),
-            ready: self.ready(),
-            settling_ms: self
-                .settles_at()
-                .map(|_| record.spec.settle_ms)
-                .filter(|_| self.state == State::Running),
-            since_ms: record.since_ms,
-            reason: self.write_error.clone().or_else(|| record.reason.clone()),
-            exit: record.exit.clone(),
-            limit: record.spec.limit.clone(),
-            reservation: match self.holds_resources() {
-                true => self.need.reservation(&record.spec.limit),
-                false => Resources::default(),
-            },
-            usage: self.usage.clone(),
-            pressure: self.pressure,
-            oom_kills: self.run.as_ref().and_then(|run| run.oom_kills).map(|killed| killed.kills),
-            watched: self.run.as_ref().is_some_and(|run| run.watched),
-            machine_lost: record.machine_lost,
-            failures: record.failures,
-            successor: record.failed_successor.as_deref().cloned(),
-            replaces: None,
-            waits_for: Vec::new(),
-            preempted_by: None,
-            gate: self.gate_report(),
         }
     }
 }

@@ -38,6 +38,13 @@ pub struct TaskRow {
     pub report: Option<Report>,
 }
 
+impl TaskRow {
+    /// The job for which the task ends, or has ended and is on no node again.
+    pub fn preempted_by(&self) -> Option<&JobKey> {
+        self.report.as_ref()?.preempted_by.as_ref()
+    }
+}
+
 /// One member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeRow {
@@ -226,12 +233,15 @@ impl Active {
             return TaskRow { reason: Some(reason), ..row };
         }
         let mut row = self.row_without(wanted, index);
-        (row.exit, row.node, row.node_name) = (None, None, None);
+        let preempted = row.reason.clone().filter(|_| row.preempted_by().is_some());
+        row.exit = row.exit.filter(|_| preempted.is_some());
+        (row.node, row.node_name) = (None, None);
         row.version = wanted.version(index);
         match pending {
             Some(pending) => {
                 row.state = if pending.unknown { State::Unknown } else { State::Pending };
-                let texts: Vec<String> = pending.obstacles.iter().map(|o| o.text()).collect();
+                let obstacles = pending.obstacles.iter().map(|o| o.text());
+                let texts: Vec<String> = preempted.into_iter().chain(obstacles).collect();
                 row.reason = Some(texts.join("; "));
             }
             None => {

@@ -78,7 +78,8 @@ fn record_golden() {
     record.exit = Some(Exit { code: Some(1), signal: None, cause: Cause::Exited });
     record.outcome = Some(State::Failed);
     record.reason = Some("exited with code 1".into());
-    record.stopping = Some(Stopping { reason: "scaled down".into(), sigterm_ms: Some(9) });
+    record.stopping =
+        Some(Stopping { reason: "scaled down".into(), sigterm_ms: Some(9), preempted_by: None });
     record.check_results =
         Some(CheckResults { run: 3, startup: Some(true), health: Some(true), ready: Some(false) });
     golden("record.json", &record);

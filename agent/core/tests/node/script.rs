@@ -22,10 +22,13 @@ use placement::{
 };
 use wire::{Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
 
-use crate::{show, spec::offered};
+use crate::{
+    show,
+    spec::{offered, victims},
+};
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 81;
+const SCRIPTS: usize = 91;
 
 #[test]
 fn scripts() {
@@ -372,8 +375,8 @@ impl Stage {
                 moved: None,
                 beside: option(words, "beside").map(|older| numbers::<3>(older).into()),
                 profile: None,
-                victims: Vec::new(),
-                alternatives: None,
+                victims: victims(option(words, "victims").unwrap_or_default()),
+                alternatives: words.contains(&"alternatives").then(|| "no other node has room".to_string()),
             })),
             "stop" => PlacerCommand::Stop {
                 key,
@@ -414,7 +417,7 @@ fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn numbers<const N: usize>(text: &str) -> [u64; N] {
+pub(crate) fn numbers<const N: usize>(text: &str) -> [u64; N] {
     let parts: Vec<u64> = text.split('.').map(|p| p.parse().unwrap()).collect();
     parts.try_into().unwrap()
 }

@@ -214,6 +214,12 @@ pub(crate) fn task(task: &Report) -> String {
     if let Some(gate) = &task.gate {
         text += &format!(", gate {:?}: {}", gate.verdict, gate.text);
     }
+    for victim in &task.waits_for {
+        text += &format!(", after {}{}", victim.key, if victim.deferred { " (deferred)" } else { "" });
+    }
+    if let Some(job) = &task.preempted_by {
+        text += &format!(", for {job}");
+    }
     if let Some(older) = task.replaces {
         text += &format!(", replaces {older}");
     }

@@ -9,6 +9,7 @@ use placement::{
         container::{Process, ProcessKind},
         update::Gate,
     },
+    preemption::Victim,
     resources::{CPU, MEMORY, Resources},
     task::TaskSpec,
 };
@@ -44,8 +45,8 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
     for word in words {
         match word.split_once('=') {
             // Of the offer, not of the task.
-            None if *word == "remark" => {}
-            Some(("beside" | "version", _)) => {}
+            None if matches!(*word, "remark" | "alternatives") => {}
+            Some(("beside" | "version" | "victims", _)) => {}
             None if *word == "batch" => spec.kind = Kind::Batch,
             None if *word == "production" => spec.band = Band::Production,
             None if *word == "health" => {
@@ -59,6 +60,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             Some(("cpu", amount)) => spec.limit.set(CPU, amount.parse().unwrap()),
             Some(("memory", amount)) => spec.limit.set(MEMORY, amount.parse().unwrap()),
             Some(("ports", names)) => spec.ports = names.split(',').map(String::from).collect(),
+            Some(("priority", n)) => spec.priority = n.parse().unwrap(),
             Some(("retries", n)) => spec.retries = n.parse().unwrap(),
             Some(("settle", ms)) => spec.settle_ms = ms.parse().unwrap(),
             Some(("gate", ms)) => {
@@ -77,6 +79,16 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
         }
     }
     spec
+}
+
+/// `KEY-GENERATION[-deferred],…`
+pub(crate) fn victims(list: &str) -> Vec<Victim> {
+    let victim = |text: &str| {
+        let parts: Vec<&str> = text.split('-').collect();
+        let generation = crate::script::numbers::<3>(parts[1]).into();
+        Victim { key: parts[0].parse().unwrap(), generation, deferred: parts.len() > 2 }
+    };
+    list.split_terminator(',').map(victim).collect()
 }
 
 fn health(probe: Probe) -> Option<Health> {

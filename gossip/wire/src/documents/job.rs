@@ -72,6 +72,9 @@ pub struct JobDetails {
     pub settled: Settled,
     /// The update that is open, or the last one.
     pub update: Option<JobUpdate>,
+    /// How many of its tasks are down since they were preempted, by the preempting job (`OWNER/NAME`).
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub preempted_by: BTreeMap<String, u32>,
     /// How many indexes have succeeded. Of batch jobs only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<usize>,

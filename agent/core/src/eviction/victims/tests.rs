@@ -18,6 +18,7 @@ fn candidates(list: &[(Band, u64, u64, u64)]) -> Vec<Candidate> {
     let of = |(index, &(band, used, reserved, since_ms)): (usize, &(Band, u64, u64, u64))| Candidate {
         run: run(index as u32),
         band,
+        priority: band.min_priority(),
         used: used * MIB,
         reserved: reserved * MIB,
         since_ms,
@@ -53,6 +54,14 @@ fn the_furthest_above_its_reservation_goes_first_and_then_the_youngest() {
     assert_eq!(chosen(300, &all), [1, 0]);
     assert_eq!(chosen(600, &all), [1, 0, 3]);
     assert_eq!(chosen(700, &all), [1, 0, 3, 2]);
+}
+
+#[test]
+fn within_a_band_the_lowest_priority_goes_first() {
+    let mut all = candidates(&[(Band::Batch, 500, 1, 9), (Band::Batch, 100, 100, 1)]);
+    all[0].priority += 1;
+    let gone = VictimSelector::default().select(0, &short_of(50), &all);
+    assert_eq!(gone.iter().map(|e| e.run).collect::<Vec<_>>(), [run(1)]);
 }
 
 #[test]

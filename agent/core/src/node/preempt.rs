@@ -1,0 +1,304 @@
+//! Preemption: an offered task takes the place of tasks of lower priority (PROTOCOL 75 to 88).
+//!
+//! The task is accepted with its victims in its record, and counts in the allocations from then on. Once the record is on
+//! disk the victims end, deferred ones only when the placer stops them. The task starts when none is left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use placement::{
+    capacity::FreeCapacity,
+    ids::JobKey,
+    node::Allocations,
+    obstacle::shortage_text,
+    preemption::{MAX_VICTIMS, Victim, may_preempt},
+    task::TaskSpec,
+};
+use wire::OfferRefusal;
+
+use super::{
+    NodeCore,
+    task::{Goal, Notice, Task, Writing},
+};
+use crate::{event::CopyId, record::Preemption};
+
+/// The longest grace period of a task for which one of higher priority waits.
+const MAX_VICTIM_GRACE_MS: u64 = 30_000;
+
+type PortNumbers = BTreeMap<String, u16>;
+
+fn copy_of(victim: &Victim) -> CopyId {
+    CopyId { key: victim.key, generation: victim.generation }
+}
+
+/// What is free once these tasks have left.
+fn free_without(free: &FreeCapacity, leaving: &Allocations) -> FreeCapacity {
+    let mut free = free.clone();
+    leaving.bands.iter().for_each(|(band, sums)| free.release(*band, &sums.limit, &sums.reservation));
+    free
+}
+
+impl Task {
+    /// The copies that must leave before it starts.
+    pub(crate) fn victims(&self) -> &[Victim] {
+        self.record.preemption.as_ref().filter(|_| self.goal != Goal::Remove).map_or(&[], |p| &p.victims)
+    }
+
+    pub(crate) fn preempted_by(&self) -> Option<&JobKey> {
+        self.record.stopping.as_ref()?.preempted_by.as_ref()
+    }
+
+    /// The time from SIGTERM to SIGKILL.
+    pub(crate) fn grace_ms(&self) -> u64 {
+        let most = if self.awaited || self.preempted_by().is_some() { MAX_VICTIM_GRACE_MS } else { u64::MAX };
+        self.record.spec.grace_ms.min(most)
+    }
+
+    /// It will release its resources without a further order.
+    fn is_leaving(&self) -> bool {
+        self.goal == Goal::Remove || self.record.outcome.is_some()
+    }
+
+    fn yields_to(&self, other: &TaskSpec) -> bool {
+        may_preempt(other.priority, self.record.spec.band, self.record.spec.priority)
+    }
+
+    /// `OWNER/JOB/INDEX`.
+    fn name(&self) -> String {
+        format!("{}/{}", self.record.spec.job, self.record.key.index)
+    }
+}
+
+impl NodeCore {
+    /// Finds resources and ports for an offered task: free ones, else those of the named victims. Ends nothing.
+    pub(crate) fn find_room(
+        &mut self,
+        spec: &TaskSpec,
+        named: &[Victim],
+        alternatives: Option<String>,
+    ) -> Result<(PortNumbers, Option<Box<Preemption>>), OfferRefusal> {
+        let free = self.allocations().free_capacity(&self.config.node.capacity);
+        let candidates = self.candidates(spec, named);
+        let reserved = free.reserved_from(spec.band).map(|(name, _)| (name, spec.limit.get(name), 0));
+        let short = free_without(&free, &self.held_by(&candidates)).first_shortage(spec.band, &spec.limit);
+        if let Some((resource, wanted, free)) = reserved.or(short) {
+            return Err(OfferRefusal::Short { resource: resource.to_string(), wanted, free });
+        }
+        let ports = self.allot_ports(spec, &candidates)?;
+        let victims = self.spare(spec, &ports, &free, &candidates).unwrap_or(candidates);
+        let shortage = match free.first_shortage(spec.band, &spec.limit) {
+            _ if victims.is_empty() => return Ok((ports, None)),
+            Some((resource, wanted, free)) => shortage_text(resource, wanted, free),
+            None => format!("ports: needs {}", ports.len()),
+        };
+        Ok((ports, Some(Box::new(Preemption { victims, shortage, alternatives }))))
+    }
+
+    /// A victim that still holds resources.
+    fn present(&self, victim: &Victim) -> Option<&Task> {
+        self.tasks.get(&copy_of(victim)).filter(|task| task.holds_resources())
+    }
+
+    /// The first task that waits for this one and has the right to end it.
+    fn preemptor_of(&self, victim: &Task) -> Option<CopyId> {
+        let waits = |task: &Task| task.victims().iter().any(|v| copy_of(v) == victim.record.copy_id());
+        let found = self.tasks.iter().find(|(_, task)| victim.yields_to(&task.record.spec) && waits(task));
+        found.map(|(copy, _)| *copy)
+    }
+
+    /// The copies on whose room a task may count, each once: first those that leave anyway, named or not, then the other
+    /// named ones in their order.
+    fn candidates(&self, spec: &TaskSpec, named: &[Victim]) -> Vec<Victim> {
+        if named.is_empty() {
+            return Vec::new();
+        }
+        let leaving = self.tasks.iter().filter(|(_, task)| task.is_leaving() && task.yields_to(spec));
+        let leaving =
+            leaving.map(|(copy, _)| Victim { key: copy.key, generation: copy.generation, deferred: false });
+        let mut seen = BTreeSet::new();
+        let allowed = |victim: Victim| {
+            let task = self.present(&victim).filter(|_| seen.insert(copy_of(&victim)))?;
+            if task.is_leaving() || task.yields_to(spec) {
+                return Some(victim);
+            }
+            // Only the other task may end it.
+            self.preemptor_of(task).map(|_| Victim { deferred: true, ..victim })
+        };
+        let mut all: Vec<Victim> =
+            named.iter().copied().chain(leaving).filter_map(allowed).take(MAX_VICTIMS).collect();
+        all.sort_by_key(|victim| self.stays(victim));
+        all
+    }
+
+    /// Whether a victim has yet to be told to end.
+    fn stays(&self, victim: &Victim) -> bool {
+        self.present(victim).is_some_and(|task| !task.is_leaving())
+    }
+
+    fn held_by(&self, victims: &[Victim]) -> Allocations {
+        let mut held = Allocations::default();
+        for task in victims.iter().filter_map(|victim| self.present(victim)) {
+            held.add(task.record.spec.band, &task.held(), &task.reservation());
+        }
+        held
+    }
+
+    /// Free ports; if they are too few, also those of the first candidates.
+    fn allot_ports(&mut self, spec: &TaskSpec, candidates: &[Victim]) -> Result<PortNumbers, OfferRefusal> {
+        let (mut released, mut next) = (BTreeSet::new(), candidates.iter());
+        loop {
+            let others =
+                self.tasks.iter().filter(|(copy, task)| task.holds_resources() && !released.contains(*copy));
+            let used = others.flat_map(|(_, task)| task.record.ports.values().copied()).collect();
+            match self.ports.allot(&spec.ports, &used, self.now.mono_ms) {
+                Ok(ports) => return Ok(ports),
+                Err(free) => released.insert(copy_of(next.next().ok_or(OfferRefusal::NoPort { free })?)),
+            };
+        }
+    }
+
+    /// The candidates that have to go. The last are spared first. None: all of them together are not enough.
+    fn spare(
+        &self,
+        spec: &TaskSpec,
+        ports: &PortNumbers,
+        free: &FreeCapacity,
+        candidates: &[Victim],
+    ) -> Option<Vec<Victim>> {
+        let fits = |leaving: &Allocations| {
+            free_without(free, leaving).first_shortage(spec.band, &spec.limit).is_none()
+        };
+        let mut leaving = Some(self.held_by(candidates)).filter(fits)?;
+        let mut needed = Vec::new();
+        for victim in candidates.iter().rev() {
+            let Some(task) = self.present(victim) else { continue };
+            let (band, held, reservation) = (task.record.spec.band, task.held(), task.reservation());
+            let has_its_port = task.record.ports.values().any(|port| ports.values().any(|own| own == port));
+            leaving.remove(band, &held, &reservation);
+            if has_its_port || !fits(&leaving) {
+                leaving.add(band, &held, &reservation);
+                needed.push(*victim);
+            }
+        }
+        needed.reverse();
+        Some(needed)
+    }
+
+    /// Takes the next step for each task that waits for victims. Called after every event.
+    pub(crate) fn advance_preemptions(&mut self) {
+        let waits =
+            |task: &Task| !task.victims().is_empty() && !matches!(task.writing, Some((_, Writing::Accept)));
+        let waiting = self.tasks.iter().filter(|(_, task)| waits(task));
+        let mut waiting: Vec<_> = waiting.map(|(copy, task)| (task.record.spec.priority, *copy)).collect();
+        // The highest first: lower ones may count on its victims, or be among them.
+        waiting.sort_unstable();
+        for (_, copy) in waiting.into_iter().rev() {
+            self.advance_preemption(copy);
+        }
+    }
+
+    fn advance_preemption(&mut self, copy: CopyId) {
+        self.update_task_list();
+        let Some(task) = self.tasks.get(&copy).filter(|task| !task.victims().is_empty()) else { return };
+        let (spec, mut victims) = (task.record.spec.clone(), self.remaining_victims(task));
+        let is_safe = |other: &&Task| {
+            !other.is_leaving() && !other.yields_to(&spec) && self.preemptor_of(other).is_none()
+        };
+        if let Some(other) = victims.iter().filter_map(|victim| self.present(victim)).find(is_safe) {
+            let why = format!("it waited for the room of {}, which stays; it is placed again", other.name());
+            return self.end_for_good(copy, why);
+        }
+        for victim in &mut victims {
+            if self.present(victim).is_some_and(|other| other.yields_to(&spec)) {
+                match self.stays(victim) {
+                    true if victim.deferred => {}
+                    true => self.preempt(copy_of(victim), copy),
+                    false => self.cap_grace(copy_of(victim)),
+                }
+            }
+            victim.deferred = self.stays(victim);
+        }
+        self.set_victims(copy, victims);
+    }
+
+    /// The victims that are still there, without those that need not go any more.
+    fn remaining_victims(&self, task: &Task) -> Vec<Victim> {
+        let present: Vec<Victim> =
+            task.victims().iter().copied().filter(|v| self.present(v).is_some()).collect();
+        if !present.iter().any(|victim| self.stays(victim)) {
+            return present;
+        }
+        let (spec, ports) = (&task.record.spec, &task.record.ports);
+        let mut free = self.allocations().free_capacity(&self.config.node.capacity);
+        free.release(spec.band, &spec.limit, &spec.limit);
+        let candidates = self.candidates(spec, &present);
+        let all_allowed = present.iter().all(|v| candidates.iter().any(|c| copy_of(c) == copy_of(v)));
+        self.spare(spec, ports, &free, &candidates).filter(|_| all_allowed).unwrap_or(present)
+    }
+
+    fn set_victims(&mut self, copy: CopyId, victims: Vec<Victim>) {
+        let reason = self.waiting_text(&victims);
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        if task.victims() != victims {
+            self.dirty.insert(copy.key);
+        }
+        if let (Some(preemption), Some(reason)) = (task.record.preemption.as_mut(), reason) {
+            preemption.victims = victims;
+            return self.set_reason(copy, &reason);
+        }
+        // Written before the start, or the next agent would wait for spared victims again.
+        (task.record.preemption, task.record.reason, task.unsaved) = (None, None, true);
+        task.need.list_again();
+        self.reconcile(copy);
+    }
+
+    /// None: there is no victim.
+    fn waiting_text(&self, victims: &[Victim]) -> Option<String> {
+        let first = victims.iter().find(|victim| victim.deferred).or(victims.first())?;
+        let name = self.present(first)?.name();
+        let more = if victims.len() > 1 { format!(" and {} more", victims.len() - 1) } else { String::new() };
+        let when = if first.deferred { ", once `max_unavailable` allows it" } else { "" };
+        Some(format!("waits for room: {name}{more} must end first{when}"))
+    }
+
+    /// A stop from the placer. If a task waits for the copy, this is its preemption.
+    pub(crate) fn stop_or_preempt(&mut self, copy: CopyId, reason: String) {
+        let task = self.tasks.get(&copy).filter(|task| !task.is_leaving());
+        match task.and_then(|task| self.preemptor_of(task)) {
+            Some(by) => self.preempt(copy, by),
+            None => self.end_for_good(copy, reason),
+        }
+    }
+
+    fn preempt(&mut self, copy: CopyId, by: CopyId) {
+        let (Some(victim), Some(by)) = (self.tasks.get(&copy), self.tasks.get(&by)) else { return };
+        let Some(Preemption { shortage, alternatives, .. }) = by.record.preemption.as_deref() else { return };
+        let (high, low) = (by.record.spec.priority, victim.record.spec.priority);
+        let reason = format!("preempted by {} (priority {high} over {low})", by.name());
+        let alternatives = alternatives.as_ref().map(|text| format!("; {text}")).unwrap_or_default();
+        let text = format!("{reason}, which is short of {shortage}{alternatives}");
+        let preempted_by = by.record.spec.job.clone();
+        self.record_event(copy, "preempted", text);
+        self.begin_removal(copy, reason, Some(preempted_by));
+        self.cap_grace(copy);
+        // A successor on trial takes over.
+        self.reconcile_task(copy.key);
+    }
+
+    /// Shortens the grace period of a copy that was stopping already.
+    fn cap_grace(&mut self, copy: CopyId) {
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        task.awaited = true;
+        let latest = Some(self.now.mono_ms + MAX_VICTIM_GRACE_MS);
+        let termination = task.run.as_mut().and_then(|run| run.termination.as_mut());
+        if let Some(termination) = termination.filter(|termination| termination.kill_at > latest) {
+            (termination.kill_at, termination.notice) = (latest, Notice::Short);
+        }
+    }
+
+    /// After the agent's start. The placer may have disrupted other tasks of the victims' jobs meanwhile, or placed the
+    /// waiting task elsewhere, so victims that are not ending yet wait for its stop.
+    pub(crate) fn defer_victims(&mut self) {
+        let waiting = self.tasks.values_mut().filter_map(|task| task.record.preemption.as_mut());
+        waiting.flat_map(|preemption| &mut preemption.victims).for_each(|victim| victim.deferred = true);
+    }
+}
