@@ -28,7 +28,7 @@ help:
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
 	  'make bench [NAME=] [COUNT=]     run benchmarks, compared with docker, crun and runc; NAME selects some of these:' \
 	  '                                $(BENCHES)' \
-	  'make fuzz [SECONDS=60]          run each fuzz target for that long (needs cargo-fuzz and a nightly toolchain)' \
+	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make fmt, make lint             format the code; check format and lints' \
 	  'make sim [SEEDS=2000]           run the seeded simulations of make test with that many seeds' \
 	  'make soak [MINUTES=10]          kill agents and start and stop tasks on this machine for that long' \
@@ -103,6 +103,7 @@ long:
 
 SECONDS ?= 60
 fuzz:
+	$(needs) build
 	$(needs) fuzz
 	@test-vms/scripts/fuzz $(SECONDS)
 

@@ -2,12 +2,19 @@
 #![no_main]
 
 // Includes the source of the module, so that the whole client need not be built for it.
-#[allow(dead_code)]
-#[path = "../../src"]
+#[allow(dead_code, unused_imports)]
+#[path = "../../../../cli/src"]
 mod command_line {
     pub mod jobfile;
 }
 use command_line::jobfile;
+
+/// What `jobfile` uses of the rest of the client.
+mod output {
+    pub fn printable(text: &str) -> std::borrow::Cow<'_, str> {
+        text.into()
+    }
+}
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     match jobfile::parse("fuzz", text, &[]) {
