@@ -9,7 +9,7 @@ pub(crate) mod message;
 use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use nix::fcntl::OFlag;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::bundle::{Bundle, ExitRecord, Failure};
 use crate::container::{self, LiveRun};
 pub use crate::exit_status::ExitStatus;
+use crate::sealed::SealedBinary;
 use message::{AgentMessage, ExecRequest, HelperMessage, Operation};
 
 /// How long the helper may take to start the command. In a frozen container it would hang for ever.
@@ -136,10 +137,12 @@ pub(crate) fn spawn_request(
         None => Some([pipe()?, pipe()?, pipe()?]),
     };
     let (ours, theirs) = message::socket_pair().map_err(Error::Helper)?;
-    let mut command = Command::new(exe);
+    let failed = |source| Error::Spawn { exe: exe.into(), source };
+    let binary = SealedBinary::open(exe).map_err(failed)?;
+    let mut command = binary.command();
     command.args(["shim", "--exec"]).env_clear().current_dir("/");
     command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::null());
-    let child = command.spawn().map_err(|source| Error::Spawn { exe: exe.into(), source })?;
+    let child = command.spawn().map_err(failed)?;
     drop(command);
     let mut end = CommandHandle { control: ours, child: Some(child) };
     let fds: Vec<i32> = match &pipes {

@@ -27,6 +27,7 @@ pub mod logs;
 pub mod network;
 pub mod pidfd;
 pub mod quota;
+mod sealed;
 pub mod seccomp;
 pub mod shim;
 pub mod spec;

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice, PipeReader};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
@@ -12,6 +12,7 @@ use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockTy
 
 use super::Error;
 use crate::cgroup::{Placement, Tree};
+use crate::sealed::SealedBinary;
 
 /// Starts shims through a process that was executed in advance. Dropping this ends that process; shims keep running.
 #[derive(Debug)]
@@ -107,7 +108,8 @@ impl ForkServer {
         let (family, flags) = (AddressFamily::Unix, SockFlag::SOCK_CLOEXEC);
         let (ours, theirs) =
             socketpair(family, SockType::SeqPacket, None, flags).map_err(|e| failed(e.into()))?;
-        let mut command = Command::new(&self.exe);
+        let binary = SealedBinary::open(&self.exe).map_err(failed)?;
+        let mut command = binary.command();
         command.args(["shim", "--serve"]).args(&self.cgroups).env_clear();
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().map_err(failed)?;

@@ -1,7 +1,8 @@
 //! Mounts of host files and directories that are not attached anywhere yet; for the container's mount namespace.
 
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::Path;
 
 use super::syscalls::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
@@ -32,6 +33,11 @@ impl DetachedMount {
         syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)
             .map_err(Error::io("restrict the mount of", path))?;
         Ok(DetachedMount(part))
+    }
+
+    /// Open the mount's root. The mount can then neither be attached nor changed any more.
+    pub(crate) fn into_file(self) -> io::Result<File> {
+        File::open(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
     }
 
     /// Attach it to a file or directory in the present mount namespace.

@@ -218,3 +218,18 @@ fn signals_reach_the_whole_group() {
     assert_eq!((rest.as_str(), Some(end.wait().unwrap())), ("stopped\n", status(9)));
     container::remove(&task.bundle).unwrap();
 }
+
+/// The container's first process is a fork of the same binary as its shim, and a command is a fork of its helper.
+#[test]
+fn what_enters_a_container_runs_from_a_binary_that_cannot_be_written() {
+    use nix::sys::statvfs::{FsFlags, statvfs};
+    let world = World::new();
+    let task = world.program("task", &["sleep", "1000"]).start();
+    let command = exec::spawn(&shim(), &task.bundle, &sh("sleep 1000")).unwrap();
+    for pid in [task.state().init.pid, command.pid] {
+        let status = read(format!("/proc/{pid}/status"));
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
+        let mount = statvfs(format!("/proc/{parent}/exe").as_str()).unwrap();
+        assert!(mount.flags().contains(FsFlags::ST_RDONLY), "{}", read(format!("/proc/{parent}/comm")));
+    }
+}

@@ -1,0 +1,68 @@
+//! Executes covey's binary so that the new process cannot be used to change it.
+//!
+//! The processes that build or enter a container are forks of such a process. A program in the container can make them
+//! execute `/proc/self/exe`, keep that file open, and write to it later (CVE-2019-5736). So the file is on a read-only mount
+//! that belongs to no mount namespace, which nobody can make writable. That copies nothing, and shims still share their pages
+//! with the agent. Linux before 5.12 has no such mounts; there it is a sealed copy in memory.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::sys::memfd::{MemFdCreateFlag, memfd_create};
+
+use crate::rootfs::DetachedMount;
+
+/// A binary that cannot be written.
+pub(crate) struct SealedBinary<'a> {
+    path: &'a Path,
+    file: OwnedFd,
+}
+
+impl SealedBinary<'_> {
+    pub(crate) fn open(path: &Path) -> io::Result<SealedBinary<'_>> {
+        let mounted = DetachedMount::read_only(&path.canonicalize()?).and_then(DetachedMount::into_file);
+        let file = mounted.or_else(|_| copy(path))?;
+        Ok(SealedBinary { path, file: file.into() })
+    }
+
+    /// The command must be spawned while this value exists.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
+        command.arg0(self.path);
+        command
+    }
+}
+
+fn copy(path: &Path) -> io::Result<File> {
+    let flags = MemFdCreateFlag::MFD_CLOEXEC | MemFdCreateFlag::MFD_ALLOW_SEALING;
+    let mut copy = File::from(memfd_create(c"covey", flags)?);
+    io::copy(&mut File::open(path)?, &mut copy)?;
+    let seals =
+        SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_SEAL;
+    fcntl(copy.as_raw_fd(), FcntlArg::F_ADD_SEALS(seals))?;
+    Ok(copy)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_sealed_binary_runs_and_root_cannot_write_to_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = &dir.path().join("true");
+        std::fs::copy("/bin/busybox", path).unwrap();
+        let copied = SealedBinary { path, file: copy(path).unwrap().into() };
+        for (binary, errno) in [(SealedBinary::open(path).unwrap(), libc::EROFS), (copied, libc::EPERM)] {
+            let mut command = binary.command();
+            assert_eq!(std::fs::write(command.get_program(), "x").unwrap_err().raw_os_error(), Some(errno));
+            assert!(command.status().unwrap().success());
+        }
+    }
+}
