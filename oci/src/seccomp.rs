@@ -46,19 +46,20 @@ semtimedop semtimedop_time64 send sendfile sendfile64 sendmmsg sendmsg sendto se
 set_mempolicy_home_node set_robust_list set_thread_area set_tid_address setfsgid setfsgid32 setfsuid setfsuid32 setgid
 setgid32 setgroups setgroups32 setitimer setpgid setpriority setregid setregid32 setresgid setresgid32 setresuid
 setresuid32 setreuid setreuid32 setrlimit setsid setsockopt setuid setuid32 setxattr setxattrat shmat shmctl shmdt
-shmget shutdown sigaltstack signalfd signalfd4 sigprocmask sigreturn socketcall socketpair splice stat stat64 statfs
+shmget shutdown sigaltstack signalfd signalfd4 sigprocmask sigreturn socketpair splice stat stat64 statfs
 statfs64 statmount statx symlink symlinkat sync sync_file_range syncfs sysinfo tee tgkill time timer_create
 timer_delete timer_getoverrun timer_gettime timer_gettime64 timer_settime timer_settime64 timerfd_create
 timerfd_gettime timerfd_gettime64 timerfd_settime timerfd_settime64 times tkill truncate truncate64 ugetrlimit umask
 uname unlink unlinkat uretprobe utime utimensat utimensat_time64 utimes vfork vmsplice wait4 waitid waitpid write
 writev chroot mknod mknodat";
 
+/// `socketcall` is how older 32-bit programs use sockets. A filter cannot read its arguments, so it would open all families.
 const REFUSED: &str = "\
 acct add_key bpf create_module delete_module fanotify_init finit_module fsconfig fsmount fsopen fspick
 get_kernel_syms init_module io_uring_enter io_uring_register io_uring_setup ioperm iopl kcmp
 kexec_file_load kexec_load keyctl lookup_dcookie mount mount_setattr move_mount migrate_pages move_pages nfsservctl
 open_by_handle_at open_tree perf_event_open pidfd_getfd pivot_root query_module quotactl quotactl_fd reboot
-request_key setdomainname sethostname setns settimeofday clock_settime clock_settime64 stime
+request_key setdomainname sethostname setns settimeofday clock_settime clock_settime64 socketcall stime
 swapoff swapon sysfs syslog _sysctl umount umount2 unshare uselib userfaultfd ustat vhangup vm86 vm86old vserver";
 
 /// Flags that `clone` must not have: new mount, cgroup, UTS, IPC, user, PID and network namespaces.
@@ -70,12 +71,17 @@ const PERSONALITIES: [u64; 5] = [0, 0x8, 0x20000, 0x20008, 0xffff_ffff];
 
 /// Sockets to the hypervisor and other virtual machines; network namespaces do not isolate them.
 const AF_VSOCK: u64 = 40;
+/// The kernel's cryptography: few programs use it, and many exploits did.
+const AF_ALG: u64 = 38;
+/// The number of socket families that this list knows.
+const AF_MAX: u64 = 46;
 
 /// Calls that a granted capability needs. The kernel then checks the capability only.
 fn opened(by: Capability) -> &'static str {
     match by {
         Capability::Bpf => "bpf",
         Capability::DacReadSearch => "open_by_handle_at",
+        Capability::NetAdmin => "socket socketcall",
         Capability::Perfmon => "perf_event_open",
         Capability::SysAdmin => {
             "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie mount mount_setattr \
@@ -112,8 +118,14 @@ pub fn profile(granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
     for domain in PERSONALITIES {
         rules.push(allow_if("personality", compare(0, LinuxSeccompOperator::ScmpCmpEq, domain)?)?);
     }
-    rules.push(allow_if("socket", compare(0, LinuxSeccompOperator::ScmpCmpNe, AF_VSOCK)?)?);
-    rules.push(refuse_if("socket", compare(0, LinuxSeccompOperator::ScmpCmpEq, AF_VSOCK)?)?);
+    if !opened.contains("socket") {
+        // Not "all but these": the filter compares 64 bits, of which the kernel ignores the upper half.
+        rules.push(allow_if("socket", compare(0, LinuxSeccompOperator::ScmpCmpLt, AF_ALG)?)?);
+        for family in AF_ALG..AF_MAX {
+            let rule = if [AF_ALG, AF_VSOCK].contains(&family) { refuse_if } else { allow_if };
+            rules.push(rule("socket", compare(0, LinuxSeccompOperator::ScmpCmpEq, family)?)?);
+        }
+    }
     LinuxSeccompBuilder::default()
         .default_action(LinuxSeccompAction::ScmpActErrno)
         .default_errno_ret(libc::ENOSYS as u32)

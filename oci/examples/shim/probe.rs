@@ -56,6 +56,8 @@ fn attempt(name: &str) {
             "reboot" => libc::syscall(libc::SYS_reboot, 0, 0, 0, none),
             "io_uring" => libc::syscall(libc::SYS_io_uring_setup, 1, none),
             "vsock" => libc::syscall(libc::SYS_socket, 40, libc::SOCK_STREAM, 0),
+            "vsock-wide" => libc::syscall(libc::SYS_socket, 1i64 << 32 | 40, libc::SOCK_STREAM, 0),
+            "alg" => libc::syscall(libc::SYS_socket, libc::AF_ALG, libc::SOCK_SEQPACKET, 0),
             "socket" => libc::syscall(libc::SYS_socket, libc::AF_INET, libc::SOCK_STREAM, 0),
             "unknown" => libc::syscall(9999),
             "mknod" => mknod(c"/tmp/disk", libc::S_IFBLK, libc::makedev(254, 0)),

@@ -68,6 +68,8 @@ fn system_calls_are_filtered() {
         ("reboot", EPERM),
         ("io_uring", EPERM),
         ("vsock", EPERM),
+        ("vsock-wide", ENOSYS),
+        ("alg", EPERM),
         ("sethostname", EPERM),
         ("mknod", EPERM),
         ("mknod-null", EPERM),
