@@ -23,6 +23,7 @@ use tokio::{
 
 use super::{AgentError, node::NodeLoop, open::Opened, placer::PlacerLoop};
 use crate::{
+    cell::Cell,
     config::Config,
     dir::DataDir,
     discovery::{self, Withdrawal, dns::TaskDns},
@@ -69,7 +70,8 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     let mut info = info(config, &identity, &tree, addr);
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
-    let containers = containers(config, &dir, &identity, images, tree, store.clone(), &mut warnings)?;
+    let containers =
+        containers(config, &dir, (&identity, &cell), images, tree, store.clone(), &mut warnings)?;
     info.volumes = containers.storage.volumes.list();
     info.failures = std::mem::take(&mut state.failures);
 
@@ -159,7 +161,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
 fn containers(
     config: &Config,
     dir: &DataDir,
-    identity: &Identity,
+    (identity, cell): (&Identity, &Cell),
     images: Images,
     tree: Tree,
     store: Store,
@@ -187,6 +189,7 @@ fn containers(
     };
     Ok(Arc::new(Containers {
         exe: config.exe.clone(),
+        cell: cell.clone(),
         server,
         quotas: Quotas::detect(&bundles),
         bundles,

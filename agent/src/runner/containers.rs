@@ -20,6 +20,7 @@ use oci::{
 use tokio::{sync::Notify, task::spawn_blocking};
 
 use crate::{
+    cell::Cell,
     discovery::dns::TaskDns,
     images::Images,
     machine::is_disk_short,
@@ -35,6 +36,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Containers {
     /// The covey binary, which runs commands in containers.
     pub exe: PathBuf,
+    /// Knows the rights of owners.
+    pub(crate) cell: Cell,
     /// Starts the shims.
     pub server: ForkServer,
     pub bundles: PathBuf,

@@ -10,7 +10,11 @@ use oci::{
     spec::{self, Tmpfs},
 };
 use oci_spec::runtime::Capability;
-use placement::{ids::JobKey, job::container::Source};
+use placement::{
+    ids::{JobKey, Principal},
+    job::container::Source,
+    ledger::{Ledger, grants::HOST_PATH},
+};
 
 use super::{
     Containers,
@@ -44,7 +48,7 @@ pub(super) fn of(
                 continue;
             }
             Source::Name(name) => (volumes.path(&job, start.run.key.index, name), BindKind::Volume),
-            Source::Host(path) => (PathBuf::from(path), BindKind::Host),
+            Source::Host(path) => (host_path(&containers.cell.state(), &start.owner, path)?, BindKind::Host),
         };
         binds.push(Bind { source, target, kind });
     }
@@ -66,6 +70,22 @@ pub(super) fn of(
     Ok(Surroundings { capabilities, tmpfs, binds })
 }
 
+/// A path of the node without symbolic links. The right for `path` itself was checked when the job was submitted. But whoever
+/// can write below it can make a link to anywhere, so the owner needs a right for where it leads.
+fn host_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
+    // The shim reports a path that does not exist.
+    let Ok(real) = Path::new(path).canonicalize() else { return Ok(path.into()) };
+    let right = format!("{HOST_PATH}{}", real.display());
+    if real == Path::new(path) || ledger.has_right(&Principal(owner.into()), &right) {
+        return Ok(real);
+    }
+    Err(lasting(format!(
+        "cannot mount {path} of the host: a symbolic link leads to {}, and `{owner}` lacks the right {right}; \
+         name that path in the job",
+        real.display()
+    )))
+}
+
 /// Permits the devices in the run's cgroups, which were created for that purpose. A path that does not exist
 /// or is not a device is skipped here, because the shim detects and reports it.
 pub(super) fn allow_devices(config: &BundleConfig) -> Result<(), Failure> {
@@ -75,5 +95,23 @@ pub(super) fn allow_devices(config: &BundleConfig) -> Result<(), Failure> {
     match devices.is_empty() {
         true => Ok(()),
         false => config.cgroup.allow_devices(&devices).map_err(transient),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_symbolic_link_leads_only_to_what_the_owner_may_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let link = dir.join("link");
+        std::os::unix::fs::symlink("/etc", &link).unwrap();
+        let mounted = |owner, path: &Path| host_path(&Ledger::default(), owner, path.to_str().unwrap()).ok();
+        assert_eq!(mounted("ann", &link), None);
+        assert_eq!(mounted("root", &link), Some("/etc".into()));
+        assert_eq!(mounted("ann", &dir), Some(dir));
     }
 }

@@ -121,7 +121,9 @@ async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {
         let why = format!("this node has no range of user ids left for {owner} (it has {MAX_OWNERS})");
         return Err(Failure { why, fault: Fault::Task });
     }
-    Ok(IdMap { host: FIRST_UID + number * UIDS_PER_OWNER, size: UIDS_PER_OWNER })
+    // Agents that share a machine begin at different ranges, most likely: the kernel counts some resources by user id.
+    let first = (containers.cell.me().0 % u64::from(MAX_OWNERS)) as u32;
+    Ok(IdMap { host: FIRST_UID + (first + number) % MAX_OWNERS * UIDS_PER_OWNER, size: UIDS_PER_OWNER })
 }
 
 fn bundle(

@@ -13,7 +13,7 @@ use crate::bundle::IdMap;
 pub(crate) struct DetachedMount(OwnedFd);
 
 impl DetachedMount {
-    /// Clone `path` with all mounts below it, read-only.
+    /// Clone `path` with all mounts below it, read-only. Follows no symbolic links.
     pub(crate) fn read_only(path: &Path) -> io::Result<DetachedMount> {
         let part = syscalls::clone_mounts(path)?;
         syscalls::restrict(part.as_fd(), MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;

@@ -3,9 +3,11 @@
 use std::ffi::{CStr, CString, c_long};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 /// For calls with a directory and an absolute path.
 // SAFETY: AT_FDCWD is a constant that the calls accept, not a descriptor that could be closed.
@@ -84,19 +86,22 @@ pub(super) fn open_path(dir: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd>
 
 /// Clone the mount of `path`, detached and with `path` as its root.
 pub(super) fn clone_mount(path: &Path) -> io::Result<OwnedFd> {
-    open_tree(path, 0)
+    open_tree(CWD, path, 0)
 }
 
-/// The same with all mounts below it.
+/// The same with all mounts below it. Fails with `ELOOP` if the path leads through a symbolic link.
 pub(super) fn clone_mounts(path: &Path) -> io::Result<OwnedFd> {
-    open_tree(path, libc::AT_RECURSIVE)
+    let how =
+        OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
+    let found = owned(openat2(libc::AT_FDCWD, path, how)?.into())?;
+    open_tree(found.as_fd(), Path::new(""), libc::AT_RECURSIVE | libc::AT_EMPTY_PATH)
 }
 
-fn open_tree(path: &Path, more: i32) -> io::Result<OwnedFd> {
+fn open_tree(dir: BorrowedFd<'_>, path: &Path, more: i32) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
     let flags = OPEN_TREE_CLONE | (libc::O_CLOEXEC | more) as u32;
     // SAFETY: a NUL-terminated string.
-    owned(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })
+    owned(unsafe { libc::syscall(libc::SYS_open_tree, dir.as_raw_fd(), path.as_ptr(), flags) })
 }
 
 /// Apply the id mapping of a user namespace to a detached mount.

@@ -139,6 +139,10 @@ fn the_hosts_files_are_read_only_and_so_is_all_below() {
         assert!(said.starts_with("file\nbelow/file\nfile\n1\n/kernel/class/net\n"), "{name}: {said}");
         assert_eq!(said.matches("Read-only file system").count(), 3, "{name}: {said}");
     }
+    symlink("/etc", host.join("link")).unwrap();
+    let mut run = world.run("link", "true");
+    run.config.binds = vec![bind(host.join("link/passwd"), "/x", BindKind::Host)];
+    assert!(run.fail().why.contains("symbolic links"));
     let mut run = world.run("missing", "true");
     run.config.binds = vec![bind("/no/such/thing", "/x", BindKind::Host)];
     assert_eq!(run.fail().to_string(), "mount /no/such/thing of the host: it does not exist on this node");

@@ -41,7 +41,7 @@ const CAPABILITY: &str = "kernel.cap.";
 /// Prefix, followed by the path of a device.
 const DEVICE: &str = "kernel.device:";
 /// Prefix, followed by a path of the node. Everything below it may be read.
-const HOST_PATH: &str = "host.path:";
+pub const HOST_PATH: &str = "host.path:";
 
 /// Every right that can be granted, and what it allows. The help of `covey grant` and the documentation are made from it.
 pub const RIGHTS: [(&str, &str); 10] = [
