@@ -33,9 +33,14 @@ pub fn size(path: &Path) -> Option<u64> {
     Some(stat.blocks().saturating_sub(kept_back) as u64 * stat.fragment_size() as u64)
 }
 
-/// What images may take of the file system of `path`, in bytes: a twentieth of it stays free, at most 8 GiB.
+/// What images may take of the file system of `path`, in bytes: a twentieth of it stays free, at most 8 GiB. Nothing
+/// if less than a twentieth of its inodes is free. `None` if it has no size, such as ramfs.
 pub fn room(path: &Path) -> Option<u64> {
-    let reserve = (size(path)? / 20).min(8 << 30);
+    let stat = nix::sys::statvfs::statvfs(path).ok()?;
+    if stat.files_available() < stat.files() / 20 {
+        return Some(0);
+    }
+    let reserve = (size(path).filter(|size| *size > 0)? / 20).min(8 << 30);
     Some(free(path)?.saturating_sub(reserve))
 }
 

@@ -8,8 +8,10 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Seek, SeekFrom, Write};
 
 use super::documents::{MAX_DOCUMENT_BYTES, Manifest};
+use super::unpacked::too_little;
 use super::{Error, Flush, Lease, Store, TempPath};
 use crate::digest::{Digest, Hasher};
+use crate::disk;
 
 /// A blob of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,11 +68,15 @@ impl IncomingBlob {
         self.received
     }
 
-    /// Append bytes. If they exceed the size, that is an error and none are written.
+    /// Append bytes. If they exceed the size, or the rest of the blob does not fit on the disk, that
+    /// is an error and none are written.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let received = self.received.saturating_add(bytes.len() as u64);
         if received > self.size {
             return Err(self.mismatch(self.blob.digest, received));
+        }
+        if let Some(room) = disk::room(self.temp.path()).filter(|room| *room < self.size - self.received) {
+            return Err(Error::io("write the blob", self.temp.path())(too_little(room)));
         }
         let written = self.file.write_all(bytes).and_then(|()| self.hasher.write_all(bytes));
         written.map_err(Error::io("write the blob", self.temp.path()))?;
@@ -111,6 +117,10 @@ impl Store {
             }
             other => other?,
         };
+        let sizes = manifest.layers.iter().map(|layer| layer.size);
+        if sizes.fold(manifest.config.size, u64::saturating_add) > self.limits.bytes {
+            return Err(Error::LargeImage { image: *image, limit: self.limits.bytes });
+        }
         let config = std::iter::once(("image config", &manifest.config));
         let layers = manifest.layers.iter().map(|layer| ("layer", layer));
         let mut seen = BTreeSet::new();

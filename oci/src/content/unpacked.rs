@@ -58,10 +58,15 @@ impl Store {
         let mut paths: Vec<PathBuf> = Vec::with_capacity(layers.len());
         // A small image may contain the same layer many times, and each one is unpacked.
         let mut left = self.limits.clone();
+        let mut counted = 0;
         for layer in &layers {
             let path = self.layer_path(&layer.chain_id);
             if self.claim(layer, &path) {
                 let claim = Claim { store: self, chain_id: &layer.chain_id };
+                // Layers that were there count too. Otherwise each new attempt would get further.
+                let found: Vec<&Path> = paths.iter().rev().skip(counted).map(PathBuf::as_path).collect();
+                left.bytes = left.bytes.saturating_sub(disk::used(&found));
+                counted = paths.len() + 1;
                 let size =
                     self.unpack_layer(layer, &paths, &left, progress).map_err(|error| match error {
                         Error::Layer(error)
@@ -117,7 +122,8 @@ impl Store {
         let room = disk::room(&self.layers()).unwrap_or(u64::MAX);
         let limits = Limits { bytes: left.bytes.min(room), ..left.clone() };
         let unpacked = layers::unpack(blob, &source(layer), temp.path(), below, &limits, progress);
-        let size = unpacked.map_err(|error| match error.fault.is_over_limit() && room < left.bytes {
+        let is_full = || room < left.bytes || disk::room(&self.layers()) == Some(0);
+        let size = unpacked.map_err(|error| match error.fault.is_over_limit() && is_full() {
             true => Error::io("unpack a layer in", self.layers())(too_little(room)),
             false => error.into(),
         })?;
@@ -152,7 +158,7 @@ impl Drop for Claim<'_> {
 }
 
 /// `room`: as `disk::room`.
-fn too_little(room: u64) -> io::Error {
+pub(super) fn too_little(room: u64) -> io::Error {
     let text = format!("it needs more than the {} MiB of the disk that images may still use", room >> 20);
     io::Error::new(io::ErrorKind::StorageFull, text)
 }

@@ -75,7 +75,7 @@ pub fn unpack(
     let whole = |fault| Error { layer, entry: None, fault };
     let stream =
         Decompressed::new(blob, limits.bytes, progress).map_err(|error| whole(Fault::read(error, limits)))?;
-    let mut archive = Archive::new(stream, limits);
+    let mut archive = Archive::new(stream.unpacked_to(target), limits);
     let mut applier = Applier::new(target, below, limits).map_err(whole)?;
     while let Some(entry) =
         archive.next_entry().map_err(|(fault, name)| Error { layer, entry: name.map(Into::into), fault })?

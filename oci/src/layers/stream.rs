@@ -3,12 +3,16 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::Path;
 
 use flate2::bufread::MultiGzDecoder;
 
 use crate::digest::{Digest, Hasher};
+use crate::disk;
 
 const BUFFER_BYTES: usize = 1 << 17;
+/// The free space is read once for so many bytes of an archive.
+const ROOM_CHECK_BYTES: u64 = 1 << 18;
 /// Magic numbers of gzip and zstd.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -25,6 +29,8 @@ pub(crate) struct Decompressed<'a> {
     hasher: Hasher,
     limit: u64,
     left: u64,
+    /// Where the archive is unpacked.
+    target: Option<&'a Path>,
 }
 
 type Blob<'a> = BufReader<Hashed<'a>>;
@@ -53,7 +59,13 @@ impl<'a> Decompressed<'a> {
             start if start.starts_with(&ZSTD) => Decoder::Zstd(zstd::Decoder::with_buffer(blob)?),
             _ => Decoder::Plain(blob),
         };
-        Ok(Self { decoder, hasher: Hasher::default(), limit, left: limit })
+        Ok(Self { decoder, hasher: Hasher::default(), limit, left: limit, target: None })
+    }
+
+    /// Also end, as at the limit, when images may use no more of this directory's file system. The limit alone does not keep
+    /// the reserve free: others write at the same time, and small files take more than their size.
+    pub(super) fn unpacked_to(self, target: &'a Path) -> Self {
+        Self { target: Some(target), ..self }
     }
 
     /// Read the rest, and return the digests.
@@ -80,6 +92,10 @@ impl Read for Decompressed<'_> {
             Decoder::Gzip(decoder) => decoder.read(buffer)?,
             Decoder::Zstd(decoder) => decoder.read(buffer)?,
         };
+        let is_due = n as u64 > self.left % ROOM_CHECK_BYTES;
+        if is_due && self.target.and_then(disk::room) == Some(0) {
+            return Err(io::Error::other(OverLimit));
+        }
         self.left = self.left.checked_sub(n as u64).ok_or_else(|| io::Error::other(OverLimit))?;
         // A plain archive is the blob itself, which is hashed already.
         if !matches!(self.decoder, Decoder::Plain(_)) {

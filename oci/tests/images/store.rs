@@ -397,7 +397,34 @@ fn a_small_image_that_contains_a_layer_many_times_is_refused_as_a_whole() {
     // Each layer alone is within the limits.
     let limits = Limits { bytes: 3 << 20, ..Limits::default() };
     let store = Store::open_with(world.store.root(), limits).unwrap();
-    let error = store.ensure_unpacked(&loaded.digest).unwrap_err();
-    assert!(matches!(error, Error::LargeImage { .. }), "{error}");
-    assert!(fs::read_dir(&layers).unwrap().count() < 4);
+    for _attempt in 0..2 {
+        let error = store.ensure_unpacked(&loaded.digest).unwrap_err();
+        assert!(matches!(error, Error::LargeImage { .. }), "{error}");
+        assert_eq!(fs::read_dir(&layers).unwrap().count(), 2);
+    }
+    let store = Store::open_with(world.store.root(), Limits { bytes: 1000, ..Limits::default() }).unwrap();
+    assert!(
+        matches!(store.missing_blobs(&loaded.digest), Err(Error::LargeImage { .. })),
+        "before a download"
+    );
+}
+
+#[test]
+fn neither_small_files_nor_a_download_take_the_reserve_of_the_disk() {
+    own_mounts();
+    let dir = tempfile::tempdir().unwrap();
+    let content = dir.path().join("content");
+    fs::create_dir(&content).unwrap();
+    mount(Some("covey"), &content, Some("tmpfs"), MsFlags::empty(), Some("size=32m")).unwrap();
+    let store = Store::open(&content).unwrap();
+    // 9 MiB as an archive, 35 MiB as files.
+    let small = (0..9000).fold(Tar::default(), |tar, n| tar.file(&format!("f{n}"), vec![7]));
+    let layout_dir = Image::new("small:1").layer(small).files().write_dir(&dir.path().join("layout"));
+    let unpacked = layout::load(&store, &layout_dir, None, &mut |_, _| {}).unwrap_err().to_string();
+    let blob = oci::content::ImageBlob { what: "layer", digest: Digest::of(b""), size: None };
+    let received = store.receive_blob(&blob, 31 << 20).unwrap().write(b"x").unwrap_err().to_string();
+    for error in [unpacked, received] {
+        assert!(error.contains("of the disk that images may still use"), "{error}");
+    }
+    nix::mount::umount2(&content, nix::mount::MntFlags::MNT_DETACH).unwrap();
 }
