@@ -24,6 +24,7 @@ mod orphans;
 mod quota;
 mod reach;
 mod read;
+mod registries;
 mod request_limits;
 mod route;
 mod usage;

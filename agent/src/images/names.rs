@@ -89,6 +89,18 @@ impl Images {
         is_name && self.resolve_in_cell(text).await.is_ok()
     }
 
+    /// Checks the registry of an image for a user who is not an admin. What the cell has needs no registry, unless he `pulls` it.
+    pub(crate) async fn check_registry(&self, text: &str, pulls: bool) -> Result<(), Refusal> {
+        let Some(registry) = self.0.registries.restricted(text) else { return Ok(()) };
+        if !pulls && self.resolve_in_cell(text).await.is_ok() {
+            return Ok(());
+        }
+        let message = format!("only admins may pull images from {registry}");
+        let hint =
+            "an admin can pull it, or add the registry to `registry.allow` in the agents' configuration";
+        Err(Refusal::new("denied", message, Some(hint)))
+    }
+
     async fn resolve_in_cell(&self, text: &str) -> Result<Digest, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         let hint = format!("load it on any node: covey image load FILE --name {text}");

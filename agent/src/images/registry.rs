@@ -87,6 +87,11 @@ impl Registries {
         (!self.0.settings.endpoints(&reference).is_empty()).then_some(reference)
     }
 
+    /// The registry of an image, if only admins may pull from it.
+    pub(super) fn restricted(&self, name: &str) -> Option<String> {
+        Some(self.registry_host(&self.reference(name)?)).filter(|host| !self.0.settings.is_allowed(host))
+    }
+
     /// The host of the reference's registry, for messages.
     pub(super) fn registry_host(&self, reference: &Reference) -> String {
         self.0.settings.registry(reference).unwrap_or_default().to_string()

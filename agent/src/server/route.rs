@@ -11,7 +11,7 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, access, advise, change, doctor, endpoints, events, follow, forward, gather,
-    image, invalid, leave, locate::exists, log, orphans, reach, read::Read, usage, volume, watch,
+    image, invalid, leave, locate::exists, log, orphans, reach, read::Read, registries, usage, volume, watch,
 };
 use crate::removed;
 
@@ -22,6 +22,7 @@ pub(super) async fn route(
     services: &Services,
     out: &mut Out,
 ) -> Result<(), Stopped> {
+    registries::check(services, &stamp.principal, &request.call).await?;
     let images = change::images(services, &request.call).await?;
     let forwarded = ForwardedRequest { request, to: ForwardTarget::Placer, images, task: None, run: None };
     let call = &forwarded.request.call;

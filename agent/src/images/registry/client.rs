@@ -63,6 +63,9 @@ impl Client {
         let http = reqwest::Client::builder()
             // With plain HTTP there is nothing to verify, and this machine needs no root certificates.
             .tls_danger_accept_invalid_certs(endpoint.plain_http)
+            // Otherwise a redirect, or the address of a token service, could lead to the node's loopback or to a cloud's
+            // metadata service, whose token the registry would then get.
+            .https_only(!endpoint.plain_http)
             .tls_certs_merge(roots.iter().cloned())
             .connect_timeout(response_timeout / 2)
             .read_timeout(response_timeout)

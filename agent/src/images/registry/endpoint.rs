@@ -1,6 +1,6 @@
 //! Where an image comes from: its registry, the registry's mirrors, with or without TLS.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::Ipv4Addr, path::PathBuf, time::Duration};
 
 use oci::reference::Reference;
 use wire::image::Login;
@@ -17,6 +17,8 @@ pub struct Settings {
     pub default: Option<String>,
     /// `host[:port]` of registries without TLS. Registries on localhost never use it.
     pub plain_http: Vec<String>,
+    /// The registries from which users who are not admins may pull. `None`: all but those on localhost.
+    pub allowed: Option<Vec<String>>,
     /// PEM files with certificates to trust, in addition to the system's.
     pub ca_files: Vec<PathBuf>,
     /// Registry → its mirrors, which are asked first.
@@ -33,6 +35,7 @@ impl Default for Settings {
         Settings {
             default: Some(DOCKER_HUB.into()),
             plain_http: Vec::new(),
+            allowed: None,
             ca_files: Vec::new(),
             mirrors: BTreeMap::new(),
             auth_file: None,
@@ -62,12 +65,23 @@ impl Settings {
         mirrors.chain([registry]).map(endpoint).collect()
     }
 
+    /// Whether users who are not admins may make this node send requests to a registry.
+    pub(super) fn is_allowed(&self, registry: &str) -> bool {
+        match &self.allowed {
+            Some(allowed) => allowed.iter().any(|allowed| allowed == registry),
+            None => !is_localhost(registry) || self.default.as_deref() == Some(registry),
+        }
+    }
+
     pub(super) fn endpoint(&self, host: &str) -> Endpoint {
-        let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-        let here = name == "localhost" || name.starts_with("127.");
-        let plain_http = here || self.plain_http.iter().any(|plain_http| plain_http == host);
+        let plain_http = is_localhost(host) || self.plain_http.iter().any(|plain_http| plain_http == host);
         Endpoint { host: host.to_string(), plain_http, mirror_of: None }
     }
+}
+
+fn is_localhost(host: &str) -> bool {
+    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    name == "localhost" || name.parse().is_ok_and(|address: Ipv4Addr| address.is_loopback())
 }
 
 /// A registry or a mirror.
@@ -131,6 +145,15 @@ mod tests {
             (format!("{}/{repository}:{version}", endpoint.host), endpoint.plain_http)
         };
         settings.endpoints(&reference).into_iter().map(shown).collect()
+    }
+
+    #[test]
+    fn users_pull_from_localhost_only_if_it_is_allowed() {
+        let names = ["docker.io", "localhost:5000", "127.0.0.9:9200"];
+        let listed = Settings { allowed: Some(vec!["localhost:5000".into()]), ..Settings::default() };
+        assert_eq!(names.map(|name| Settings::default().is_allowed(name)), [true, false, false]);
+        assert_eq!(names.map(|name| listed.is_allowed(name)), [false, true, false]);
+        assert!(!listed.endpoint("127.example.org").plain_http);
     }
 
     #[test]

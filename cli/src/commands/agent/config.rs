@@ -97,6 +97,7 @@ struct RegistryTable {
     default: Option<String>,
     #[serde(default)]
     insecure: Vec<String>,
+    allow: Option<Vec<String>>,
     #[serde(default)]
     ca: Vec<PathBuf>,
     auth_file: Option<PathBuf>,
@@ -222,6 +223,7 @@ impl RegistryTable {
                 given => given.or(usual.default),
             },
             plain_http: self.insecure,
+            allowed: self.allow,
             ca_files: self.ca,
             mirrors: self.mirror,
             auth_file: Some(self.auth_file.unwrap_or_else(|| PathBuf::from(AUTH_FILE))),
