@@ -46,6 +46,8 @@ pub struct Config {
     pub capacity: Resources,
     /// The address range of private networks. None: an unused part of 10.128.0.0/9.
     pub subnet: Option<oci::network::Subnet>,
+    /// What tasks in private networks may reach of this node.
+    pub private_network: PrivateNetwork,
     /// The address range of services. None: 240.x.0.0/16, with x from the cell's id.
     pub service_range: Option<oci::network::Subnet>,
     /// The covey binary, which shims and the image `hello:1` are made of.
@@ -59,6 +61,16 @@ pub struct Config {
     /// A throw-away cell (`covey dev`). Its directory is deleted when it ends, so data is not synced to disk
     /// for the next start.
     pub dev: bool,
+}
+
+/// The table `private_network` of the configuration file.
+#[derive(Debug, Clone, Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PrivateNetwork {
+    /// Ports of the node's own services, for TCP and UDP. The ports of tasks and DNS are always open.
+    pub allow_ports: Vec<u16>,
+    /// Whether tasks reach a cloud's metadata service.
+    pub allow_metadata: bool,
 }
 
 impl Config {

@@ -14,6 +14,7 @@
 //! Packets are forwarded by the kernel with connection tracking, without a process in between, also while the agent
 //! does not run.
 
+mod access;
 mod connections;
 mod conntrack;
 mod elements;
@@ -38,6 +39,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use serde::{Deserialize, Serialize};
 
+pub use self::access::NodeAccess;
 use self::elements::{Change, Data, Key, Set, data, endpoint_key, key, target};
 pub use self::error::Error;
 pub use self::monitor::Monitor;
@@ -89,6 +91,7 @@ pub struct Networks {
     names: Names,
     node: u64,
     wanted: Option<Subnet>,
+    access: NodeAccess,
     state: Mutex<State>,
 }
 
@@ -109,6 +112,8 @@ struct State {
     /// The endpoints to which they lead, and led before the last of them changed: a packet that was redirected just before the change
     /// must still be translated when it leaves. Otherwise its connection never gets an answer.
     siblings: BTreeSet<SocketAddrV4>,
+    /// Forwarding is enabled on the links that the machine had at the last look.
+    is_forwarding: bool,
     /// Opened when it is first needed.
     table: Option<Table>,
 }
@@ -139,7 +144,12 @@ impl Networks {
             // With the four digits that follow: 15 bytes, the kernel's maximum.
             links: format!("cv{short:08x}x"),
         };
-        Networks { names, node, wanted: subnet, state: Mutex::default() }
+        Networks { names, node, wanted: subnet, access: NodeAccess::default(), state: Mutex::default() }
+    }
+
+    /// Let containers reach this of the node.
+    pub fn with_access(self, access: NodeAccess) -> Networks {
+        Networks { access, ..self }
     }
 
     /// Take over the runs that an earlier agent attached, and its services, and remove everything else it has left.
@@ -200,9 +210,7 @@ impl Networks {
         let linked = links::remove(&mut active.host, &link).and_then(|()| {
             let (gateway, mtu) = (subnet.gateway(), active.mtu);
             links::connect(&mut active.host, &link, namespace, gateway, address, mtu)?;
-            // Packets from the node's 127.0.0.1 to a published port leave by this link. The chain `guard` drops those
-            // in the other direction.
-            forwarding::set(&format!("net/ipv4/conf/{link}/route_localnet"), "1")
+            forwarding::configure(&link)
         });
         for Published { port, .. } in &attachment.ports {
             state.redirects.remove(port);
@@ -248,11 +256,15 @@ impl Networks {
         self.lock().attached.get(run).map(|attachment| attachment.address)
     }
 
-    /// Put the packet rules and the route to services back if somebody has removed them. Returns whether the rules were
-    /// missing. [`Monitor`] tells when to call it.
+    /// Put the packet rules and the route to services back if somebody has removed them, and adapt forwarding to new
+    /// links and to `ip_forward`. Returns whether the rules were missing. [`Monitor`] tells when to call it.
     pub fn restore(&self) -> Result<bool, Error> {
         let mut state = self.lock();
         let restored = state.table.as_mut().map_or(Ok(false), Table::restore)?;
+        if state.active.is_some() || state.services.is_some() {
+            state.is_forwarding = false;
+            self.write(&mut state, Change::default())?;
+        }
         if let Some(services) = &state.services {
             links::set_service_route(
                 &mut socket(NETLINK_ROUTE)?,
@@ -315,14 +327,22 @@ impl Networks {
             change.replace(table.elements(), set, &[], &wanted);
         }
         let subnet = state.active.as_ref().map(|active| active.subnet);
-        let layout = Layout { subnet, services: state.services.clone() };
-        if layout == Layout::default() {
-            forwarding::disable(table.elements())?;
+        let layout = Layout { subnet, services: state.services.clone(), access: self.access.clone() };
+        if layout.is_empty() {
+            state.is_forwarding = false;
+            forwarding::disable(table)?;
+            return table.update(layout, &change);
         }
-        let forward = subnet.is_some() || !state.redirects.is_empty();
-        forwarding::guard(forward, table.elements(), &mut change)?;
+        // It stays enabled as long as the table: connections outlive the redirect that has led them elsewhere.
+        let needed = subnet.is_some() || !state.redirects.is_empty() || forwarding::has_uplinks(table);
+        let links = match needed && !state.is_forwarding {
+            true => forwarding::plan(table, &self.names.links, &mut change)?,
+            false => Vec::new(),
+        };
         table.update(layout, &change)?;
-        if forward { forwarding::enable() } else { Ok(()) }
+        links.iter().try_for_each(|link| forwarding::enable(link))?;
+        state.is_forwarding = needed;
+        Ok(())
     }
 
     /// Remove what only containers needed, if none is left.
@@ -355,3 +375,7 @@ mod services_tests;
 #[cfg(test)]
 #[path = "network/departure_tests.rs"]
 mod departure_tests;
+
+#[cfg(test)]
+#[path = "network/isolation_tests.rs"]
+mod isolation_tests;

@@ -149,7 +149,8 @@ fn only_published_ports_are_reachable() {
 #[test]
 fn the_nodes_own_loopback_is_out_of_a_containers_reach() {
     host();
-    let networks = Networks::new(NODE, None);
+    let access = NodeAccess { ports: vec![7000..=7001], ..NodeAccess::default() };
+    let networks = Networks::new(NODE, None).with_access(access);
     let mut a = Namespace::create().unwrap();
     let attached = networks.attach("a", &mut a, Vec::new(), 0).unwrap();
     let listener = UdpSocket::bind("127.0.0.1:7000").unwrap();

@@ -8,7 +8,7 @@ use ledger::LedgerCopy;
 use oci::{
     cgroup::Tree,
     container::{BundlePool, ForkServer},
-    network::{NamespacePool, Networks},
+    network::{NamespacePool, Networks, NodeAccess},
     quota::Quotas,
 };
 use placement::{ids::NodeId, node::NodeInfo, resources::Resources};
@@ -158,6 +158,16 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
     }
 }
 
+fn node_access(config: &Config) -> NodeAccess {
+    let allowed = &config.private_network.allow_ports;
+    NodeAccess {
+        ports: allowed.iter().map(|port| *port..=*port).chain([PORTS]).collect(),
+        // A port that the kernel chooses is closed like any other of the node.
+        agent_port: Some(config.listen.port()).filter(|port| *port != 0 && !allowed.contains(port)),
+        metadata: config.private_network.allow_metadata,
+    }
+}
+
 fn containers(
     config: &Config,
     dir: &DataDir,
@@ -196,7 +206,7 @@ fn containers(
         pool,
         tree,
         host: oci::spec::HostFeatures::detect(),
-        networks: Networks::new(identity.node.0, config.subnet),
+        networks: Networks::new(identity.node.0, config.subnet).with_access(node_access(config)),
         dns: TaskDns::new(store.clone(), identity.node, identity.cell_name.clone()),
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),

@@ -16,8 +16,8 @@ use crate::{
 /// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
 ///
 /// The configuration file (--config) is TOML. It has the keys data, socket, name, cell, listen, advertise, join, token and
-/// subnet, and the tables label, capacity, estimate, registry and collect; the README describes them. Options of the command
-/// line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
+/// subnet, and the tables label, capacity, estimate, private_network, registry and collect; the README describes them.
+/// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey agent --data /var/lib/covey                                     start a new cell\n  \

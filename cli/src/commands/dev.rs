@@ -39,6 +39,7 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failu
         capacity: Default::default(),
         exe: agent::exe()?,
         subnet: None,
+        private_network: Default::default(),
         service_range: None,
         registries: Default::default(),
         collect: Default::default(),

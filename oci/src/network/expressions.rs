@@ -89,6 +89,20 @@ pub(super) fn to_port(port: u16, operator: Operator) -> Rule {
     vec![load(DESTINATION_PORT, Register::Reg1), compare(operator, port.to_be_bytes())]
 }
 
+pub(super) fn to_ports(ports: &std::ops::RangeInclusive<u16>) -> Rule {
+    vec![
+        load(DESTINATION_PORT, Register::Reg1),
+        compare(Operator::GreatherThanEqual, ports.start().to_be_bytes()),
+        compare(Operator::LessThanEqual, ports.end().to_be_bytes()),
+    ]
+}
+
+/// The route to the packet's source does not use the link on which it arrived.
+pub(super) fn forged() -> Rule {
+    // Register 1, result: the route's link, flags: for the source, and only by the link of arrival.
+    vec![other("fib", &[(1, 1), (2, 1), (3, 1 | 8)]), compare(Operator::Equal, [0; 4])]
+}
+
 pub(super) fn ping() -> Rule {
     const ECHO_REQUEST: u8 = 8;
     joined([
@@ -108,6 +122,7 @@ pub(super) fn local(field: (u32, u32, u32), operator: Operator) -> Rule {
 
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
+const STATE_INVALID: u32 = 1;
 const STATE_ESTABLISHED: u32 = 1 << 1;
 const STATE_RELATED: u32 = 1 << 2;
 const IPS_DST_NAT: u32 = 1 << 5;
@@ -124,6 +139,11 @@ pub(super) fn translated(wanted: bool) -> Rule {
 /// The packet is not an answer, and belongs to no connection that was answered.
 pub(super) fn unanswered() -> Rule {
     conntrack(CT_STATE, STATE_ESTABLISHED | STATE_RELATED, Operator::Equal)
+}
+
+/// Connection tracking cannot relate the packet to a connection, nor begin one with it.
+pub(super) fn invalid() -> Rule {
+    conntrack(CT_STATE, STATE_INVALID, Operator::NotEqual)
 }
 
 /// The client connected to an address in this subnet.
@@ -229,6 +249,12 @@ fn verdict(attributes: Vec<VerdictAttribute>) -> Rule {
 pub(super) fn discard() -> Rule {
     const DROP: Verdict = Verdict::Other(0);
     verdict(vec![VerdictAttribute::Code(DROP)])
+}
+
+/// Ends this table's chain. Other firewalls may still drop the packet.
+pub(super) fn accept() -> Rule {
+    const ACCEPT: Verdict = Verdict::Other(1);
+    verdict(vec![VerdictAttribute::Code(ACCEPT)])
 }
 
 pub(super) fn jump(chain: &str) -> Rule {

@@ -1,47 +1,105 @@
-//! IP forwarding. It is a setting of the whole machine: where only covey needs it, nothing else is forwarded that was not
-//! before.
+//! IP forwarding. covey enables it for single links: those to its containers, and the *uplinks*, on which packets for them
+//! arrive. A rule drops what else the uplinks would forward.
+//!
+//! covey never writes `ip_forward`, the setting of the whole machine. So if that is set, somebody else wants forwarding, such as
+//! Docker or the operator, and nothing is dropped or disabled.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
-
-use super::elements::{Change, Data, Elements, Set, key};
+use super::elements::{Change, Data, Key, Set, key};
 use super::error::Error;
-use super::{links, socket};
+use super::table::Table;
 
-const FORWARD: &str = "net/ipv4/ip_forward";
+const LINKS: &str = "/proc/sys/net/ipv4/conf";
 
-/// Before forwarding is enabled: note the links between which nothing is forwarded yet. The rules keep it so. Links that
-/// others add later, such as Docker's, are not affected.
-pub(super) fn guard(needed: bool, now: &Elements, change: &mut Change) -> Result<(), Error> {
-    if needed && !is(FORWARD, "1") {
-        let uplinks = links::names(&mut socket(NETLINK_ROUTE)?)?.into_iter().filter(|name| is_uplink(name));
-        let uplinks =
-            uplinks.map(|name| (key([name.as_bytes()]), Data::default())).collect::<BTreeMap<_, _>>();
-        change.replace(now, Set::Uplinks, &[], &uplinks);
-    }
-    Ok(())
+/// Bring the set of uplinks up to date. Returns the links to [`enable`] after the change, so that none forwards without the rule.
+/// `own`: the prefix of the names of this agent's links.
+pub(super) fn plan(table: &mut Table, own: &str, change: &mut Change) -> Result<Vec<String>, Error> {
+    let names = if is_set_by_others() { Vec::new() } else { links()? };
+    let (mut containers, mut uplinks): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|name| is_to_container(name));
+    containers.retain(|name| name.starts_with(own));
+    let disabled: BTreeSet<Key> =
+        uplinks.iter().filter(|name| !is(&setting(name), "1")).map(|name| element(name)).collect();
+    // A link that forwards, and is in no agent's set, was enabled by somebody else.
+    let shared = of_other_agents(table)?;
+    uplinks.retain(|name| {
+        let key = element(name);
+        disabled.contains(&key) || shared.contains(&key) || table.elements().contains(Set::Uplinks, &key)
+    });
+    let wanted = uplinks.iter().map(|name| (element(name), Data::default())).collect();
+    change.replace(table.elements(), Set::Uplinks, &[], &wanted);
+    Ok([uplinks, containers].concat())
 }
 
-pub(super) fn enable() -> Result<(), Error> {
-    set(FORWARD, "1")
+/// Forward packets that arrive on this link.
+pub(super) fn enable(link: &str) -> Result<(), Error> {
+    switch(link, "1")
 }
 
-/// Before the rules are removed: disable forwarding if this agent has enabled it, and no link was added since that may
-/// need it.
-pub(super) fn disable(now: &Elements) -> Result<(), Error> {
-    let known = |name: &String| name == "lo" || now.contains(Set::Uplinks, &key([name.as_bytes()]));
-    if now.of(Set::Uplinks, &[]).next().is_none()
-        || !links::names(&mut socket(NETLINK_ROUTE)?)?.iter().all(known)
-    {
+/// Before the rules are removed: disable forwarding on the uplinks, unless others need it.
+pub(super) fn disable(table: &mut Table) -> Result<(), Error> {
+    if !has_uplinks(table) || is_set_by_others() {
         return Ok(());
     }
-    set(FORWARD, "0")
+    let shared = of_other_agents(table)?;
+    let is_own = |key: Key| table.elements().contains(Set::Uplinks, &key) && !shared.contains(&key);
+    links()?.iter().filter(|name| is_own(element(name))).try_for_each(|name| switch(name, "0"))
 }
 
-fn is_uplink(name: &str) -> bool {
-    name != "lo" && !name.starts_with("cv")
+/// Whether this agent, or the one before it, has enabled forwarding on an uplink.
+pub(super) fn has_uplinks(table: &Table) -> bool {
+    table.elements().of(Set::Uplinks, &[]).next().is_some()
+}
+
+/// The settings of the node's end of a new link to a container.
+pub(super) fn configure(link: &str) -> Result<(), Error> {
+    // The rules see only IPv4. With IPv6 a container could reach the node's services, and announce itself as its router.
+    let ipv6 = format!("net/ipv6/conf/{link}/disable_ipv6");
+    if Path::new("/proc/sys").join(&ipv6).exists() {
+        set(&ipv6, "1")?;
+    }
+    // Packets from the node's 127.0.0.1 to a published port leave by this link. The chain `guard` drops those in the other
+    // direction.
+    set(&format!("net/ipv4/conf/{link}/route_localnet"), "1")?;
+    enable(link)
+}
+
+fn is_set_by_others() -> bool {
+    is("net/ipv4/ip_forward", "1")
+}
+
+fn of_other_agents(table: &mut Table) -> Result<BTreeSet<Key>, Error> {
+    let found =
+        table.neighbours(Set::Uplinks).map_err(Error::step("read the packet rules of other agents"))?;
+    Ok(found.all().map(|(_, key, _)| key).collect())
+}
+
+fn links() -> Result<Vec<String>, Error> {
+    let entries = fs::read_dir(LINKS).map_err(Error::step(format!("list {LINKS}")))?;
+    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    Ok(names.filter(|name| !["all", "default", "lo"].contains(&name.as_str())).collect())
+}
+
+/// Also of other agents.
+fn is_to_container(link: &str) -> bool {
+    link.len() == 15 && link.starts_with("cv") && link.get(10..11) == Some("x")
+}
+
+fn element(link: &str) -> Key {
+    key([link.as_bytes()])
+}
+
+fn setting(link: &str) -> String {
+    format!("net/ipv4/conf/{link}/forwarding")
+}
+
+/// A link that has vanished meanwhile is no error.
+fn switch(link: &str, value: &str) -> Result<(), Error> {
+    set(&setting(link), value)
+        .or_else(|error| if Path::new(LINKS).join(link).exists() { Err(error) } else { Ok(()) })
 }
 
 /// Write a sysctl of the host, unless it has the value already.

@@ -9,7 +9,7 @@ use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::error::Error;
-use super::netlink::Messages;
+use super::netlink::{Messages, attribute};
 
 /// A protocol, the multicast groups to join, and the types of the messages that matter.
 type Source = (isize, &'static [u32], &'static [u16]);
@@ -17,7 +17,9 @@ type Source = (isize, &'static [u32], &'static [u16]);
 /// Tables that were removed.
 const RULES: Source = (NETLINK_NETFILTER, &[7], &[10 << 8 | 2]);
 /// Routes that were removed, and new addresses: a route to services names the node's address only if it has it.
-const ROUTES: Source = (NETLINK_ROUTE, &[7, 5], &[libc::RTM_DELROUTE, libc::RTM_NEWADDR]);
+/// Changes of `ip_forward`.
+const ROUTES: Source =
+    (NETLINK_ROUTE, &[7, 5, 24], &[libc::RTM_DELROUTE, libc::RTM_NEWADDR, libc::RTM_NEWNETCONF]);
 
 /// Waits for a change that [`super::Networks::restore`] may have to undo. Create it before the first call of that.
 pub struct Monitor([(Socket, &'static [u16]); 2]);
@@ -36,7 +38,7 @@ impl Monitor {
         sockets.map(Monitor).map_err(Error::step("watch the packet rules and routes of this machine"))
     }
 
-    /// Block until a table of packet rules or a route was removed, or an address added, by whomever.
+    /// Block until a table of packet rules or a route was removed, an address added, or `ip_forward` changed, by whomever.
     pub fn wait(&mut self) -> io::Result<()> {
         loop {
             let mut ready =
@@ -56,12 +58,24 @@ impl Monitor {
     }
 }
 
+/// Whether a message is about the settings of a single link. Each start of a container causes several.
+fn is_link_setting(kind: u16, content: &[u8]) -> bool {
+    const INDEX: u16 = 1;
+    const ALL_LINKS: &[u8] = &(-1i32).to_ne_bytes();
+    kind == libc::RTM_NEWNETCONF
+        && attribute(content.get(4..).unwrap_or_default(), &[INDEX]) != Some(ALL_LINKS)
+}
+
 /// Read all messages. Returns whether one has one of these types.
 fn has_arrived(socket: &Socket, types: &[u16]) -> io::Result<bool> {
     let mut seen = false;
     loop {
         match socket.recv_from_full() {
-            Ok((news, _)) => seen |= Messages(&news).any(|(header, _)| types.contains(&header.message_type)),
+            Ok((news, _)) => {
+                seen |= Messages(&news).any(|(header, content)| {
+                    types.contains(&header.message_type) && !is_link_setting(header.message_type, content)
+                })
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(seen),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             // Some messages were lost.

@@ -19,7 +19,9 @@
 //!   chain postrouting  { nat } from a container, and from 127.0.0.0/8 to one → masquerade
 //!   chain guard        { filter, prerouting, first } from a container: with a forged source, or to 127.0.0.0/8 → drop;
 //!                      to a cloud's metadata service → reset
-//!   chain forward      { filter } to a container: neither a published port nor an answer → drop
+//!   chain forward      { filter } to a container: neither a published port nor an answer → drop; from one to an agent → refuse
+//!   chain to_node      { filter, input } from a container: neither translated nor an answer → node_ports
+//!   chain node_ports   DNS, ping, and the ports that are open → accept; else → refuse
 //!   chain unserved, unserved_local  { filter } still with a service address → refuse
 //! }
 //! ```
@@ -30,11 +32,13 @@ use std::net::Ipv4Addr;
 
 use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator, SetFlags};
 
+use super::access::NodeAccess;
 use super::elements::Set;
 use super::expressions::{
-    DESTINATION, Rule, SOURCE, arrived_on, asked_for, change_port, choose, come_from, discard, forward_port,
-    joined, jump, linked, local, masquerade, masquerade_with_client_port, network, ping, protocol, redirect,
-    reset, to_one_of, to_port, translated, unanswered, unreachable,
+    DESTINATION, Rule, SOURCE, accept, arrived_on, asked_for, change_port, choose, come_from, discard,
+    forged, forward_port, invalid, joined, jump, linked, local, masquerade, masquerade_with_client_port,
+    network, ping, protocol, redirect, reset, to_one_of, to_port, to_ports, translated, unanswered,
+    unreachable,
 };
 use super::services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork};
 use super::subnet::Subnet;
@@ -48,6 +52,14 @@ pub(super) struct Layout {
     /// The subnet of private networks, as long as there is a container in it.
     pub(super) subnet: Option<Subnet>,
     pub(super) services: Option<ServiceNetwork>,
+    pub(super) access: NodeAccess,
+}
+
+impl Layout {
+    /// Whether no rules are needed.
+    pub(super) fn is_empty(&self) -> bool {
+        self.subnet.is_none() && self.services.is_none()
+    }
 }
 
 /// A set or map, as nft and the kernel describe it.
@@ -100,11 +112,14 @@ const INPUT: &str = "input";
 const POSTROUTING: &str = "postrouting";
 const GUARD: &str = "guard";
 const FORWARD: &str = "forward";
+const TO_NODE: &str = "to_node";
+const NODE_PORTS: &str = "node_ports";
 const UNSERVED: &str = "unserved";
 const UNSERVED_LOCAL: &str = "unserved_local";
 
 /// NAT is 10 before its usual priority, so that it also precedes rules of others. (Only the first translation counts.)
-pub(super) const CHAINS: [Chain; 11] = [
+pub(super) const CHAINS: [Chain; 13] = [
+    (NODE_PORTS, None),
     (CHOOSE_TCP, None),
     (CHOOSE_UDP, None),
     (REFUSE, None),
@@ -114,6 +129,7 @@ pub(super) const CHAINS: [Chain; 11] = [
     (POSTROUTING, Some(("nat", InetHookNumber::PostRouting, 90))),
     (GUARD, Some(("filter", InetHookNumber::PreRouting, -300))),
     (FORWARD, Some(("filter", InetHookNumber::Forward, 0))),
+    (TO_NODE, Some(("filter", InetHookNumber::LocalIn, 0))),
     (UNSERVED, Some(("filter", InetHookNumber::PreRouting, -90))),
     (UNSERVED_LOCAL, Some(("filter", InetHookNumber::LocalOut, 0))),
 ];
@@ -134,8 +150,9 @@ pub(super) fn rules(links: &str, layout: &Layout) -> Vec<(&'static str, Rule)> {
     }
     if let Some(subnet) = &layout.subnet {
         private_rules(&mut rules, links, subnet);
+        access_rules(&mut rules, links, &layout.access);
     }
-    // Forwarding is enabled for the whole machine. What was not forwarded before stays so.
+    // What the uplinks did not forward before stays so.
     let foreign = [arrived_on("uplinks"), translated(false), unanswered(), discard()];
     rules.push((FORWARD, joined(foreign)));
     rules
@@ -146,12 +163,6 @@ fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Su
     let to_container = || linked(MetaKey::Oifname, links, Operator::Equal);
     let gateway = Subnet::of(subnet.gateway(), 32);
     let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
-    // A cloud's metadata service gives the node's own credentials to who asks. Its name server is at the same address.
-    let metadata = joined([
-        network(DESTINATION, &Subnet::of(Ipv4Addr::new(169, 254, 0, 0), 16), Operator::Equal),
-        protocol(libc::IPPROTO_TCP),
-        to_port(53, Operator::NotEqual),
-    ]);
     rules.extend([
         // Without packets from the node itself.
         (
@@ -165,8 +176,44 @@ fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Su
         (POSTROUTING, joined([to_container(), network(SOURCE, &loopback, Operator::Equal), masquerade()])),
         (GUARD, joined([from_container(), network(SOURCE, subnet, Operator::NotEqual), discard()])),
         (GUARD, joined([from_container(), network(DESTINATION, &loopback, Operator::Equal), discard()])),
-        (GUARD, joined([from_container(), metadata, reset()])),
+        (GUARD, joined([network(SOURCE, subnet, Operator::Equal), forged(), discard()])),
         (FORWARD, joined([to_container(), translated(false), unanswered(), discard()])),
+    ]);
+}
+
+/// Where clouds give the node's own credentials to who asks: most of them, Alibaba, and Azure's second address.
+const METADATA: [(Ipv4Addr, u8); 3] = [
+    (Ipv4Addr::new(169, 254, 0, 0), 16),
+    (Ipv4Addr::new(100, 100, 100, 200), 32),
+    (Ipv4Addr::new(168, 63, 129, 16), 32),
+];
+
+fn access_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, access: &NodeAccess) {
+    let from_container = || linked(MetaKey::Iifname, links, Operator::Equal);
+    for (address, prefix) in METADATA.into_iter().filter(|_| !access.metadata) {
+        let to = network(DESTINATION, &Subnet::of(address, prefix), Operator::Equal);
+        // The cloud's name server may be at the same address.
+        let not_dns = joined([protocol(libc::IPPROTO_TCP), to_port(53, Operator::NotEqual)]);
+        rules.push((GUARD, joined([from_container(), to, not_dns, reset()])));
+    }
+    let new = || joined([from_container(), translated(false), unanswered()]);
+    if let Some(port) = access.agent_port {
+        let rule =
+            joined([new(), protocol(libc::IPPROTO_UDP), to_port(port, Operator::Equal), unreachable()]);
+        rules.extend([(TO_NODE, rule.clone()), (FORWARD, rule)]);
+    }
+    // These have no connection, so the other rules do not see them. The kernel would answer some with a reset.
+    rules.push((TO_NODE, joined([from_container(), invalid(), discard()])));
+    rules.push((TO_NODE, joined([new(), jump(NODE_PORTS)])));
+    for ports in access.ports.iter().chain([&(53..=53)]) {
+        rules.extend(
+            TCP_AND_UDP.map(|number| (NODE_PORTS, joined([protocol(number), to_ports(ports), accept()]))),
+        );
+    }
+    rules.extend([
+        (NODE_PORTS, joined([ping(), accept()])),
+        (NODE_PORTS, joined([protocol(libc::IPPROTO_TCP), reset()])),
+        (NODE_PORTS, unreachable()),
     ]);
 }
 

@@ -145,8 +145,10 @@ pub(super) fn inside<'a>(
     if here.peek().is_none() {
         return Ok(BTreeMap::new());
     }
-    let mut ports = table.neighbours().map_err(Error::step("read the packet rules of other agents"))?;
-    ports.extend(attached.flat_map(Attachment::forwards));
+    let others =
+        table.neighbours(Set::Ports).map_err(Error::step("read the packet rules of other agents"))?;
+    let ports: BTreeMap<_, _> =
+        others.ports(Set::Ports).chain(attached.flat_map(Attachment::forwards)).collect();
     Ok(here.filter_map(|endpoint| Some((*endpoint, *ports.get(&endpoint.port())?))).collect())
 }
 

@@ -106,17 +106,18 @@ pub(super) fn ask_within(patience: Duration, to: (Ipv4Addr, u16)) -> Result<Stri
 }
 
 fn ask_udp(service: Ipv4Addr) -> Result<String, ErrorKind> {
+    ask_udp_at((service, PORT))
+}
+
+pub(super) fn ask_udp_at(to: (Ipv4Addr, u16)) -> Result<String, ErrorKind> {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let mut answer = [0; 99];
-    let asked = socket
-        .connect((service, PORT))
-        .and_then(|()| socket.send(b"?"))
-        .and_then(|_| socket.recv(&mut answer));
+    let asked = socket.connect(to).and_then(|()| socket.send(b"?")).and_then(|_| socket.recv(&mut answer));
     asked.map(|n| String::from_utf8_lossy(&answer[..n]).into()).map_err(|e| e.kind())
 }
 
-fn ping(address: Ipv4Addr) {
+pub(super) fn ping(address: Ipv4Addr) {
     let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::empty(), SockProtocol::Icmp);
     let socket = UdpSocket::from(socket.unwrap());
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -398,52 +399,4 @@ fn removed_rules_and_routes_come_back() {
     // With the source and the packet size that fit the way to other nodes.
     let route = node.agent(|_| command("ip", "route show 240.3.0.0/16"));
     assert!(route.contains("dev lo scope link src 10.77.0.1") && route.contains("mtu 1400"), "{route}");
-}
-
-#[test]
-fn only_coveys_packets_are_forwarded_if_nobody_else_wanted_forwarding() {
-    let [mut node]: [Node; 1] = nodes();
-    let mut neighbour = Namespace::create().unwrap();
-    let at = Ipv4Addr::new(10, 88, 0, 1);
-    node.agent(|_| {
-        let gateway = Ipv4Addr::new(10, 88, 0, 254);
-        links::connect(&mut super::socket(NETLINK_ROUTE).unwrap(), "lan", &mut neighbour, gateway, at, 1500)
-            .unwrap();
-    });
-    command("ip", &format!("route add {at} via {}", node.address));
-    serve(&neighbour.path(), 80, 'n');
-    let path = node.path.clone();
-    let forwards = || within(&path, || fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap() == "1\n");
-    let patience = Duration::from_secs(5);
-
-    let container = node.container("task", 20001);
-    serve(&container.path(), 80, 'c');
-    assert!(forwards());
-    let answer = within(&container.path(), || ask_within(patience, (at, 80)));
-    assert_eq!(answer, Ok(format!("n {}", Ipv4Addr::new(10, 88, 0, 254))));
-    assert!(ask_within(patience, (node.address, 20001)).is_ok());
-    assert_eq!(
-        ask_within(Duration::from_millis(300), (at, 80)),
-        Err(ErrorKind::TimedOut),
-        "through the node"
-    );
-    // The next agent knows it, too.
-    let attached = node.networks.lock().attached["task"].clone();
-    let later = Networks::new(1, None);
-    within(&node.path, || later.adopt([("task".into(), attached, true)])).unwrap();
-    assert_eq!(
-        ask_within(Duration::from_millis(300), (at, 80)),
-        Err(ErrorKind::TimedOut),
-        "through the node"
-    );
-    node.networks = later;
-    node.agent(|networks| networks.detach("task")).unwrap();
-    assert!(!forwards());
-
-    // The node was a router before.
-    node.agent(|_| forwarding::set("net/ipv4/ip_forward", "1")).unwrap();
-    let _container = node.container("other", 20001);
-    assert!(ask_within(patience, (at, 80)).is_ok());
-    node.agent(|networks| networks.detach("other")).unwrap();
-    assert!(forwards());
 }

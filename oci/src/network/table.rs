@@ -1,9 +1,7 @@
 //! The node's table in the kernel: written whole, or changed where it differs from what is wanted. Each change is one
 //! atomic batch.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddrV4;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
 use netlink_packet_netfilter::nftables::{
@@ -68,16 +66,16 @@ impl Table {
         Ok(&self.elements)
     }
 
-    /// Where the ports lead that other agents on this machine publish.
-    pub(super) fn neighbours(&mut self) -> io::Result<BTreeMap<u16, SocketAddrV4>> {
+    /// The elements that other agents on this machine have in a set.
+    pub(super) fn neighbours(&mut self, set: Set) -> io::Result<Elements> {
         let mut found = Elements::default();
         for (name, _) in self.tables()? {
             if name.starts_with(AGENTS) && name != self.name {
-                let ports = SETS.iter().find(|spec| spec.set == Set::Ports);
-                ports.map_or(Ok(()), |spec| self.read(&name, spec, &mut found))?;
+                let spec = SETS.iter().find(|spec| spec.set == set);
+                spec.map_or(Ok(()), |spec| self.read(&name, spec, &mut found))?;
             }
         }
-        Ok(found.ports(Set::Ports).collect())
+        Ok(found)
     }
 
     fn read(&mut self, table: &str, spec: &SetType, found: &mut Elements) -> io::Result<()> {
@@ -105,7 +103,7 @@ impl Table {
 
     /// Change the rules and the elements in one step.
     pub(super) fn update(&mut self, layout: Layout, change: &Change) -> Result<(), Error> {
-        if layout == Layout::default() {
+        if layout.is_empty() {
             return self.remove();
         }
         if self.handle.is_some() {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, io, net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
 
 use agent::{
-    config::{Config, LISTEN, SOCKET},
+    config::{Config, LISTEN, PrivateNetwork, SOCKET},
     images::{GcPolicy, registry::Settings},
 };
 use estimate::{Preset, Settings as Estimates};
@@ -64,6 +64,8 @@ struct ConfigFile {
     token: Option<String>,
     subnet: Option<String>,
     service_range: Option<String>,
+    #[serde(default)]
+    private_network: PrivateNetwork,
     #[serde(default)]
     label: BTreeMap<String, String>,
     #[serde(default)]
@@ -193,6 +195,7 @@ pub(super) fn config(
         labels,
         capacity,
         subnet: subnet.transpose()?,
+        private_network: file.private_network,
         service_range: service_range.transpose()?,
         exe,
         dev: false,
