@@ -39,7 +39,7 @@ pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
 pub use refusal::truncate;
-pub use settings::{LOST_AFTER_RANGE_MS, Settings};
+pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 
 use crate::{
@@ -170,6 +170,8 @@ pub enum Command {
     Set {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lost_after_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        host_network: Option<HostNetwork>,
     },
     /// All voters know entries and rules up to this level: from now on they may be used.
     RaiseLevel {

@@ -151,7 +151,9 @@ async fn begin(
             let wish = exec::Wish { command, env, user, workdir, terminal };
             exec::exec(services, &here, by, wish, read, out).await
         }
-        AttachCall::Forward { port, check: true, .. } => forward::check(services, &here, &port, out).await,
+        AttachCall::Forward { port, check: true, .. } => {
+            forward::check(services, &here, by, &port, out).await
+        }
         AttachCall::Forward { port, .. } => forward::forward(services, &here, by, &port, read, out).await,
         AttachCall::CopyOut { path, .. } => copy::out(services, &here, by, path, read, out).await,
         AttachCall::CopyIn { path, all, .. } => copy::inside(services, &here, by, path, all, read, out).await,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Command, Ledger, PrincipalRecord, RequestStamp, Role},
+    ledger::{Command, HostNetwork, Ledger, PrincipalRecord, RequestStamp, Role},
 };
 use serde_json::{Value, json};
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
@@ -71,7 +71,11 @@ pub(super) async fn grant(
 }
 
 fn settings(ledger: &Ledger) -> CellSettings {
-    CellSettings { lost_after_ms: Some(ledger.settings.lost_after_ms), later: Default::default() }
+    CellSettings {
+        lost_after_ms: Some(ledger.settings.lost_after_ms),
+        host_network: Some(ledger.settings.host_network),
+        later: Default::default(),
+    }
 }
 
 /// `covey cell set lost-after=1s`.
@@ -79,9 +83,10 @@ pub(super) async fn set(
     services: &Services,
     stamp: &RequestStamp,
     lost_after_ms: Option<u64>,
+    host_network: Option<HostNetwork>,
 ) -> Result<Value, ForwardError> {
     let by = stamp.principal.0.clone();
-    let (_, changed) = propose(services, stamp, Command::Set { lost_after_ms }).await?;
+    let (_, changed) = propose(services, stamp, Command::Set { lost_after_ms, host_network }).await?;
     if changed {
         let now = json!(settings(&services.cell.ledger.state()));
         services.journal.node("cell_set", format!("{by} changed the cell's settings to {now}"));

@@ -1,6 +1,7 @@
 //! Verbs about the cell: its nodes, settings, users and tokens, and logins.
 
 use clap::{Args, Subcommand};
+use placement::ledger::HostNetwork;
 
 use super::access::TokenVerb;
 use crate::{names::LabelChange, times::DurationArg};
@@ -209,6 +210,9 @@ pub(crate) enum CellVerb {
     ///
     /// lost-after: time between the failure of a node and the replacement of its tasks on other nodes; 100ms to 24h, default
     /// 1s. A longer time avoids moves after short network failures, a shorter one restores tasks sooner.
+    ///
+    /// host-network: who may submit jobs that use the network of their nodes: all (default), or granted: only admins and
+    /// users with the right kernel.host_network. Jobs that exist go on.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     Set {
         /// The setting and its new value
@@ -221,6 +225,7 @@ pub(crate) enum CellVerb {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Setting {
     LostAfter(DurationArg),
+    HostNetwork(HostNetwork),
 }
 
 impl std::str::FromStr for Setting {
@@ -231,7 +236,12 @@ impl std::str::FromStr for Setting {
             text.split_once('=').ok_or("must have the form KEY=VALUE, for example lost-after=5s")?;
         match key {
             "lost-after" => value.parse().map(Setting::LostAfter),
-            other => Err(format!("unknown setting `{other}`; the settings are: lost-after")),
+            "host-network" => match value {
+                "all" => Ok(Setting::HostNetwork(HostNetwork::All)),
+                "granted" => Ok(Setting::HostNetwork(HostNetwork::Granted)),
+                other => Err(format!("host-network is all or granted, not `{other}`")),
+            },
+            other => Err(format!("unknown setting `{other}`; the settings are: lost-after, host-network")),
         }
     }
 }

@@ -13,11 +13,14 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Ou
     let call = match verb {
         None => Call::Read(ReadCall::Cell),
         Some(CellVerb::Set { settings }) => {
-            let mut lost_after_ms = None;
-            for Setting::LostAfter(after) in settings {
-                lost_after_ms = Some(after.millis());
+            let (mut lost_after_ms, mut host_network) = (None, None);
+            for setting in settings {
+                match setting {
+                    Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),
+                    Setting::HostNetwork(who) => host_network = Some(who),
+                }
             }
-            Call::Change(ChangeCall::CellSet { lost_after_ms })
+            Call::Change(ChangeCall::CellSet { lost_after_ms, host_network })
         }
     };
     out.print(&session.ask(call).await?, output::cell)

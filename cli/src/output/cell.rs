@@ -11,7 +11,7 @@ pub(crate) fn cell(cell: &Cell) -> String {
         text.push_str(", unchanged");
     }
     text.push('\n');
-    let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<11} {value}\n"));
+    let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<12} {value}\n"));
     line("id", optional(cell.id.as_ref().map(|id| &id.0)));
     line("nodes", cell.nodes.to_string());
     line("placer", optional(cell.placer.as_ref()));
@@ -23,7 +23,7 @@ pub(crate) fn cell(cell: &Cell) -> String {
                 key,
                 humantime::format_duration(std::time::Duration::from_millis(ms)).to_string().replace(' ', ""),
             ),
-            _ => (key.as_str(), value.to_string()),
+            _ => (key.as_str(), value.as_str().map_or_else(|| value.to_string(), String::from)),
         };
         line(&printable(key).replace('_', "-"), printable(&value).into_owned());
     }

@@ -145,15 +145,18 @@ fn the_cell_and_its_settings() {
         move |_, _| vec![item(cell.clone()), end()]
     });
     let text = format!(
-        "cell lab\n  id          {}\n  nodes       5\n  placer      n1\n  voters      n1, n2, n3\n  later-thing 7\n  \
-         lost-after  5s\n",
+        "cell lab\n  id           {}\n  nodes        5\n  placer       n1\n  voters       n1, n2, n3\n  later-thing  7\n  \
+         lost-after   5s\n",
         "ab".repeat(32)
     );
     assert_eq!(fake.covey(&["cell"]).out, text);
     assert_eq!(fake.covey(&["cell", "set", "lost-after=5s", "--json"]).json(), cell);
     assert_eq!(
         fake.calls(),
-        [Call::Read(ReadCall::Cell), Call::Change(ChangeCall::CellSet { lost_after_ms: Some(5000) })]
+        [
+            Call::Read(ReadCall::Cell),
+            Call::Change(ChangeCall::CellSet { lost_after_ms: Some(5000), host_network: None })
+        ]
     );
 }
 

@@ -139,7 +139,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::VolumeRm { job: name(), index: 2, name: Some("data".into()), on: None },
         Call::Doctor,
         Call::Read(ReadCall::Cell),
-        Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000) }),
+        Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000), host_network: None }),
         Call::Change(ChangeCall::Token {
             hash: "ab".repeat(32),
             role: Role::User,

@@ -89,7 +89,7 @@ impl Call {
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
             | Call::Read(ReadCall::Cell)
-            | Call::Change(ChangeCall::CellSet { lost_after_ms: _ })
+            | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _ })
             | Call::Read(ReadCall::Principals)
             | Call::Read(ReadCall::Quotas)
             | Call::Read(ReadCall::Tokens)

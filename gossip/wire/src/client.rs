@@ -226,6 +226,8 @@ pub enum ChangeCall {
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {
         lost_after_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        host_network: Option<placement::ledger::HostNetwork>,
     },
     /// Creates a token for nodes, or for a user or admin called `name`. The client generates the secret and sends only
     /// its hash, so that a repeated request creates one token. Answered by a

@@ -88,7 +88,7 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.grant(principal, give, take),
-            Command::Set { lost_after_ms } => self.set(*lost_after_ms),
+            Command::Set { lost_after_ms, host_network } => self.set(*lost_after_ms, *host_network),
             Command::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),

@@ -34,6 +34,8 @@ pub const JOBS: &str = "jobs:";
 const BAND: &str = "band.";
 /// Run containers without a user namespace: root in the container is root on the node.
 pub const HOST_USERS: &str = "kernel.host_users";
+/// Use the network of nodes, where the cell's settings make that a right; and forward any port of it.
+pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Reserve the full limits of tasks, whatever they use.
 pub const NO_ESTIMATE: &str = "estimate.off";
 /// Prefix, followed by the name of a capability in lower case, or `*`.
@@ -44,7 +46,7 @@ const DEVICE: &str = "kernel.device:";
 pub const HOST_PATH: &str = "host.path:";
 
 /// Every right that can be granted, and what it allows. The help of `covey grant` and the documentation are made from it.
-pub const RIGHTS: [(&str, &str); 10] = [
+pub const RIGHTS: [(&str, &str); 11] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
@@ -52,6 +54,7 @@ pub const RIGHTS: [(&str, &str); 10] = [
     ("band.monitoring", "run jobs in the band monitoring without quota"),
     ("estimate.off", "reserve the full limits of tasks, whatever they use"),
     ("kernel.host_users", "run containers without a user namespace: root inside is root on the node"),
+    ("kernel.host_network", "use the network of nodes if the cell has host-network=granted"),
     ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
     ("kernel.device:/dev/NAME", "use a device of the node"),
     ("host.path:/PATH", "read what is below a path of the node"),
@@ -71,6 +74,7 @@ fn is_right(text: &str) -> bool {
     };
     let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
     text == ADMIN_JOBS
+        || text == HOST_NETWORK
         || text == READ_JOBS
         || text.strip_prefix(JOBS).is_some_and(name::is_label)
         || text.strip_prefix(BAND).is_some_and(band)
@@ -179,6 +183,11 @@ impl Ledger {
     /// `denied`, with the missing rights and the command that grants them.
     pub(super) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
         let mut needed = required_rights(job);
+        let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
+        if !self.settings.host_network.is_for_all() && templates.any(|task| task.container.network.is_host())
+        {
+            needed.insert(HOST_NETWORK.to_string());
+        }
         let has_quota = self.quotas.get(owner).is_some_and(|bands| bands.contains_key(&job.band));
         if job.band.is_prod() && !has_quota {
             needed.insert(format!("{BAND}{}", job.band));
@@ -195,7 +204,10 @@ impl Ledger {
         }
         let (who, rights) = (&principal.0, missing.join(" "));
         let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
-        let hint = format!("an admin can grant it: covey grant {who} {rights}");
+        let mut hint = format!("an admin can grant it: covey grant {who} {rights}");
+        if missing == [HOST_NETWORK] {
+            hint.insert_str(0, "set network = \"private\" in [task], or ");
+        }
         Err(Refusal::new("denied", message, Some(&hint)))
     }
 }

@@ -51,6 +51,7 @@ impl Command {
             Command::Submit { again: true, .. } | Command::Submit { force: true, .. } => 2,
             Command::Submit { expect: Expect::Version { revision: 1.., .. }, .. }
             | Command::Scale { expect: Expect::Version { revision: 1.., .. }, .. } => 2,
+            Command::Set { host_network: Some(_), .. } => 3,
             Command::CreateCell { .. }
             | Command::Admit { .. }
             | Command::Remove { .. }

@@ -143,7 +143,11 @@ impl Run {
                 Command::Grant { principal: Principal(who.to_string()), give: signed('+'), take: signed('-') }
             }
             ["address", id, addr] => Command::Address { node: node(id), addr: addr.to_string() },
-            ["set", ms] => Command::Set { lost_after_ms: ms.parse().ok() },
+            ["host-network", who] => Command::Set {
+                lost_after_ms: None,
+                host_network: serde_json::from_value(json!(who)).unwrap(),
+            },
+            ["set", ms] => Command::Set { lost_after_ms: ms.parse().ok(), host_network: None },
             ["drain", id, on] => Command::Drain { node: node(id), on: *on == "on", leaves: false },
             ["remove", id] => Command::Remove { node: node(id), proof: None },
             ["label", id, labels @ ..] => {

@@ -2,7 +2,11 @@
 
 use gossip::parts::Part;
 use oci::{container::LiveRun, dial::dial};
-use placement::ledger::Refusal;
+use oci_spec::runtime::LinuxNamespaceType;
+use placement::{
+    ids::Principal,
+    ledger::{Refusal, grants::HOST_NETWORK},
+};
 use serde_json::json;
 use tokio::{net::TcpStream, task::spawn_blocking};
 use wire::documents::attach::PortForwarded;
@@ -18,10 +22,11 @@ use crate::server::{Out, Services, Stopped};
 pub(super) async fn check(
     services: &Services,
     here: &Here,
+    by: &str,
     port: &str,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let port = number(services, here, port).await?;
+    let port = number(services, here, by, port).await?;
     out.item(json!(PortForwarded { node: here.node.clone(), port })).await?;
     let _ = out.part(&Part::End(json!({}))).await;
     Ok(())
@@ -36,7 +41,7 @@ pub(super) async fn forward(
     out: &mut Out,
 ) -> Result<(), Stopped> {
     let About { job, index } = &here.about;
-    let number = number(services, here, port).await?;
+    let number = number(services, here, by, port).await?;
     let bundle = here.bundle.clone();
     let dialled = spawn_blocking(move || {
         let live = LiveRun::find(&bundle).ok().flatten().and_then(|live| live.state);
@@ -81,17 +86,30 @@ pub(super) async fn forward(
     Ok(())
 }
 
+fn has_own_network(here: &Here) -> bool {
+    let namespaces = here.bundle.spec().ok().and_then(|spec| spec.linux().as_ref()?.namespaces().clone());
+    namespaces.iter().flatten().any(|namespace| namespace.typ() == LinuxNamespaceType::Network)
+}
+
 /// The port number in the task's network. `port` is a port name or a number.
-async fn number(services: &Services, here: &Here, port: &str) -> Result<u16, Refusal> {
-    if let Ok(number) = port.parse::<u16>()
-        && number != 0
-    {
-        return Ok(number);
-    }
+async fn number(services: &Services, here: &Here, by: &str, port: &str) -> Result<u16, Refusal> {
+    let About { job, index } = &here.about;
     let copy = here.run.copy();
     let known = services.node.read(move |core| core.container_ports(copy)).await.unwrap_or_default();
+    if let Ok(number @ 1..) = port.parse::<u16>() {
+        // In the node's network, other ports belong to the node's own services, or to other tasks.
+        if known.values().any(|own| *own == number)
+            || services.cell.state().has_right(&Principal(by.into()), HOST_NETWORK)
+            || has_own_network(here)
+        {
+            return Ok(number);
+        }
+        let message =
+            format!("port {number} is not one of {job}/{index}, which uses the network of its node");
+        let hint = format!("name one of its `ports`, or ask an admin: covey grant {by} {HOST_NETWORK}");
+        return Err(Refusal::new("denied", message, Some(&hint)));
+    }
     known.get(port).copied().ok_or_else(|| {
-        let About { job, index } = &here.about;
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         Refusal {
             code: "not_found".into(),

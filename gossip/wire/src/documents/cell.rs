@@ -34,6 +34,9 @@ pub struct CellSettings {
     /// For how long a node may be silent before its tasks are placed elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_after_ms: Option<u64>,
+    /// Who may use the network of nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_network: Option<placement::ledger::HostNetwork>,
     /// Settings that only newer versions know: shown as they are.
     #[serde(flatten)]
     pub later: BTreeMap<String, Value>,
