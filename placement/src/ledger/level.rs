@@ -21,7 +21,7 @@ use crate::job::expand;
 ///
 /// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
 ///
-/// 3: bounds of owners, summaries of ended jobs, and the tokens of members.
+/// 3: bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
 pub const LEVEL: u32 = 3;
 
 /// The level of covey 0.1.0.
