@@ -122,9 +122,10 @@ fn a_filesystem_without_idmaps_is_reported() {
     own_mounts();
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
-    // The layers are on an overlay, which cannot be idmapped.
-    let base = layers(dir.path(), 1);
-    rootfs::mount(&base, &at("upper1"), &at("work1"), &at("content"), None).unwrap();
+    // The layers are on a ramfs, which cannot be idmapped.
+    fs::create_dir(at("content")).unwrap();
+    let flags = nix::mount::MsFlags::empty();
+    nix::mount::mount(Some("covey"), &at("content"), Some("ramfs"), flags, None::<&str>).unwrap();
     fs::create_dir(at("content/layer")).unwrap();
     let lowers = [at("content/layer")];
     let error = rootfs::mount(&lowers, &at("upper"), &at("work"), &at("rootfs"), Some(&MAP)).unwrap_err();
