@@ -1,0 +1,68 @@
+use std::time::Instant;
+
+use crate::fixture::Cell;
+
+const HOSTS: usize = 5;
+const GRACE: &str = "2s";
+
+/// Writes a job file with a task for each host. Its tasks count with their limits, and may not fail even once.
+fn job(cell: &Cell, name: &str, (band, priority): (&str, u32), memory: u64) -> String {
+    let text = format!(
+        r#"name = "{name}"
+kind = "batch"
+count = {HOSTS}
+band = "{band}"
+priority = {priority}
+retries = 0
+[task]
+image = "hello:1"
+ports = ["http"]
+cpu = "100m"
+memory = "{}MiB"
+estimate = false
+grace = "{GRACE}"
+"#,
+        memory >> 20
+    );
+    cell.file(&format!("{name}.toml"), &text)
+}
+
+/// The hosts are full of free and low batch tasks. A higher batch job takes the place of the free ones, production ends nobody,
+/// and the victims run again when there is room.
+#[test]
+fn a_higher_priority_preempts_and_the_victims_run_again() {
+    let cell = Cell::with_memory("preempt", HOSTS as u32, 1 << 30);
+    let all = cell.others(&[]);
+    // Two tasks fill a host.
+    let memory = cell.nodes("h1").unwrap()[0]["capacity"]["memory_bytes"].as_u64().unwrap() * 2 / 5;
+    let start = |name: &str, rank| {
+        let (file, began) = (job(&cell, name, rank, memory), Instant::now());
+        cell.submit("h1", &file);
+        let tasks = cell.wait_running("h1", name, HOSTS, &all);
+        println!("{name}: all tasks run {:.2?} after the submission; grace is {GRACE}", began.elapsed());
+        tasks
+    };
+    let (free, low) = (start("free", ("free", 50)), start("low", ("batch", 100)));
+    // This one needs its whole grace period. The others answer SIGTERM with exit code 0, which is no success.
+    cell.run_script(&free[&0].node, &format!("kill -STOP {}", free[&0].pid));
+
+    let high = start("high", ("batch", 150));
+    cell.wait_tasks("h2", "free", "all pending", |tasks| tasks.iter().all(|task| task.state == "pending"));
+    let shown = cell.covey("h2", &["job", "free"]).unwrap();
+    let events = cell.covey("h2", &["events", "--job", "free"]).unwrap();
+    println!("{shown}{events}");
+    assert!(shown.contains("preempted tasks: 5 by "), "{shown}");
+    let task = cell.json("h2", &["task", "free/0"]).unwrap();
+    assert_eq!(task["exit"]["cause"], "preempted", "{task}");
+    assert!(task["reason"].as_str().unwrap().contains("(priority 150 over 50); memory: needs"), "{task}");
+    let events = cell.json("h2", &["events", "--job", "free"]).unwrap().to_string();
+    assert_eq!(events.matches("(priority 150 over 50), which is short of memory").count(), HOSTS, "{events}");
+
+    start("prod", ("production", 250));
+    assert_eq!(cell.wait_running("h1", "high", HOSTS, &all), high);
+    for name in ["prod", "high"] {
+        cell.covey("h1", &["stop", name]).unwrap();
+    }
+    cell.wait_running("h1", "free", HOSTS, &all);
+    assert_eq!(cell.wait_running("h1", "low", HOSTS, &all), low);
+}
