@@ -76,7 +76,7 @@ SEEDS ?= 2000
 sim:
 	$(needs) test
 	@SEEDS=$(SEEDS) cargo nextest run --release --locked --package agent-core --package simulation --profile long \
-	  -E 'test(=random::random) or test(=cell::random_cell) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost) or test(=whole::whole_cell)'
+	  -E 'test(=random::random) or test(=cell::random_cell) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost) or test(=whole::whole_cell)'
 
 # Repeats the benchmarks that kill agents while tasks run, and that start and stop tasks.
 MINUTES ?= 10

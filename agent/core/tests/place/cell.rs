@@ -4,7 +4,9 @@
 //! `SEEDS=n` sets the number of seeds.
 
 mod checks;
+mod contention;
 pub(crate) mod node;
+mod rest;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent, RolloutStatus};
+use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent};
 use placement::{
     ids::{CellId, JobKey, NodeId},
     ledger::{Answer, Command, Entry, Expect, Ledger},
@@ -22,7 +24,7 @@ use placement::{
 };
 use serde_json::json;
 
-use self::{checks::Checks, node::Node};
+use self::{checks::Checks, contention::Contention, node::Node};
 use crate::dice::Dice;
 
 const SEEDS: u64 = 200;
@@ -93,6 +95,8 @@ struct Cell {
     fresh: u64,
     standing: BTreeMap<NodeId, NodeStatus>,
     checks: Checks,
+    /// Set if jobs of different priorities contend for the nodes.
+    contention: Option<Contention>,
     reached: BTreeMap<String, u32>,
 }
 
@@ -110,6 +114,7 @@ impl Cell {
             fresh: 0,
             standing: BTreeMap::new(),
             checks: Checks::default(),
+            contention: None,
             reached: BTreeMap::new(),
         };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
@@ -209,7 +214,12 @@ impl Cell {
                     self.reach(node::word(&order.command));
                     let node = self.nodes.get_mut(&id).unwrap();
                     assert_eq!(node.session, Some(order.session), "an order on no session of its");
-                    node.orders.push_back(order);
+                    match (&mut self.contention, self.place.view()) {
+                        (Some(contention), Some((_, view))) => {
+                            node.orders.extend(contention.sent(order, id, view, &self.ledger))
+                        }
+                        _ => node.orders.push_back(order),
+                    }
                 }
                 PlacerAction::CloseSession { node: id, session } => {
                     if self.nodes[&id].session == Some(session) {
@@ -228,6 +238,7 @@ impl Cell {
             {
                 self.reach("gone");
                 self.checks.declared_gone(row.id);
+                self.contention.iter_mut().for_each(|c| c.checks.node_lost = true);
             }
         }
     }
@@ -262,6 +273,9 @@ impl Cell {
     }
 
     fn heed(&mut self, id: NodeId, told: node::Told) {
+        if let Some(contention) = &mut self.contention {
+            contention.checks.observe(id, &self.nodes[&id], &told.started);
+        }
         for run in &told.started {
             self.say(|| format!("    starts {run}"));
             let node = &self.nodes[&id];
@@ -284,15 +298,20 @@ impl Cell {
     }
 
     fn agent_hears(&mut self, id: NodeId) {
-        let order = self.nodes.get_mut(&id).unwrap().orders.pop_front();
-        if let Some(order) = order {
-            self.on_node(id, |_, _| Some(agent_core::event::Event::Command(order)));
-        }
+        let Some(order) = self.nodes.get_mut(&id).unwrap().orders.pop_front() else { return };
+        let events = match &mut self.contention {
+            Some(contention) => contention.delivered(order, &self.nodes[&id]),
+            None => vec![agent_core::event::Event::Command(order)],
+        };
+        events.into_iter().for_each(|event| self.on_node(id, |_, _| Some(event)));
     }
 
     fn placer_hears(&mut self, id: NodeId) {
         let from = self.nodes.get_mut(&id).unwrap().reports.pop_front();
-        if let Some(from) = from {
+        if let Some(mut from) = from {
+            if let Some(contention) = &self.contention {
+                contention.reported(&mut from, self.nodes.get_mut(&id).unwrap());
+            }
             self.event(PlacerEvent::Report { node: id, message: Box::new(from) });
         }
     }
@@ -365,75 +384,5 @@ impl Cell {
         if let Some((_, view)) = self.place.view() {
             checks::one_offer_each(view);
         }
-    }
-
-    /// Without further faults and requests, everything settles as users asked for.
-    fn settle(&mut self) {
-        self.say(|| "settling".to_string());
-        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
-        for id in &ids {
-            self.nodes.get_mut(id).unwrap().benign = true;
-            self.nodes.get_mut(id).unwrap().cut = false;
-            self.event(PlacerEvent::MemberAlive(*id));
-            self.on_node(*id, |node, _| Some(node.resize(false)));
-        }
-        let mut quiet = 0;
-        for _ in 0..4_000 {
-            let mut busy = !self.proposed.is_empty();
-            self.commit();
-            for id in &ids {
-                self.connect(*id);
-                self.agent_hears(*id);
-                self.on_node(*id, |node, _| node.stored());
-                self.on_node(*id, |node, dice| node.moves(dice));
-                self.placer_hears(*id);
-                busy |= self.nodes[id].busy();
-            }
-            self.check();
-            quiet = if busy { 0 } else { quiet + 1 };
-            // Longer than any back-off.
-            if !busy {
-                self.pass(20_000);
-            }
-            if quiet > 20 {
-                return self.at_rest();
-            }
-        }
-        panic!("it does not come to rest");
-    }
-
-    fn at_rest(&self) {
-        let plan = self.place.plan().unwrap();
-        assert!(plan.is_empty(), "{plan:?}");
-        for (name, record) in &self.ledger.jobs {
-            let runs: Vec<(NodeId, u32)> = self
-                .nodes
-                .iter()
-                .flat_map(|(id, n)| n.living().map(|(run, job)| (*id, run, job)).collect::<Vec<_>>())
-                .filter(|(_, run, job)| **job == *name && run.key.uid == record.uid)
-                .map(|(id, run, _)| (id, run.key.index))
-                .collect();
-            let wanted: Vec<u32> = record.desired_indexes().collect();
-            for index in &wanted {
-                let key = placement::ids::TaskKey { uid: record.uid, index: *index };
-                let copies = runs.iter().filter(|(_, i)| i == index).count();
-                let waits = plan.pending.get(&key).is_some_and(|p| !p.obstacles.is_empty());
-                assert_eq!(copies, usize::from(!waits), "{name}/{index} runs {copies} times, waits: {waits}");
-            }
-            assert!(
-                runs.iter().all(|(_, index)| wanted.contains(index)),
-                "{name} runs {runs:?}, wanted {wanted:?}"
-            );
-            let complete = wanted.iter().all(|i| runs.iter().any(|(_, index)| index == i));
-            if !record.stopped && complete && !record.is_batch() && plan.blocked.is_empty() {
-                let status = self.place.rollout_status(name).unwrap();
-                match record.stopped_indexes.is_empty() {
-                    true => assert_eq!(status, RolloutStatus::Complete, "{name}"),
-                    false => assert!(matches!(status, RolloutStatus::Failed(_)), "{name}: {status:?}"),
-                }
-            }
-        }
-        let known = |job: &JobKey| self.ledger.jobs.contains_key(job);
-        assert!(self.nodes.values().flat_map(|n| n.living()).all(|(_, job)| known(job)));
     }
 }

@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 30;
+const SCRIPTS: usize = 31;
 
 #[test]
 fn scripts() {
@@ -277,11 +277,12 @@ impl Script {
     }
 
     fn admit(&mut self, text: &str) {
-        let [name, cores, gib] = text.split(':').collect::<Vec<_>>()[..] else {
+        let [name, cores, gib, ref level @ ..] = text.split(':').collect::<Vec<_>>()[..] else {
             panic!("not name:cores:GiB")
         };
         let id = NodeId(self.nodes.len() as u64 + 1);
-        let model = NodeModel::new(id, name, cores.parse().unwrap(), gib.parse().unwrap());
+        let mut model = NodeModel::new(id, name, cores.parse().unwrap(), gib.parse().unwrap());
+        model.info.ledger_level = level.first().map_or(1, |level| level.parse().unwrap());
         self.nodes.insert(name.to_string(), model);
         self.entry(Command::Admit { node: id, name: name.to_string() });
     }

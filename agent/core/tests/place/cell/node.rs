@@ -22,7 +22,7 @@ use wire::{FromAgent, Hello, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcom
 use crate::dice::Dice;
 
 pub(crate) struct Node {
-    core: NodeCore,
+    pub(crate) core: NodeCore,
     pub(crate) config: NodeConfig,
     disk: BTreeMap<TaskKey, TaskRecord>,
     stores: VecDeque<(Ticket, Vec<StoreChange>)>,
@@ -96,7 +96,10 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
 
 impl Node {
     pub(crate) fn new(id: NodeId) -> Node {
-        let config = config(id, Resources::new(1_600, 4 << 30));
+        Node::with(config(id, Resources::new(1_600, 4 << 30)))
+    }
+
+    pub(crate) fn with(config: NodeConfig) -> Node {
         Node {
             core: NodeCore::new(config.clone()),
             config,

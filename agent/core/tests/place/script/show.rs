@@ -15,8 +15,10 @@ impl Script {
         let text = match order.command {
             PlacerCommand::Offer(offer) => {
                 let moved = offer.moved.as_ref().map_or(String::new(), |moved| format!(", moved {moved}"));
+                let victims: String =
+                    offer.victims.iter().map(|v| format!(", preempts {}", self.task(v.key))).collect();
                 let text = format!(
-                    "offer {} as {}, v{}{moved}",
+                    "offer {} as {}, v{}{moved}{victims}",
                     self.task(offer.key),
                     offer.generation,
                     offer.version.number

@@ -1,0 +1,189 @@
+//! Leaves rules out, to prove that the checks notice. The cores stay as they are: jobs and messages are changed on their way.
+
+use agent_core::event::Event;
+use placement::{
+    ids::{Generation, JobKey, NodeId, TaskKey},
+    job::Band,
+    ledger::Ledger,
+    preemption::Victim,
+    task::Report,
+    view::View,
+};
+use wire::{AgentReport, FromAgent, PlacerCommand, SessionId, ToAgent};
+
+use super::{
+    Contention, Node, Shape,
+    checks::{Accident, PREEMPTED_BY},
+};
+
+/// The numbers are those of `docs/protocol.md`. The comments say what happens instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    /// 75: the victims are stopped, and nobody holds their room.
+    OneOrder,
+    /// 76: a new session knows of no task that waits for room.
+    NodeKeepsPromise,
+    /// 77: victims count against a budget only once they are reported as ending.
+    OpenOffersCount,
+    /// 78: equal priorities preempt each other.
+    StrictlyLower,
+    /// 79: production is a band like others.
+    NeverProd,
+    /// 80: only priorities that are 25 lower are preempted.
+    AnyLower,
+    /// 82: `max_unavailable` holds up nobody.
+    Budget,
+    /// 82: tasks without a place count against it.
+    UnplacedAreFree,
+    /// 83: victims that do not end with the offer never do.
+    Stages,
+    /// 84: a task starts while its victims end.
+    WaitForVictims,
+    /// 85: all named victims end.
+    Spare,
+    /// 86: a task that waits does not hear its stop.
+    StopWhileWaiting,
+    /// 86: its room stays promised after its stop.
+    PromiseEnds,
+}
+
+/// What goes wrong without each rule.
+pub(super) const ACCIDENTS: [(Rule, Accident); 13] = [
+    (Rule::OneOrder, Accident::InVain),
+    (Rule::NodeKeepsPromise, Accident::InVain),
+    (Rule::OpenOffersCount, Accident::Overspent),
+    (Rule::StrictlyLower, Accident::InTurn),
+    (Rule::NeverProd, Accident::WrongVictim),
+    (Rule::AnyLower, Accident::Starves),
+    (Rule::Budget, Accident::Overspent),
+    (Rule::UnplacedAreFree, Accident::Starves),
+    (Rule::Stages, Accident::Starves),
+    (Rule::WaitForVictims, Accident::OverCapacity),
+    (Rule::Spare, Accident::Needless),
+    (Rule::StopWhileWaiting, Accident::StartsThoughStopped),
+    (Rule::PromiseEnds, Accident::Starves),
+];
+
+fn stop(session: SessionId, key: TaskKey, generation: Generation, reason: &str) -> ToAgent {
+    ToAgent::new(session, PlacerCommand::Stop { key, generation, reason: reason.into(), if_down: false })
+}
+
+/// The reported tasks of the same job.
+fn siblings(view: &View, key: TaskKey) -> impl Iterator<Item = &Report> {
+    view.nodes.values().flat_map(|node| node.tasks.values()).filter(move |task| task.key.uid == key.uid)
+}
+
+impl Contention {
+    /// The job as the cell gets it.
+    pub(super) fn submitted(&self, job: &JobKey) -> Shape {
+        let shape = self.checks.shape(job).clone();
+        match self.without {
+            Some(Rule::NeverProd) => Shape { priority: shape.priority / 2, ..shape },
+            Some(Rule::Budget) => Shape { max_unavailable: None, ..shape },
+            _ => shape,
+        }
+    }
+
+    /// An order leaves the placer. None: it is not sent.
+    pub(crate) fn sent(
+        &mut self,
+        mut order: ToAgent,
+        to: NodeId,
+        view: &View,
+        ledger: &Ledger,
+    ) -> Option<ToAgent> {
+        self.checks.sent(&order.command, &view.nodes[&to]);
+        let spent_by_unplaced = |key: TaskKey| {
+            ledger.job_by_uid(key.uid).is_some_and(|(job, record)| {
+                let unplaced = record.desired_indexes().count().saturating_sub(siblings(view, key).count());
+                self.checks.shape(job).max_unavailable.is_some_and(|most| unplaced >= most)
+            })
+        };
+        match (self.without, &mut order.command) {
+            (Some(Rule::OpenOffersCount), PlacerCommand::Offer(offer)) => {
+                if let [victim] = &mut offer.victims[..] {
+                    victim.deferred &= siblings(view, victim.key).any(|task| !task.ready);
+                }
+            }
+            // For the node, each task is higher than all before it.
+            (Some(Rule::StrictlyLower), PlacerCommand::Offer(offer)) => {
+                offer.spec.priority = (offer.generation.activation * 10_000 + offer.generation.seq) as u32;
+            }
+            (Some(Rule::UnplacedAreFree), PlacerCommand::Offer(offer)) => {
+                offer.victims.iter_mut().for_each(|victim| victim.deferred |= spent_by_unplaced(victim.key));
+            }
+            (Some(rule), PlacerCommand::Stop { key, reason, .. })
+                if reason.starts_with(PREEMPTED_BY)
+                    && (rule == Rule::Stages || rule == Rule::UnplacedAreFree && spent_by_unplaced(*key)) =>
+            {
+                return None;
+            }
+            _ => {}
+        }
+        Some(order)
+    }
+
+    /// An order arrives: the events for the node.
+    pub(crate) fn delivered(&mut self, mut order: ToAgent, node: &Node) -> Vec<Event> {
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        match (self.without, &mut order.command) {
+            (
+                Some(rule @ (Rule::OneOrder | Rule::WaitForVictims | Rule::Spare)),
+                PlacerCommand::Offer(offer),
+            ) if !offer.victims.is_empty() => {
+                let reason = format!("{PREEMPTED_BY}{}/{}", offer.spec.job, offer.key.index);
+                let end = |victim: &Victim| {
+                    Event::Command(stop(order.session, victim.key, victim.generation, &reason))
+                };
+                after.extend(offer.victims.iter().filter(|victim| !victim.deferred).map(end));
+                if rule == Rule::OneOrder {
+                    offer.victims.clear();
+                } else if rule == Rule::WaitForVictims {
+                    let mut larger = node.config.node.capacity.clone();
+                    larger.add(&offer.spec.limit);
+                    before.push(Event::CapacityChanged(larger));
+                    after.push(node.resize(false));
+                }
+            }
+            (rule, PlacerCommand::Stop { key, generation, if_down: false, .. }) => {
+                self.checks.heard_stops.insert((*generation, node.config.epoch));
+                match (rule, node.core.report(*key).filter(|task| !task.waits_for.is_empty())) {
+                    (Some(Rule::StopWhileWaiting), Some(_)) => return Vec::new(),
+                    (Some(Rule::PromiseEnds), Some(task)) => {
+                        self.promised.entry(node.config.node.id).or_default().add(&task.limit)
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        before.into_iter().chain([Event::Command(order)]).chain(after).collect()
+    }
+
+    /// A report arrives at the placer.
+    pub(crate) fn reported(&self, from: &mut FromAgent, node: &mut Node) {
+        let (allocations, tasks) = match &mut from.report {
+            AgentReport::Full { allocations, tasks, .. } => (allocations, tasks),
+            AgentReport::Delta(delta)
+            | AgentReport::Accepted { delta, .. }
+            | AgentReport::Refused { delta, .. }
+            | AgentReport::StillReady { delta, .. }
+            | AgentReport::UpdateRefused { delta, .. } => (&mut delta.allocations, &mut delta.tasks),
+        };
+        if let Some(promised) = self.promised.get(&node.config.node.id) {
+            allocations.add(Band::Batch, promised, promised);
+        }
+        for task in tasks {
+            match self.without {
+                Some(Rule::StrictlyLower) => {
+                    task.priority = self.checks.shape(&task.job).priority.saturating_sub(1)
+                }
+                Some(Rule::AnyLower) => task.priority += 24,
+                Some(Rule::NodeKeepsPromise) if from.number == 0 && !task.waits_for.is_empty() => {
+                    node.orders.push_back(stop(from.session, task.key, task.generation, "forgotten"));
+                }
+                _ => {}
+            }
+        }
+    }
+}
