@@ -111,7 +111,9 @@ impl NodeCore {
         if named.is_empty() {
             return Vec::new();
         }
-        let leaving = self.tasks.iter().filter(|(_, task)| task.is_leaving() && task.yields_to(spec));
+        // Not those whose grace period could keep it waiting for long.
+        let leaving =
+            self.tasks.iter().filter(|(_, task)| task.is_leaving() && (task.awaited || task.yields_to(spec)));
         let leaving =
             leaving.map(|(copy, _)| Victim { key: copy.key, generation: copy.generation, deferred: false });
         let mut seen = BTreeSet::new();
