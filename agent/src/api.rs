@@ -197,16 +197,21 @@ pub(crate) fn whole_job(
     (settled, update): (Option<&RolloutStatus>, Option<&UpdateStatus>),
     coverage: Coverage,
 ) -> JobDetails {
-    let succeeded = || record.finished.values().filter(|done| done.success).count();
     let mut preempted_by = BTreeMap::new();
     for by in tasks.iter().filter_map(TaskRow::preempted_by) {
         *preempted_by.entry(by.to_string()).or_default() += 1;
     }
+    let succeeded = || match &record.summary {
+        Some(summary) => summary.succeeded as usize,
+        None => record.finished.values().filter(|done| done.success).count(),
+    };
     JobDetails {
         coverage,
         job: job(row),
         read: Some(ReadVersion { uid: row.uid, version: row.version, revision: record.revision }),
-        document: record.document.clone(),
+        // What is left of the document must not be submitted again.
+        document: if record.summary.is_none() { record.document.clone() } else { Default::default() },
+        summary: record.summary.clone(),
         versions: record.versions.iter().map(version).collect(),
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),

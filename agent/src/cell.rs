@@ -26,6 +26,9 @@ const DUPLICATE_NODE_EXPIRY_MS: u64 = 60_000;
 /// How long to wait at most for entries that the placer's ledger has.
 const MAX_CATCH_UP: Duration = Duration::from_secs(1);
 
+/// How long to wait for the entry that has admitted a node. A voter that was off gets it with its next pull.
+const MAX_ROSTER_DELAY: Duration = Duration::from_secs(5);
+
 /// The node that acts as placer, and its activation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acting {
@@ -67,6 +70,23 @@ impl Cell {
             }
         };
         let _ = timeout(MAX_CATCH_UP, caught_up).await;
+    }
+
+    /// Whether the cell has admitted a node. A certificate alone does not say so: each former voter can issue one. Removed nodes are
+    /// refused by the transport, which first lets them learn of their removal.
+    pub fn is_admitted(&self, node: NodeId) -> bool {
+        let ledger = self.state();
+        let knows = |node: &NodeId| ledger.roster.contains_key(node) || ledger.removed.contains(node);
+        // A ledger without this node itself is too old to decide by.
+        knows(&node) || !knows(&self.me()) || self.ledger.voters().contains(&node)
+    }
+
+    /// Like [`Cell::is_admitted`], but waits a moment for a ledger that is behind.
+    pub async fn await_member(&self, node: NodeId) -> bool {
+        let mut applied = self.ledger.applied_index();
+        let known = async { while !self.is_admitted(node) && applied.changed().await.is_ok() {} };
+        let _ = timeout(MAX_ROSTER_DELAY, known).await;
+        self.is_admitted(node)
     }
 
     /// Records the active placer: another node that has opened a session, or this node.

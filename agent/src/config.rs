@@ -9,6 +9,7 @@ use std::{
 use estimate::Settings;
 use placement::resources::Resources;
 
+pub use crate::audit::AuditSink;
 use crate::images::{GcPolicy, registry};
 
 /// The default path of the local socket.
@@ -58,6 +59,8 @@ pub struct Config {
     pub collect: GcPolicy,
     /// Settings for the estimates of what tasks need. None: no estimates, and no resources are reclaimed.
     pub estimate: Option<Settings>,
+    /// Where the entries of the audit log that this node writes are also sent.
+    pub audit: Option<AuditSink>,
     /// A throw-away cell (`covey dev`). Its directory is deleted when it ends, so data is not synced to disk
     /// for the next start.
     pub dev: bool,

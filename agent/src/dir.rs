@@ -61,7 +61,7 @@ pub struct Format {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 10] = [
+const OF_THE_CELL: [&str; 11] = [
     "identity.json",
     "authority.json",
     "joining.json",
@@ -70,6 +70,7 @@ const OF_THE_CELL: [&str; 10] = [
     "ledger.redb",
     "copy.redb",
     "agent.redb",
+    "audit.redb",
     "registries.json",
     "services.json",
 ];

@@ -3,6 +3,7 @@
 
 mod accept_queue;
 mod api;
+mod audit;
 pub mod cell;
 pub mod certificates;
 pub mod config;

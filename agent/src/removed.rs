@@ -86,6 +86,7 @@ pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> 
         Call::Read(_)
             | Call::Usage { .. }
             | Call::Top
+            | Call::Audit { .. }
             | Call::Events { .. }
             | Call::Logs { .. }
             | Call::ImageLs

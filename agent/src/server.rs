@@ -5,6 +5,7 @@
 mod access;
 mod advise;
 mod attach;
+mod audit;
 mod cell;
 mod change;
 mod doctor;
@@ -31,7 +32,7 @@ mod usage;
 mod volume;
 mod watch;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
 use agent_core::services::LocalServices;
 use gossip::{
@@ -41,7 +42,7 @@ use gossip::{
 };
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{ROOT, Refusal},
+    ledger::{ROOT, Refusal, RequestStamp},
 };
 use serde_json::Value;
 use tokio::{
@@ -52,15 +53,18 @@ use tokio::{
 };
 use wire::{
     Call, Reply, Request,
+    access::Action,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
 
-use self::{forward::ForwardError, request_limits::admit};
 pub(crate) use self::{
+    audit::record_join,
     listen::{ServerError, listen, serve},
     request_limits::Intake,
 };
+use self::{forward::ForwardError, request_limits::admit};
 use crate::{
+    audit::Audit,
     cell::Cell,
     identity::IdentityHandle,
     journal::Journal,
@@ -82,6 +86,7 @@ pub(crate) struct Services {
     pub(crate) addr: SocketAddr,
     pub(crate) identity: IdentityHandle,
     pub(crate) journal: Journal,
+    pub(crate) audit: Audit,
     /// Limits the memory that clients' requests use.
     pub(crate) intake: Intake,
     pub(crate) containers: Arc<Containers>,
@@ -107,15 +112,24 @@ const REFUSED_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The destination of a call's answer. A write error means that the client has disconnected; it ends the
 /// call.
-pub(crate) struct Out(Box<dyn AsyncWrite + Send + Unpin>);
+pub(crate) struct Out {
+    write: Box<dyn AsyncWrite + Send + Unpin>,
+    /// A reply was sent.
+    has_replied: bool,
+    /// A write was begun and not completed. If it was cancelled, the client cannot read anything after it.
+    is_writing: bool,
+}
 
 impl Out {
     pub(crate) fn new(write: impl AsyncWrite + Send + Unpin + 'static) -> Out {
-        Out(Box::new(write))
+        Out { write: Box::new(write), has_replied: false, is_writing: false }
     }
 
     pub(crate) async fn send(&mut self, reply: &Reply) -> Result<(), Stopped> {
-        match frame::write(&mut self.0, reply).await {
+        (self.has_replied, self.is_writing) = (true, true);
+        let written = frame::write(&mut self.write, reply).await;
+        self.is_writing = false;
+        match written {
             // No part of the frame was written, so the error can still be sent.
             Err(FrameError::TooLong(bytes)) => Err(too_large(bytes).into()),
             written => written.map_err(Stopped::Frame),
@@ -124,7 +138,10 @@ impl Out {
 
     /// Sends a part of a stream that has started.
     pub(crate) async fn part(&mut self, part: &Part) -> Result<(), Stopped> {
-        parts::write(&mut self.0, part).await.map_err(Stopped::Frame)
+        self.is_writing = true;
+        let written = parts::write(&mut self.write, part).await;
+        self.is_writing = false;
+        written.map_err(Stopped::Frame)
     }
 
     pub(crate) async fn item(&mut self, document: Value) -> Result<(), Stopped> {
@@ -199,36 +216,61 @@ async fn client(
     client: Client,
     services: &Services,
 ) -> Result<(), FrameError> {
-    let Client { principal, key } = client;
-    let (request, _held) = match services.intake.read(&mut read, &principal).await {
-        Ok(Some((request, held))) => (Request { principal: Some(principal), ..request }, held),
+    let (request, _held) = match services.intake.read(&mut read, &client.principal).await {
+        Ok(Some((request, held))) => (Request { principal: Some(client.principal.clone()), ..request }, held),
         Ok(None) => return Ok(()),
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
     };
-    if let Some(principal) = &request.principal {
-        access::await_login(services, principal, key.as_deref()).await;
-    }
-    let admitted = admit(&request, services.cell.me()).and_then(|stamp| {
-        removed::admits(&services.identity, &request.call)?;
-        access::check(services, &request.call, &stamp, key.as_deref())?;
-        Ok(stamp)
-    });
-    let result = match admitted {
-        Ok(stamp) if let Call::Attach(call) = &request.call => {
-            let call = call.clone();
-            let forwarded =
-                ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
-            let result = attach::client(services, forwarded, call, &stamp, &mut read, &mut out).await;
-            return end_of_way(&mut out, result).await;
-        }
-        Ok(stamp) => tokio::select! {
-            result = route::route(request, stamp, services, &mut out) => result,
-            () = gone(&mut read) => return Ok(()),
+    let admitted = admit(&request, services.cell.me());
+    let stamp =
+        match admitted.and_then(|stamp| removed::admits(&services.identity, &request.call).map(|()| stamp)) {
+            Ok(stamp) => stamp,
+            Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
+        };
+    let action = Action::of(&request.call, &client.principal.0);
+    let is_stream = matches!(request.call, Call::Attach(_));
+    let access = access::Access::new(services, &client, &request.call, &action);
+    let checked = access.check().await;
+    let mut entry = audit::PendingEntry::new(&services.audit, &client, &action);
+    let result = match checked.and_then(|()| entry.begin()) {
+        Ok(()) => tokio::select! {
+            biased;
+            refusal = access.ended() => Err(refusal.into()),
+            result = execute(request, stamp, services, &mut read, &mut out) => result,
         },
         Err(refusal) => Err(refusal.into()),
     };
-    finish(&mut out, result).await
+    entry.end(&result);
+    match result {
+        _ if out.is_writing => Ok(()),
+        Err(Stopped::Refused(refusal)) if is_stream && out.has_replied => {
+            let sent = out.part(&Part::Failed(refusal)).await;
+            end_of_way(&mut out, sent).await
+        }
+        result if is_stream => end_of_way(&mut out, result).await,
+        result => finish(&mut out, result).await,
+    }
+}
+
+/// Answers a request that the client may make.
+async fn execute(
+    request: Request,
+    stamp: RequestStamp,
+    services: &Services,
+    read: &mut (impl AsyncRead + Send + Unpin),
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    if let Call::Attach(call) = &request.call {
+        let call = call.clone();
+        let forwarded =
+            ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
+        return attach::client(services, forwarded, call, &stamp, read, out).await;
+    }
+    tokio::select! {
+        result = route::route(request, stamp, services, out) => result,
+        () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
+    }
 }
 
 /// Returns when the client disconnects. A client sends one frame, so any later data, usually the end of the
@@ -253,7 +295,7 @@ async fn refuse(uid: u32, read: &mut OwnedReadHalf, out: &mut Out) -> Result<(),
 /// Ends a stream. A stream that has started has its own last part, so only an error is sent here.
 async fn end_of_way(out: &mut Out, result: Result<(), Stopped>) -> Result<(), FrameError> {
     match result {
-        Ok(()) => out.0.shutdown().await.map_err(FrameError::Broken),
+        Ok(()) => out.write.shutdown().await.map_err(FrameError::Broken),
         refused => finish(out, refused).await,
     }
 }
@@ -265,8 +307,8 @@ async fn finish(out: &mut Out, result: Result<(), Stopped>) -> Result<(), FrameE
         Err(Stopped::NotPlacer(placer)) => Reply::NotPlacer { placer },
         Err(Stopped::Frame(error)) => return Err(error),
     };
-    frame::write(&mut out.0, &last).await?;
-    out.0.shutdown().await.map_err(FrameError::Broken)
+    frame::write(&mut out.write, &last).await?;
+    out.write.shutdown().await.map_err(FrameError::Broken)
 }
 
 fn no_quorum(why: String) -> Refusal {

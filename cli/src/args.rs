@@ -99,12 +99,12 @@ pub(crate) enum Verb {
         all: bool,
     },
     /// Show a job: state, versions and tasks
-    #[command(after_help = "Examples:\n  covey job web\n  covey job web --json --show-env")]
+    #[command(after_help = "Examples:\n  covey job web\n  covey job web --show-env")]
     Job {
         /// NAME or OWNER/NAME
         #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
         job: JobName,
-        /// With --json: show the values of environment variables, too
+        /// Show the environment variables with their values
         #[arg(long)]
         show_env: bool,
     },
@@ -246,6 +246,7 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  covey quota ls\n  covey quota set ann production cpu=20 memory=64GiB"
     )]
     Quota(access::Quota),
+    Audit(access::Audit),
     Token(cell::Token),
     Login(cell::Login),
     /// List the cells that you have logged in to, and select one

@@ -4,6 +4,7 @@ mod access;
 mod advise;
 pub(crate) mod agent;
 mod attach;
+mod audit;
 mod cell;
 mod change;
 mod context;
@@ -171,6 +172,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Top(args) => top::top(&args, session, out).await,
         Verb::Cell(args) => cell::cell(args.verb, session, out).await,
         Verb::Grant(args) => grant::grant(args, session, out).await,
+        Verb::Audit(args) => audit::audit(args, session, out).await,
         Verb::User(verb) => access::user(verb, session, out).await,
         Verb::Quota(verb) => access::quota(verb, session, out).await,
         Verb::Token(args::cell::Token { verb: Some(verb), .. }) => access::token(verb, session, out).await,
@@ -235,6 +237,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::User(args::access::User::Rm { name, .. }) => format!("remove the user {name}"),
         Verb::Quota(args::access::Quota::Set(new)) => format!("set the quota of {}", new.owner),
         Verb::Quota(args::access::Quota::Rm { owner, .. }) => format!("remove the quota of {owner}"),
+        Verb::Audit(_) => "show the audit log".into(),
+        Verb::Quota(args::access::Quota::Bounds(_)) => "show or change the bounds of owners".into(),
         Verb::Quota(_) => "show quotas".into(),
         Verb::Token(args::cell::Token { verb: Some(args::access::TokenVerb::Ls), .. }) => {
             "list tokens".into()

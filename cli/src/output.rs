@@ -1,6 +1,7 @@
 //! The output of commands: JSON documents for programs, tables and sentences for people.
 
 mod advice;
+mod audit;
 mod cell;
 mod context;
 mod copy;
@@ -34,6 +35,7 @@ use wire::documents::Coverage;
 
 pub(crate) use self::{
     advice::{advice, applied, nothing_to_apply},
+    audit::{audit, audit_line},
     cell::cell,
     context::{ContextCredentials, ContextItem, contexts},
     copy::copied,
@@ -41,7 +43,7 @@ pub(crate) use self::{
     endpoint::{endpoints, service},
     event::event_line,
     image::{images, logged_in, pruned, removed},
-    job::{job, jobs, version},
+    job::{environment, job, jobs, version},
     node::nodes,
     overcommit::{PolicyScore, overcommit},
     task::{task, tasks},
@@ -50,8 +52,8 @@ pub(crate) use self::{
     update::{diff, history},
     usage::usage,
     user::{
-        granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas, token_removed, tokens,
-        user_removed, users,
+        bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas, token_removed,
+        tokens, user_removed, users,
     },
     volume::{volumes, volumes_removed},
     why::{why, why_job, why_no_tasks},

@@ -28,6 +28,7 @@ pub use principal::ClientCredentials;
 pub(crate) use subject::key_hash;
 pub use subject::{BadSubject, CertificateIdentity, Subject};
 pub use verify::PinnedAuthority;
+pub(crate) use verify::validity;
 
 /// ALPN protocol between members of the cell, which both have certificates.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();
@@ -103,7 +104,7 @@ impl Credentials {
 
     /// The time range in which other members accept the certificate.
     pub fn validity(&self) -> Result<(SystemTime, SystemTime), TlsError> {
-        verify::validity(&self.chain[0], self.authority())
+        validity(&self.chain[0], self.authority())
     }
 
     /// When to renew the certificate: after half of its lifetime. Spread over up to a tenth of it, so that nodes which

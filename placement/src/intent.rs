@@ -173,6 +173,7 @@ impl DesiredJob {
         let settled = self.settled.as_ref().map(|settled| settled.version);
         (self.record.uid, self.record.version, self.record.revision, settled)
             == (record.uid, record.version, record.revision, record.open_update().map(|update| update.from))
+            && self.record.summary == record.summary
     }
 
     fn is_of(&self, record: &JobRecord) -> bool {

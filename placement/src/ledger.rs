@@ -8,6 +8,7 @@
 mod access;
 mod answer;
 mod apply;
+mod bounds;
 mod change;
 pub mod grants;
 pub mod level;
@@ -16,12 +17,14 @@ mod pairs;
 mod quota;
 mod record;
 mod refusal;
+mod removal;
 mod requests;
 mod rights;
 mod roster;
 mod service_address;
 mod settings;
 mod several;
+mod summary;
 mod update;
 
 use alloc::{
@@ -35,11 +38,13 @@ use serde_json::Value;
 
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
+pub use bounds::{NewBounds, Share};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
 pub use refusal::truncate;
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};
+pub use summary::Summary;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 
 use crate::{
@@ -154,6 +159,11 @@ pub enum Command {
     RemoveQuota {
         owner: String,
         band: Band,
+    },
+    /// Changes how much of the ledger an owner may have.
+    SetBounds {
+        owner: String,
+        bounds: NewBounds,
     },
     /// Ends a user's access. The jobs go on, and the name stays taken as long as there are any.
     RemoveUser {
@@ -311,12 +321,15 @@ pub struct Ledger {
     /// Users and admins who have logged in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub principals: BTreeMap<Principal, PrincipalRecord>,
-    /// Users whose access was ended while they had jobs.
+    /// Users whose access was ended. Their names are taken while anything of them exists.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_users: BTreeSet<Principal>,
     /// What owners' tasks may ask for, by band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
+    /// The bounds of owners, where they are not the default.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub bounds: BTreeMap<String, Share>,
     /// The latest time of an entry, in milliseconds since 1970. It never goes back, so that a quota that has expired stays so.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub clock_ms: u64,
@@ -351,6 +364,7 @@ impl Default for Ledger {
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
             quotas: BTreeMap::new(),
+            bounds: BTreeMap::new(),
             clock_ms: 0,
             last_service_address: 0,
             jobs: BTreeMap::new(),
@@ -373,6 +387,9 @@ pub struct Member {
     pub name: String,
     /// Index of the entry that admitted it (PROTOCOL 8).
     pub admitted: u64,
+    /// The hash of the token with which it joined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
     /// Set by operators. They override the labels that the agent detects.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -23,6 +23,7 @@ use tokio::{
 
 use super::{AgentError, node::NodeLoop, open::Opened, placer::PlacerLoop};
 use crate::{
+    audit::Audit,
     cell::Cell,
     config::Config,
     dir::DataDir,
@@ -105,6 +106,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         local_services: published,
         cell,
         addr,
+        audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
         identity: IdentityHandle::new(&dir, identity)?,
         journal: journal.clone(),
         intake: Intake::default(),

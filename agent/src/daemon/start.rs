@@ -16,7 +16,7 @@ use super::{
     ledger_copy, member_events, streams, voters,
 };
 use crate::{
-    certificates,
+    audit, certificates,
     config::Config,
     dir::reserve,
     discovery::{self, Discovery},
@@ -114,11 +114,13 @@ impl Agent {
     }
 }
 
-/// Starts the parts that manage the cell: voters, elections, the roster and certificates.
+/// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.
 fn start_cell(supervisor: &Supervisor, services: &Services) {
     let Services { node, placer, cell, journal, identity, .. } = services;
     let (cell, identity) = (|| cell.clone(), || identity.clone());
     supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone()));
+    supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
+    supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
     supervisor.spawn("elections", voters::stand(cell()));
     supervisor.spawn("authority", voters::let_go(cell(), identity()));
     supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));

@@ -33,7 +33,9 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
             Event::Joining { from, stream, binding } => {
                 tokio::spawn(async move {
                     let (cell, held) = (&services.cell, &services.identity);
-                    if let Err(error) = join::handle_join(cell, held, stream, binding).await {
+                    let record =
+                        |wanted: &_, answer: &_| server::record_join(&services.audit, from, wanted, answer);
+                    if let Err(error) = join::handle_join(cell, held, stream, binding, record).await {
                         tracing::debug!("{from} wanted to join: {error}");
                     }
                 });
@@ -53,6 +55,11 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
 
 async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Services>) {
     let cell = &services.cell;
+    if !cell.await_member(from).await {
+        return tracing::debug!(
+            "node {from} has a certificate, but is not in the roster: its stream is dropped"
+        );
+    }
     match kind {
         StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
         StreamKind::Session => placed(from, stream, &services).await,

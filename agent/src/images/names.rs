@@ -13,6 +13,15 @@ use wire::image::{ImageName, ImageRequest, ImageResponse};
 
 use super::{Images, join_names, peer_requests::RequestError, pull::FILE_SCHEME};
 
+/// The time of a name that a run has fetched from a registry: any other use of the name is newer.
+pub(super) const RUN_NAME_MS: u64 = 1;
+
+/// The name under which an image is stored that a user has pulled: `ann.user.invalid/nginx:1`. No registry has such a name (RFC 6761).
+pub(super) fn name_of_user(reference: &Reference, user: &str) -> Result<Reference, Refusal> {
+    let name = reference.name().to_ascii_lowercase().replace(':', "__");
+    format!("{user}.user.invalid/{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
+}
+
 /// A name in the cell, and the nodes that have its complete image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CellImage {
@@ -83,10 +92,18 @@ impl Images {
         }
     }
 
-    /// Whether a node has an image of this name. A digest is no name.
-    pub(crate) async fn is_named(&self, text: &str) -> bool {
-        let is_name = Reference::from_str(text).is_ok_and(|reference| reference.digest().is_none());
-        is_name && self.resolve_in_cell(text).await.is_ok()
+    /// Like [`Images::resolve`], for a job that `user` submits: what he has pulled counts, unless an admin has set the name since.
+    pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<Digest, Refusal> {
+        if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
+            && shared.digest().is_none()
+            && let Ok(own) = name_of_user(&shared, user)
+            && let Ok((pulled_ms, digest)) = self.look_up(&own).await
+            && !self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms)
+        {
+            self.0.store.mark_used(&digest);
+            return Ok(digest);
+        }
+        self.resolve(text).await
     }
 
     /// Checks the registry of an image for a user who is not an admin. What the cell has needs no registry, unless he `pulls` it.
@@ -119,17 +136,26 @@ impl Images {
                 false => Err(not_found(format_args!("no node has {digest}{asked}"), &hint)),
             };
         }
-        let here = self.0.store.lookup(&reference).map_err(invalid)?;
-        if let Some(named) = here {
-            return Ok(named.digest);
+        self.look_up(&reference)
+            .await
+            .map(|(_, digest)| digest)
+            .map_err(|refusal| Refusal { hint: Some(hint), ..refusal })
+    }
+
+    /// When a name was set, and to which image: on this node, else the newest on other nodes.
+    async fn look_up(&self, reference: &Reference) -> Result<(u64, Digest), Refusal> {
+        let here = self.0.store.lookup(reference).map_err(invalid)?.map(|named| (named.set_ms, named.digest));
+        // Any user's task may have left the name here, so that must not hide what an admin has set on other nodes.
+        if let Some(named) = here.filter(|(set_ms, _)| *set_ms > RUN_NAME_MS) {
+            return Ok(named);
         }
         let request = ImageRequest::Names { reference: Some(reference.to_string()) };
         let answers = self.request_each(self.other_nodes(), request).await;
         let (names, asked) = self.collect_names(&answers);
-        match names.iter().max_by_key(|(_, name)| (name.set_ms, &name.digest)) {
-            Some((_, newest)) => newest.digest.parse().map_err(invalid),
-            None => Err(not_found(format_args!("no node has an image named {reference}{asked}"), &hint)),
-        }
+        let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, name.digest.parse().ok()?)));
+        theirs.chain(here).max().ok_or_else(|| {
+            Refusal::new("not_found", format_args!("no node has an image named {reference}{asked}"), None)
+        })
     }
 
     /// The names on all nodes that answer.

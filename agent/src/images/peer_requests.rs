@@ -60,7 +60,7 @@ pub(super) async fn send_request(
 impl Images {
     /// All other nodes that are alive.
     pub(super) fn other_nodes(&self) -> Vec<NodeId> {
-        self.0.cell.peers.members().into_keys().collect()
+        self.0.cell.peers.members().into_keys().filter(|node| self.0.cell.is_admitted(*node)).collect()
     }
 
     /// The names of the members that are not alive, and so are not asked.

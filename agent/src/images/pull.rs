@@ -11,7 +11,10 @@ use tokio::{
 };
 use wire::image::ImageName;
 
-use super::{FetchPhase, Fetched, Images};
+use super::{
+    FetchPhase, Fetched, Images,
+    names::{RUN_NAME_MS, name_of_user},
+};
 
 /// The prefix of an image that is made from a file.
 pub const FILE_SCHEME: &str = "file://";
@@ -32,10 +35,11 @@ fn invalid(error: impl std::fmt::Display) -> Refusal {
 }
 
 impl Images {
-    /// Resolves the name at its registry, fetches the image, unpacks and names it.
+    /// Resolves the name at its registry, fetches the image, unpacks and names it. With `user` the name counts only for that user.
     pub async fn pull_image(
         &self,
         text: &str,
+        user: Option<&str>,
         progress_sender: mpsc::Sender<PullProgress>,
     ) -> Result<PulledImage, Refusal> {
         let wanted: Reference = text.parse().map_err(invalid)?;
@@ -43,6 +47,10 @@ impl Images {
             let message = format!("{wanted} has no registry");
             let hint = "name one: REGISTRY/NAME:TAG; or load the image from a file: covey image load FILE";
             return Err(Refusal::new("invalid", message, Some(hint)));
+        };
+        let stored = match user.filter(|_| wanted.digest().is_none()) {
+            Some(user) => name_of_user(&wanted, user)?,
+            None => wanted.clone(),
         };
         let begun = Instant::now();
         self.0.registries.clear_failures();
@@ -74,7 +82,7 @@ impl Images {
             }
         };
         let _ = progress_sender.try_send((format!("unpacking {wanted}"), fetched.bytes, fetched.bytes));
-        let (store, name) = (self.0.store.clone(), wanted.clone());
+        let (store, name) = (self.0.store.clone(), stored.clone());
         let kept = spawn_blocking(move || {
             store.ensure_unpacked(&digest)?;
             store.mark_used(&digest);
@@ -94,13 +102,13 @@ impl Images {
         self.0.journal.node("image_pulled", text);
         self.notify_changed();
         let name = match wanted.digest() {
-            None => self.named_image(&wanted).map_err(invalid)?,
+            None => self.named_image(&stored).map_err(invalid)?,
             Some(_) => None,
         };
         Ok(PulledImage { name, digest, fetched })
     }
 
-    /// Names an image that a run has fetched from a registry. The time 1 makes any other use of the name newer.
+    /// Names an image that a run has fetched from a registry.
     pub async fn name_pulled_image(&self, name: &str, digest: Digest, fetched: &Fetched) {
         let Some(reference) =
             self.0.registries.reference(name).filter(|r| fetched.from_registry && r.digest().is_none())
@@ -108,7 +116,7 @@ impl Images {
             return;
         };
         let store = self.0.store.clone();
-        let named = spawn_blocking(move || store.set_name_at(&reference, &digest, 1)).await;
+        let named = spawn_blocking(move || store.set_name_at(&reference, &digest, RUN_NAME_MS)).await;
         match named {
             Ok(Err(error)) => tracing::warn!("cannot store the name {name}: {error}"),
             _ => self.notify_changed(),

@@ -22,7 +22,8 @@ pub async fn maintain_replicas(images: Images) {
     let mut known = NamesByNode::new();
     let mut seen = BTreeSet::new();
     loop {
-        let here: BTreeSet<NodeId> = members.borrow_and_update().keys().copied().collect();
+        members.mark_unchanged();
+        let here: BTreeSet<NodeId> = images.other_nodes().into_iter().collect();
         known.retain(|node, _| here.contains(node));
         let new: Vec<NodeId> = here.difference(&seen).copied().collect();
         seen = here;

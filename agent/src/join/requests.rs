@@ -5,7 +5,10 @@ use std::time::SystemTime;
 use gossip::tls::Verify;
 use gossip::{frame::FrameError, join::answer, tls::Binding, transport::Stream};
 use placement::{ids::NodeId, ledger::Refusal};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::{
+    join::{CertificateRequest, JoinResponse},
+    peer_request::{PeerRequest, PeerResponse},
+};
 
 use super::{
     admit::{admit, later, members, renew},
@@ -13,14 +16,20 @@ use super::{
 };
 use crate::{cell::Cell, identity::IdentityHandle};
 
-/// Handles a join request (`Event::Joining`) until it is answered.
+/// Handles a join request (`Event::Joining`) until it is answered. `record` gets the decision.
 pub async fn handle_join(
     cell: &Cell,
     held: &IdentityHandle,
     stream: Stream,
     binding: Binding,
+    record: impl FnOnce(&CertificateRequest, &JoinResponse),
 ) -> Result<(), FrameError> {
-    answer(stream, binding, |wanted| decide(cell, held, wanted)).await
+    answer(stream, binding, |wanted| async move {
+        let response = decide(cell, held, wanted.clone()).await;
+        record(&wanted, &response);
+        response
+    })
+    .await
 }
 
 /// The complete answer to a request of the node `from`. None if the request is not about joins or

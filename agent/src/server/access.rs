@@ -1,176 +1,132 @@
-//! Who may make which request. `need` has one line for each, and no other place decides: a new call does not compile until it is
-//! there. What changes the ledger is decided once more by the ledger itself (`Ledger::authorize`), when the entry is proposed.
+//! Decides who may make which request, by the table in `wire::access`. What a job's document needs, such as a band or a device, is
+//! decided when its entry is proposed (`Ledger::authorize`).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, future::pending, time::Duration};
 
 use placement::{
-    ids::{JobKey, Principal},
+    ids::Principal,
     ledger::{Ledger, Refusal, RequestStamp, Role, grants::READ_JOBS},
 };
 use serde_json::Value;
 use tokio::time::timeout;
-use wire::{Call, ChangeCall, ReadCall, documents::job::JobDetails};
+use wire::{
+    Call,
+    access::{Action, Need, Verb},
+    documents::job::JobDetails,
+};
 
-use super::{Services, change, change::key};
+use super::{Client, Services, no_quorum};
 
 /// How far a node's ledger may be behind.
 const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
+const LOGIN_HINT: &str = "log in again with a new token: `covey token --role user --name NAME` on a member";
 
-/// What a request needs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Need {
-    /// A login.
-    Login,
-    /// To see what a job contains: environment, commands, logs and versions.
-    Read(JobKey),
-    /// To change a job.
-    Change(JobKey),
-    /// The role admin, to do this.
-    Admin(&'static str),
-    /// A client on this machine, to do this: the agent reads a file for it.
-    Local(&'static str),
+/// A request at the node that the client has asked.
+pub(super) struct Access<'a> {
+    services: &'a Services,
+    client: &'a Client,
+    action: &'a Action,
+    /// The placer checks the rights, with the ledger that the entry is applied to.
+    is_change: bool,
 }
 
-fn need(call: &Call, stamp: &RequestStamp) -> Need {
-    match call {
-        // Without what it contains: see `redact`.
-        Call::Read(ReadCall::Job { .. }) => Need::Login,
-        Call::Read(
-            ReadCall::Nodes
-            | ReadCall::Jobs
-            | ReadCall::Tasks { .. }
-            | ReadCall::Task { .. }
-            | ReadCall::Why { .. }
-            | ReadCall::Cell
-            | ReadCall::Principals
-            | ReadCall::Quotas,
-        ) => Need::Login,
-        Call::Read(ReadCall::Tokens) => Need::Admin("see tokens"),
-        Call::Read(ReadCall::History { job }) | Call::Watch { job } | Call::Logs { job, .. } => {
-            Need::Read(key(stamp, job))
-        }
-        Call::Read(ReadCall::Diff { owner, .. }) => {
-            let owner = owner.as_ref().unwrap_or(&stamp.principal.0).clone();
-            Need::Read(JobKey { owner, name: "*".into() })
-        }
-        Call::Change(call) if change::documents(call).any(change::names_a_file) => {
-            Need::Local("create `file://` images")
-        }
-        // The placer decides, with the ledger that the entry is applied to.
-        Call::Change(
-            ChangeCall::Run { .. }
-            | ChangeCall::RunAll { .. }
-            | ChangeCall::Update { .. }
-            | ChangeCall::Stop { .. }
-            | ChangeCall::Delete { .. }
-            | ChangeCall::Restart { .. }
-            | ChangeCall::Scale { .. }
-            | ChangeCall::CellSet { .. }
-            | ChangeCall::Token { .. }
-            | ChangeCall::Grant { .. }
-            | ChangeCall::SetQuota { .. }
-            | ChangeCall::RemoveQuota { .. }
-            | ChangeCall::RemoveUser { .. }
-            | ChangeCall::RemoveToken { .. }
-            | ChangeCall::Label { .. }
-            | ChangeCall::NodeRemove { .. }
-            | ChangeCall::Drain { .. },
-        ) => Need::Login,
-        Call::Attach(call) => Need::Change(key(stamp, call.task().0)),
-        Call::VolumeRm { job, .. } => Need::Change(key(stamp, job)),
-        // Those of jobs that one may not read are left out: see `Reader`.
-        Call::Events { .. } => Need::Login,
-        Call::Endpoints { .. } | Call::Usage { .. } | Call::Top | Call::Advise { .. } | Call::Doctor => {
-            Need::Login
-        }
-        // A name that exists can only be moved by an admin: see `image::pull`.
-        Call::ImageLs | Call::ImagePull { .. } => Need::Login,
-        Call::ImageLoad { .. } => Need::Local("load images"),
-        Call::ImageRm { .. } | Call::ImagePrune { .. } => Need::Admin("remove images"),
-        Call::ImageLogin { .. } | Call::ImageLogout { .. } => Need::Admin("change credentials of registries"),
-        Call::NodePrune { .. } => Need::Admin("stop orphaned containers"),
-        Call::Leave { .. } => Need::Admin("make a node leave the cell"),
+impl<'a> Access<'a> {
+    pub(super) fn new(services: &'a Services, client: &'a Client, call: &Call, action: &'a Action) -> Self {
+        Access { services, client, action, is_change: matches!(call, Call::Change(_)) }
     }
-}
 
-/// Checks whether a client may make a request. `key`: the hash of the key in its certificate. None: it is on this machine.
-///
-/// # Errors
-/// `denied`, with who may.
-pub(super) fn check(
-    services: &Services,
-    call: &Call,
-    stamp: &RequestStamp,
-    key: Option<&str>,
-) -> Result<(), Refusal> {
-    let ledger = services.cell.ledger.state();
-    let checked = check_login(&ledger, &stamp.principal, key)
-        .and_then(|()| decide(&ledger, &stamp.principal, need(call, stamp), key.is_none()));
-    if let Err(refusal) = &checked {
-        services.journal.node("denied", format!("{}: {refusal}", stamp.principal.0));
+    /// Checks whether the client may make the request. Waits a moment for this node's ledger if it does not know the login: that
+    /// may have happened on another node just now.
+    ///
+    /// # Errors
+    /// `denied`, with who may.
+    pub(super) async fn check(&self) -> Result<(), Refusal> {
+        let (cell, Client { principal, key }) = (&self.services.cell, self.client);
+        let mut applied = cell.ledger.applied_index();
+        let is_known = || {
+            let ledger = cell.state();
+            key.as_ref().is_none_or(|key| {
+                ledger.has_login(principal, key) || ledger.removed_users.contains(principal)
+            })
+        };
+        let _ = timeout(MAX_LEDGER_DELAY, async { while !is_known() && applied.changed().await.is_ok() {} })
+            .await;
+        self.check_now()
     }
-    checked
-}
 
-/// Waits a moment for this node's ledger if it does not know a login yet: that may have happened on another node just now.
-pub(super) async fn await_login(services: &Services, principal: &Principal, key: Option<&str>) {
-    let Some(key) = key else { return };
-    let mut applied = services.cell.ledger.applied_index();
-    let known = async {
-        while !services.cell.ledger.state().has_login(principal, key) {
+    fn check_now(&self) -> Result<(), Refusal> {
+        let ledger = self.services.cell.state();
+        check_client(&ledger, self.client, self.action)?;
+        if self.is_change { Ok(()) } else { check_rights(&ledger, &self.client.principal, self.action) }
+    }
+
+    /// Returns when the client has lost the login or the right. Never for a change: it is short, and may itself end the login.
+    pub(super) async fn ended(&self) -> Refusal {
+        let (cell, Client { principal, key }) = (&self.services.cell, self.client);
+        if self.is_change || key.is_none() {
+            return pending().await;
+        }
+        let mut applied = cell.ledger.applied_index();
+        // Events are filtered by the rights that the reader had at first.
+        let readable = || (self.action.verb == Verb::Events).then(|| cell.state().readable_owners(principal));
+        let at_first = readable();
+        loop {
+            if let Err(refusal) = self.check_now() {
+                return refusal;
+            }
+            if readable() != at_first {
+                return denied(format!("the rights of `{}` have changed", principal.0), "repeat the command");
+            }
             if applied.changed().await.is_err() {
-                return;
+                return pending().await;
             }
         }
-    };
-    let _ = timeout(MAX_LEDGER_DELAY, known).await;
-}
-
-/// A certificate is valid for 90 days, but its login may have been ended, or the name may be another person's by now.
-fn check_login(ledger: &Ledger, principal: &Principal, key: Option<&str>) -> Result<(), Refusal> {
-    match key {
-        Some(key) if ledger.principals.contains_key(principal) && !ledger.has_login(principal, key) => {
-            let message = format!("this login of `{}` was ended", principal.0);
-            let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
-            Err(Refusal::new("denied", message, Some(hint)))
-        }
-        _ => Ok(()),
     }
 }
 
-fn decide(ledger: &Ledger, principal: &Principal, need: Need, local: bool) -> Result<(), Refusal> {
-    let who = &principal.0;
-    let denied = |message: String, hint: &str| {
-        Err(Refusal::new("denied", message, Some(hint).filter(|h| !h.is_empty())))
+fn denied(message: String, hint: &str) -> Refusal {
+    Refusal::new("denied", message, Some(hint))
+}
+
+/// Checks what only the node that was asked knows: the client's key, and where the client is. A certificate is valid for 90 days, but
+/// its login may have been ended, or the name may be another person's by now.
+fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Action) -> Result<(), Refusal> {
+    let (who, Some(key)) = (&principal.0, key) else { return Ok(()) };
+    if ledger.cell.is_none() {
+        Err(no_quorum("this node has no copy of the ledger yet, so it knows no users".into()))
+    } else if !ledger.principals.contains_key(principal) {
+        Err(denied(format!("this cell knows no user `{who}`"), LOGIN_HINT))
+    } else if !ledger.has_login(principal, key) {
+        Err(denied(format!("this login of `{who}` was ended"), LOGIN_HINT))
+    } else if action.verb.need() == Need::Local {
+        let message = "only a command on the node itself may make images of its files".into();
+        Err(denied(message, "run the command there as root; any node can then run the image"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that a principal has what the verb needs.
+pub(super) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Action) -> Result<(), Refusal> {
+    let (who, owner) = (&principal.0, &action.owner);
+    let Some(role) = ledger.role(principal) else {
+        return Err(denied(format!("this cell knows no user `{who}`"), LOGIN_HINT));
     };
-    match need {
-        // A node without a copy of the ledger knows nobody yet.
-        _ if ledger.cell.is_none() => Ok(()),
-        _ if ledger.role(principal).is_none() => denied(
-            format!("this cell knows no user `{who}`"),
-            "log in again with a new token: `covey token --role user --name NAME` on a member",
-        ),
+    let grant = || format!("an admin can grant it: covey grant {who} jobs:{owner}");
+    match action.verb.need() {
         Need::Login => Ok(()),
-        Need::Read(job) if ledger.may_read(principal, &job.owner) => Ok(()),
-        Need::Read(JobKey { owner, .. }) => denied(
+        Need::Read if ledger.may_read(principal, owner) => Ok(()),
+        Need::Read => Err(denied(
             format!("`{who}` may not see what the jobs of `{owner}` contain"),
-            &format!("an admin can grant it: covey grant {who} jobs:{owner}, or {READ_JOBS} for all jobs"),
-        ),
-        Need::Change(job) if ledger.may_change(principal, &job.owner) => Ok(()),
-        Need::Change(job) => denied(
-            format!("`{who}` may not change the jobs of `{}`, such as {job}", job.owner),
-            &format!("an admin can grant it: covey grant {who} jobs:{}", job.owner),
-        ),
-        Need::Admin(_) if ledger.role(principal) == Some(Role::Admin) => Ok(()),
-        Need::Admin(what) => denied(
-            format!("`{who}` is not an admin; only admins may {what}"),
+            &format!("{}, or {READ_JOBS} for all jobs", grant()),
+        )),
+        Need::Change if ledger.may_change(principal, owner) => Ok(()),
+        Need::Change => Err(denied(format!("`{who}` may not change the jobs of `{owner}`"), &grant())),
+        Need::Admin | Need::Local if role == Role::Admin => Ok(()),
+        Need::Admin | Need::Local => Err(denied(
+            format!("`{who}` is not an admin; only admins may use `covey {}`", action.verb.name()),
             "ask an admin, or root on any node",
-        ),
-        Need::Local(_) if local => Ok(()),
-        Need::Local(what) => denied(
-            format!("only a command on the node itself may {what}"),
-            "run the command there as root; or load an image, which any node can run",
-        ),
+        )),
     }
 }
 
@@ -184,6 +140,8 @@ pub(super) fn redact(ledger: &Ledger, principal: &Principal, owner: &str, docume
     for name in ["document", "versions"] {
         fields.insert(name.into(), empty.get(name).cloned().unwrap_or_default());
     }
+    // A short password could be guessed from the hash.
+    fields.remove("summary");
     Value::Object(fields)
 }
 
@@ -211,10 +169,9 @@ impl Reader {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use placement::{
-        ids::{CellId, RequestId},
+        ids::CellId,
         ledger::{Command, Entry},
     };
-    use wire::JobName;
 
     use super::*;
 
@@ -241,48 +198,14 @@ mod tests {
         ledger
     }
 
-    /// Which of the clients may make a call about ann's job `web`: `local` is root on the node's socket.
-    fn allowed(call: &Call) -> String {
-        let ledger = ledger();
-        let may = |name: &&str| {
-            let principal = Principal(if *name == "local" { "root" } else { name }.to_string());
-            let stamp = RequestStamp { principal, id: RequestId("1".into()), node: None };
-            decide(&ledger, &stamp.principal, need(call, &stamp), *name == "local").is_ok()
-        };
-        let all = ["ann", "bob", "eve", "ops", "local", "nobody"];
-        all.iter().filter(|name| may(name)).copied().collect::<Vec<_>>().join(" ")
-    }
-
     #[test]
-    fn who_may_do_what() {
-        let job = || JobName { owner: Some("ann".into()), name: "web".into() };
-        let logs = Call::Logs {
-            job: job(),
-            index: 0,
-            follow: false,
-            previous: false,
-            tail: None,
-            from: None,
-            since_ms: None,
-        };
-        let volume = Call::VolumeRm { job: job(), index: 0, name: None, on: None };
-        for (call, who) in [
-            (Call::Read(ReadCall::Job { job: job() }), "ann bob eve ops local"),
-            (Call::Read(ReadCall::History { job: job() }), "ann bob ops local"),
-            (
-                Call::Read(ReadCall::Diff { documents: vec![], owner: Some("ann".into()) }),
-                "ann bob ops local",
-            ),
-            (Call::Watch { job: job() }, "ann bob ops local"),
-            (logs, "ann bob ops local"),
-            (volume, "ann ops local"),
-            (Call::Read(ReadCall::Tokens), "ops local"),
-            (Call::ImageRm { reference: "a:1".into() }, "ops local"),
-            (Call::ImageLoad { path: "/a".into(), name: None }, "local"),
-            (Call::Top, "ann bob eve ops local"),
-        ] {
-            assert_eq!(allowed(&call), who, "{call:?}");
-        }
+    fn a_certificate_is_worth_nothing_without_a_record_of_its_user() {
+        let client =
+            |name: &str| Client { principal: Principal(name.into()), key: Some(format!("{:064x}", 100)) };
+        let check = |ledger, name| check_client(&ledger, &client(name), &Action::of(&Call::Top, name));
+        check(ledger(), "ann").unwrap();
+        assert_eq!(check(ledger(), "root").unwrap_err().code, "denied");
+        assert_eq!(check(Ledger::default(), "ann").unwrap_err().code, "no_quorum");
     }
 
     #[test]

@@ -16,17 +16,18 @@ use gossip::{
 use here::Here;
 use placement::{
     ids::{JobKey, NodeId, TaskKey},
-    ledger::{Command, Refusal, RequestStamp},
+    ledger::{Refusal, RequestStamp},
 };
 use tokio::io::{AsyncRead, AsyncWrite, copy as pass_bytes};
 use wire::{
-    AttachCall, Reply,
+    AttachCall, Call, Reply,
+    access::Action,
     documents::task::Task,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
 
 use super::{
-    Out, Services, Stopped, change,
+    Out, Services, Stopped, access, change,
     locate::{Located, locate},
     read::task_key,
 };
@@ -124,17 +125,13 @@ async fn find(
     }
 }
 
-/// A principal that may restart a task may also attach to it. Checked on the node that receives the request,
-/// and again on the task's node.
+/// The task of a request. The node that the client has asked has checked the rights; the task's node does it again, since the other's
+/// ledger may be behind.
 fn admitted(services: &Services, call: &AttachCall, stamp: &RequestStamp) -> Result<About, Refusal> {
+    let action = Action::of(&Call::Attach(call.clone()), &stamp.principal.0);
+    access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
     let (job, index) = call.task();
-    let about = About { job: change::key(stamp, job), index };
-    let command = Command::Restart { job: about.job.clone(), index: Some(index) };
-    services.cell.ledger.state().authorize(&stamp.principal, &command).map_err(|refusal| {
-        services.journal.node("denied", format!("{}: {refusal}", stamp.principal.0));
-        Refusal { message: format!("{}/{index}: {}", about.job, refusal.message), ..refusal }
-    })?;
-    Ok(about)
+    Ok(About { job: change::key(stamp, job), index })
 }
 
 async fn begin(

@@ -111,6 +111,9 @@ pub(super) async fn token(
     wanted: Wanted,
 ) -> Result<Value, ForwardError> {
     let Wanted { hash, role, name, uses, ttl_ms } = wanted;
+    if let Some(name) = &name {
+        quota::check_volumes(services, name).await?;
+    }
     let by = stamp.principal.0.clone();
     let command = Command::Token { hash: hash.clone(), role, name: name.clone(), uses, ttl_ms };
     let (_, changed) = propose(services, stamp, command).await?;

@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use wire::{
     Call, ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
+    access::Action,
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-use super::{Services, cell, forward::ForwardError, invalid, member, quota};
-use crate::images::FILE_SCHEME;
+use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota};
 
 /// The most tasks of one job: one answer must be able to show all of them.
 const MAX_JOB_TASKS: u32 = 10_000;
@@ -42,6 +42,11 @@ pub(super) async fn decide(
     images: Option<&BTreeMap<String, String>>,
 ) -> Result<Value, ForwardError> {
     leads(services).await?;
+    access::check_rights(
+        &services.cell.state(),
+        &stamp.principal,
+        &Action::of_change(call, &stamp.principal.0),
+    )?;
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, again, force } => {
             let (owner, read, keep_images) = (owner.as_ref(), *read, *keep_images);
@@ -95,6 +100,7 @@ pub(super) async fn decide(
             quota::set(services, stamp, (owner, *band), wanted).await
         }
         ChangeCall::RemoveQuota { owner, band } => quota::remove(services, stamp, (owner, *band)).await,
+        ChangeCall::SetBounds { owner, bounds } => quota::set_bounds(services, stamp, owner, *bounds).await,
         ChangeCall::RemoveUser { principal, login } => {
             quota::remove_user(services, stamp, principal, login.clone()).await
         }
@@ -128,6 +134,7 @@ async fn leads(services: &Services) -> Result<(), ForwardError> {
 /// For a `Run`: the digests of the job's images, resolved by the node that received the request.
 pub(super) async fn images(
     services: &Services,
+    stamp: &RequestStamp,
     call: &Call,
 ) -> Result<Option<BTreeMap<String, String>>, Refusal> {
     let documents = match call {
@@ -140,25 +147,9 @@ pub(super) async fn images(
     };
     let mut images = BTreeMap::new();
     for document in documents {
-        images.extend(resolve(services, &Job::from_submission(document)?).await?);
+        images.extend(resolve(services, stamp, &Job::from_submission(document)?).await?);
     }
     Ok(Some(images))
-}
-
-/// The job documents that a call submits.
-pub(super) fn documents(call: &ChangeCall) -> impl Iterator<Item = &Value> {
-    let (one, several) = match call {
-        ChangeCall::Run { document, .. } => (Some(document), [].as_slice()),
-        ChangeCall::RunAll { jobs, .. } => (None, jobs.as_slice()),
-        _ => (None, [].as_slice()),
-    };
-    one.into_iter().chain(several.iter().map(|job| &job.document))
-}
-
-/// Whether the job uses an image that is made from a file of a machine.
-pub(super) fn names_a_file(document: &Value) -> bool {
-    Job::from_document(document)
-        .is_ok_and(|job| job.images().iter().any(|image| image.starts_with(FILE_SCHEME)))
 }
 
 /// How a `Run` treats an existing job of the same name.
@@ -347,10 +338,7 @@ pub(super) async fn propose(
     stamp: &RequestStamp,
     command: Command,
 ) -> Result<Done, ForwardError> {
-    if let Err(refusal) = services.cell.ledger.state().authorize(&stamp.principal, &command) {
-        services.journal.node("denied", format!("{}: {refusal}", stamp.principal.0));
-        return Err(refusal.into());
-    }
+    services.cell.state().authorize(&stamp.principal, &command)?;
     let entry = Entry::new(Some(stamp.clone()), clock::now().wall_ms, command);
     match services.cell.ledger.propose(&entry).await {
         Ok(Answer::Done { job, changed, .. }) => Ok((job, changed)),
@@ -365,13 +353,20 @@ pub(super) async fn propose(
 }
 
 /// Resolves every image of the job to a digest, with the image names of this node or of the other nodes.
-async fn resolve(services: &Services, job: &Job) -> Result<BTreeMap<String, String>, Refusal> {
+async fn resolve(
+    services: &Services,
+    stamp: &RequestStamp,
+    job: &Job,
+) -> Result<BTreeMap<String, String>, Refusal> {
     let mut images = BTreeMap::new();
     for name in job.images() {
-        let digest = services.storage.images.resolve(name).await.map_err(|refusal| Refusal {
-            message: format!("image `{name}` of job {}: {}", job.name, refusal.message),
-            ..refusal
-        })?;
+        let digest =
+            services.storage.images.resolve_for(name, image::namespace(services, stamp)).await.map_err(
+                |refusal| Refusal {
+                    message: format!("image `{name}` of job {}: {}", job.name, refusal.message),
+                    ..refusal
+                },
+            )?;
         images.insert(name.to_string(), digest.to_string());
     }
     Ok(images)

@@ -140,6 +140,16 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
         PeerRequest::Runs { task, job } => Some(follow::runs(services, *task, job.clone()).await),
         PeerRequest::Volumes { of, remove } => Some(volume::answer_volumes(services, of, *remove).await),
         PeerRequest::History { job } => Some(advise::answer_history(services, job.clone()).await),
+        PeerRequest::StoreAudit { entries } => Some(match services.audit.store(entries.clone()).await {
+            Ok(positions) => PeerResponse::AuditStored { positions },
+            Err(refusal) => PeerResponse::Refused(refusal),
+        }),
+        PeerRequest::Audit { filter, after } => {
+            Some(match services.audit.read(filter.clone(), after.clone()).await {
+                Ok((entries, positions)) => PeerResponse::Audit { entries, positions },
+                Err(refusal) => PeerResponse::Refused(refusal),
+            })
+        }
         PeerRequest::Ping => Some(PeerResponse::Pong { wall_ms: clock::now().wall_ms }),
         PeerRequest::EndOrphans => Some(match orphans::here(services).await {
             Ok(ended) => PeerResponse::Orphans(ended),

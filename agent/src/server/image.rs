@@ -76,6 +76,11 @@ pub(super) async fn load(
     out.item(json!(api::list(clock::now().wall_ms, Coverage::default(), items))).await
 }
 
+/// The user for whom alone the names count that this client pulls. None: an admin's count for all.
+pub(super) fn namespace<'a>(services: &Services, stamp: &'a RequestStamp) -> Option<&'a str> {
+    (services.cell.state().role(&stamp.principal) != Some(Role::Admin)).then_some(&stamp.principal.0)
+}
+
 /// `covey image pull`: fetches the image from the registry, or from other nodes the parts that they have.
 /// Then replicates it.
 pub(super) async fn pull(
@@ -84,15 +89,9 @@ pub(super) async fn pull(
     reference: String,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let is_admin = services.cell.ledger.state().role(&stamp.principal) == Some(Role::Admin);
-    // Jobs of others name it too. Whoever moves it chooses the program that they run next.
-    if !is_admin && services.storage.images.is_named(&reference).await {
-        let message = format!("the cell has an image named {reference}; only admins may replace it");
-        let hint = "use it as it is, name the image by its digest, or ask an admin to pull it again";
-        return Err(Refusal::new("denied", message, Some(hint)).into());
-    }
     let (tell, mut told) = mpsc::channel(1);
-    let mut pulling = std::pin::pin!(services.storage.images.pull_image(&reference, tell));
+    let mut pulling =
+        std::pin::pin!(services.storage.images.pull_image(&reference, namespace(services, stamp), tell));
     let mut last = (format!("pulling {reference}"), 0, 0);
     let pulled = loop {
         tokio::select! {

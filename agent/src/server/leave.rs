@@ -6,8 +6,8 @@ use std::time::Duration;
 use agent_core::cell::check_leave;
 use ledger::Role;
 use placement::{
-    ids::RequestId,
-    ledger::{Refusal, Role as Rights},
+    ids::{NodeId, RequestId},
+    ledger::Refusal,
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -34,12 +34,6 @@ pub(super) async fn leave(
 ) -> Result<(), Stopped> {
     let me = services.cell.me();
     let name = services.identity.identity().name;
-    // Checked before the first step: otherwise the request would be refused only at its last step.
-    let rights = request.principal.as_ref().and_then(|who| services.cell.state().role(who));
-    if rights != Some(Rights::Admin) {
-        let message = "only admins take a node out of the cell";
-        return Err(Refusal::new("denied", message, Some("ask an admin, or root on the node")).into());
-    }
     let patience = deadline_ms.map(Duration::from_millis);
     if services.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.
@@ -55,9 +49,13 @@ pub(super) async fn leave(
     // The vote is given up only after the drain: while tasks cannot move, the node stays in the cell and
     // votes.
     insist(services, request, "vote", drain(true)).await?;
-    if let Err(stopped) = hand_over(services, out).await {
+    if services.cell.ledger.voters().contains(&me) {
+        out.send(&Reply::Progress { what: "its vote goes to another node".into(), done: 0, total: 1 })
+            .await?;
+    }
+    if let Err(refusal) = hand_over(services, me).await {
         insist(services, request, "vote-kept", drain(false)).await?;
-        return Err(stopped);
+        return Err(refusal.into());
     }
     services.identity.set_leaving(true);
     let removed = insist(
@@ -129,32 +127,27 @@ async fn emptied(
     }
 }
 
-/// Waits until this node is not a voter and another node is the leader. The leader selects the new voters; it
+/// Waits until `node` is not a voter and another node is the leader. The leader selects the new voters; it
 /// does not select a node that is leaving.
-async fn hand_over(services: &Services, out: &mut Out) -> Result<(), Stopped> {
+pub(super) async fn hand_over(services: &Services, node: NodeId) -> Result<(), Refusal> {
     let ledger = &services.cell.ledger;
     let me = services.cell.me();
     let begun = Instant::now();
     let mut silent = Silent { services, on: false };
-    let mut said = false;
     loop {
         let voters = ledger.voters();
-        if !voters.contains(&me) {
+        if !voters.contains(&node) {
             return Ok(());
         }
-        if !std::mem::replace(&mut said, true) {
-            let what = "its vote goes to another node".into();
-            out.send(&Reply::Progress { what, done: 0, total: 1 }).await?;
-        }
         let others = voters.iter().any(|voter| *voter != me && services.cell.peers.is_alive(*voter));
-        if matches!(*ledger.role().borrow(), Role::Leader { .. }) && others {
+        if node == me && matches!(*ledger.role().borrow(), Role::Leader { .. }) && others {
             silent.keep();
         }
         if begun.elapsed() >= HANDOVER_TIMEOUT {
             let message = "no other node has taken over this one's part in the ledger";
             let hint =
                 "`covey doctor` says what is in the way; the node is drained, and `covey undrain` ends that";
-            return Err(Refusal::new("no_quorum", message, Some(hint)).into());
+            return Err(Refusal::new("no_quorum", message, Some(hint)));
         }
         sleep(COUNT_INTERVAL).await;
     }

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use agent_core::{cell::check_remove, doctor::voter_loss};
+use agent_core::{
+    cell::{check_leave, check_remove},
+    doctor::voter_loss,
+};
 use placement::{
-    ids::NodeId,
+    ids::{NodeId, RequestId},
     job::name::is_node_label,
     ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
 };
 use serde_json::{Value, json};
 use wire::documents::node::{Drained, Labelled, Removed};
 
-use super::{Services, change::propose, forward::ForwardError, invalid};
+use super::{Services, change::propose, forward::ForwardError, invalid, leave::hand_over};
 
 /// `covey label NODE k=v k-`.
 pub(super) async fn label(
@@ -98,6 +101,9 @@ pub(super) async fn remove(
     if let Some(row) = row.filter(|_| !force) {
         check_remove(&row.name, row.status, leaves, draining)?;
     }
+    if force {
+        take_vote(services, stamp, id).await?;
+    }
     let name = services.cell.ledger.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
     let by = stamp.principal.0.clone();
     // The placer is a voter, so it has the certificate authority's key.
@@ -107,6 +113,25 @@ pub(super) async fn remove(
         services.journal.node("node_removed", format!("{by} removed the node {name} ({id}) from the cell"));
     }
     Ok(json!(Removed { id: Some(id), name, changed }))
+}
+
+/// Before a node is removed by force: if it is the placer, or the other voters are no majority, it hands over as if it left.
+async fn take_vote(services: &Services, stamp: &RequestStamp, node: NodeId) -> Result<(), ForwardError> {
+    let cell = &services.cell;
+    let (voters, alive) = (cell.ledger.voters(), cell.peers.alive());
+    let stays = |voter: &&NodeId| **voter != node && cell.state().roster.contains_key(voter);
+    if node != cell.me() && voters.intersection(&alive).filter(stays).count() * 2 > voters.len() {
+        return Ok(());
+    }
+    check_leave(&cell.state(), node, &alive)?;
+    let stamp = RequestStamp { id: RequestId(format!("{:.59}-vote", stamp.id.0)), ..stamp.clone() };
+    propose(services, &stamp, Command::Drain { node, on: true, leaves: true }).await?;
+    let mut role = cell.ledger.role();
+    tokio::select! {
+        done = hand_over(services, node) => Ok(done?),
+        // The request is repeated at the next placer.
+        () = async { drop(role.wait_for(|role| !role.is_leader()).await) } => Err(ForwardError::NotPlacer(None)),
+    }
 }
 
 fn was_done(ledger: &Ledger, stamp: &RequestStamp) -> bool {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use placement::ledger::{Refusal, RequestStamp, Role};
+use placement::ledger::Refusal;
 use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
@@ -17,16 +17,8 @@ use crate::{orphans, peers::AskError};
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `node`: `None` selects the node that received the request.
-pub(super) async fn prune(
-    services: &Services,
-    stamp: &RequestStamp,
-    node: Option<&str>,
-) -> Result<Value, Refusal> {
+pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Value, Refusal> {
     let (cell, ledger) = (&services.cell, services.cell.ledger.state());
-    if ledger.role(&stamp.principal) != Some(Role::Admin) {
-        let message = format!("`{}` is no admin: these are containers of other nodes", stamp.principal.0);
-        return Err(Refusal::new("denied", message, Some("ask an admin, or root on the node")));
-    }
     let id = node.map_or(Ok(cell.me()), |name| find(&ledger, name))?;
     let ended = if id == cell.me() {
         here(services).await?

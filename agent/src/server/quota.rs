@@ -1,17 +1,17 @@
 //! `covey quota`, `covey user` and `covey token ls|rm`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use host::clock;
 use placement::{
     ids::Principal,
     job::Band,
-    ledger::{Command, Ledger, NewQuota, RequestStamp},
+    ledger::{Command, Ledger, NewBounds, NewQuota, Refusal, RequestStamp, Role, grants},
     resources::Resources,
     view::{NodeStatus, View},
 };
 use serde_json::{Value, json};
-use wire::documents::cell::{KnownToken, Quota, QuotaChange, Removed};
+use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 
 use super::{Services, change::propose, forward::ForwardError, invalid};
 
@@ -41,18 +41,89 @@ pub(super) fn list(ledger: &Ledger) -> Vec<Quota> {
     ledger.quotas.iter().flat_map(of_owner).collect()
 }
 
-/// All tokens that can still be used, or have been until they expire.
+/// The bounds of all owners who have jobs, or bounds of their own.
+pub(super) fn all_bounds(ledger: &Ledger) -> Vec<Bounds> {
+    let owners: BTreeSet<&String> =
+        ledger.jobs.keys().map(|job| &job.owner).chain(ledger.bounds.keys()).collect();
+    owners.into_iter().map(|owner| bounds(ledger, owner)).collect()
+}
+
+fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
+    Bounds { owner: owner.into(), limits: ledger.bounds_of(owner), used: ledger.share_of(owner) }
+}
+
+pub(super) async fn set_bounds(
+    services: &Services,
+    stamp: &RequestStamp,
+    owner: &str,
+    new: NewBounds,
+) -> Result<Value, ForwardError> {
+    check_owner(&services.cell.state(), owner)?;
+    propose(services, stamp, Command::SetBounds { owner: owner.into(), bounds: new }).await?;
+    Ok(json!(bounds(&services.cell.state(), owner)))
+}
+
+/// Refuses a name that the cell has never heard: after a typing error the owner who was meant would stay unbounded.
+fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
+    let team = format!("{}{owner}", grants::JOBS);
+    let is_known = ledger.role(&Principal(owner.into())).is_some()
+        || ledger.jobs_of(owner).next().is_some()
+        || ledger.quotas.contains_key(owner)
+        || ledger.bounds.contains_key(owner)
+        || ledger.tokens.values().any(|token| token.name.as_deref() == Some(owner))
+        || ledger.principals.values().any(|user| user.grants.contains(&team));
+    if is_known {
+        return Ok(());
+    }
+    let hint = format!("`covey user ls` lists the users; a team begins with `covey grant USER {team}`");
+    Err(Refusal::new("not_found", format_args!("this cell knows no user or team `{owner}`"), Some(&hint)))
+}
+
+/// Refuses the name of a removed user while nodes have his volumes: they outlive their jobs. The ledger checks the rest.
+pub(super) async fn check_volumes(services: &Services, name: &str) -> Result<(), Refusal> {
+    if !services.cell.state().removed_users.contains(&Principal(name.into())) {
+        return Ok(());
+    }
+    let nodes = services.placer.read(|core| core.nodes()).await.unwrap_or_default();
+    let mut jobs = nodes.iter().filter_map(|node| node.info.as_ref()).flat_map(|info| info.volumes.keys());
+    let Some(job) = jobs.find(|job| job.split('/').next() == Some(name)) else { return Ok(()) };
+    let message = format!("the user `{name}` was removed, and still has volumes: the name is taken");
+    let hint = format!("choose another name, or first: covey volume rm {job}/INDEX");
+    Err(Refusal::new("conflict", message, Some(&hint)))
+}
+
+/// The hashes of the stored tokens, and of those with which members have joined.
+fn token_hashes(ledger: &Ledger) -> BTreeSet<&String> {
+    ledger.tokens.keys().chain(ledger.roster.values().filter_map(|member| member.token.as_ref())).collect()
+}
+
+/// All tokens that can still be used, that have been until they expire, or whose nodes are members.
 pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
-    let known = |(hash, token): (&String, &placement::ledger::TokenRecord)| KnownToken {
-        id: short(hash),
-        role: token.role.into(),
-        name: token.name.clone(),
-        uses: token.uses,
-        used: token.used_by.len(),
-        expires: clock::rfc3339(token.expires_ms),
-        by: token.by.as_ref().map(|by| by.0.clone()),
+    let known = |hash: &String| {
+        let members = ledger.nodes_of_token(hash).into_iter().filter_map(|node| ledger.roster.get(&node));
+        let (id, mut nodes) = (short(hash), members.map(|member| member.name.clone()).collect::<Vec<_>>());
+        nodes.sort();
+        let Some(token) = ledger.tokens.get(hash) else {
+            return KnownToken {
+                id,
+                role: Role::Node.into(),
+                used: nodes.len(),
+                nodes,
+                ..KnownToken::default()
+            };
+        };
+        KnownToken {
+            id,
+            role: token.role.into(),
+            name: token.name.clone(),
+            uses: token.uses,
+            used: token.used_by.len(),
+            expires: clock::rfc3339(token.expires_ms),
+            by: token.by.as_ref().map(|by| by.0.clone()),
+            nodes,
+        }
     };
-    ledger.tokens.iter().map(known).collect()
+    token_hashes(ledger).into_iter().map(known).collect()
 }
 
 /// The beginning of a hash: enough to name a token or a login.
@@ -74,6 +145,7 @@ pub(super) async fn set(
     wanted: Wanted,
 ) -> Result<Value, ForwardError> {
     let Wanted { limits, until_ms, force } = wanted;
+    check_owner(&services.cell.state(), owner)?;
     let seen = services.placer.read(|core| core.view().map(|(_, view)| capacity(view))).await;
     let Some(capacity) = seen.flatten() else {
         return Err(ForwardError::Broken("no placer acts that knows the cell's capacity".into()));
@@ -105,11 +177,17 @@ pub(super) async fn remove_user(
     whom: &Principal,
     login: Option<String>,
 ) -> Result<Value, ForwardError> {
+    if *whom == stamp.principal && login.is_none() {
+        let message = format!("`{}` cannot remove himself", whom.0);
+        let hint =
+            "another admin can remove a user, and so can root on any node, which always stays an admin";
+        return Err(Refusal::new("conflict", message, Some(hint)).into());
+    }
     let what = login.as_ref().map_or("the user".to_string(), |login| format!("the login {login} of"));
     let command = Command::RemoveUser { principal: whom.clone(), login };
     let (_, changed) = propose(services, stamp, command).await?;
     services.journal.node("user_removed", format!("{} removed {what} {}", stamp.principal.0, whom.0));
-    Ok(json!(Removed { name: whom.0.clone(), changed }))
+    Ok(json!(Removed { name: whom.0.clone(), changed, nodes: Vec::new() }))
 }
 
 /// Ends a token. `id`: the beginning of its hash.
@@ -119,7 +197,7 @@ pub(super) async fn remove_token(
     id: &str,
 ) -> Result<Value, ForwardError> {
     let ledger = services.cell.ledger.state();
-    let mut named = ledger.tokens.keys().filter(|hash| !id.is_empty() && hash.starts_with(id));
+    let mut named = token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
     let hash = match (named.next(), named.next()) {
         (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),
         (Some(hash), None) => hash.clone(),
@@ -129,5 +207,11 @@ pub(super) async fn remove_token(
     let (_, changed) = propose(services, stamp, Command::RemoveToken { hash: hash.clone() }).await?;
     let name = short(&hash);
     services.journal.node("token_removed", format!("{} removed the token {name}", stamp.principal.0));
-    Ok(json!(Removed { name, changed }))
+    // The ledger from before knows nodes that joined before members had their tokens.
+    let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), services.cell.state().nodes_of_token(&hash)]
+        .into_iter()
+        .flatten()
+        .map(|node| (Some(node) == stamp.node, services.cell.name(node)))
+        .collect();
+    Ok(json!(Removed { name, changed, nodes: nodes.into_iter().map(|(_, name)| name).collect() }))
 }

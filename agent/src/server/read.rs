@@ -223,7 +223,10 @@ impl Read {
             (Read::Tokens, _) => Ok(list(seen, coverage, quota::tokens(&seen.ledger))),
             (_, What::Capacity(capacity)) => {
                 let (items, promised) = (quota::list(&seen.ledger), seen.ledger.promised());
-                Ok(one(coverage, Quotas { items, capacity, promised }))
+                Ok(one(
+                    coverage,
+                    Quotas { items, capacity, promised, bounds: quota::all_bounds(&seen.ledger) },
+                ))
             }
             (_, What::Ledger) => Ok(one(coverage, cell(&seen.ledger, &seen.voters))),
             (_, What::Nodes(rows)) => {

@@ -6,9 +6,9 @@ use placement::{
     ledger::{Refusal, Role},
 };
 use serde_json::Value;
-use wire::{Call, ReadCall};
+use wire::{Call, ChangeCall, ReadCall};
 
-use super::{Services, change};
+use super::Services;
 
 /// Refuses a call that would make this node ask a registry from which the principal may not pull.
 pub(super) async fn check(services: &Services, principal: &Principal, call: &Call) -> Result<(), Refusal> {
@@ -19,7 +19,8 @@ pub(super) async fn check(services: &Services, principal: &Principal, call: &Cal
     let documents: Vec<&Value> = match call {
         Call::ImagePull { reference } => return images.check_registry(reference, true).await,
         Call::Read(ReadCall::Diff { documents, .. }) => documents.iter().collect(),
-        Call::Change(call) => change::documents(call).collect(),
+        Call::Change(ChangeCall::Run { document, .. }) => vec![document],
+        Call::Change(ChangeCall::RunAll { jobs, .. }) => jobs.iter().map(|job| &job.document).collect(),
         _ => return Ok(()),
     };
     for document in documents {

@@ -10,8 +10,9 @@ use wire::{
 };
 
 use super::{
-    Out, Services, Stopped, access, advise, change, doctor, endpoints, events, follow, forward, gather,
-    image, invalid, leave, locate::exists, log, orphans, reach, read::Read, registries, usage, volume, watch,
+    Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
+    gather, image, invalid, leave, locate::exists, log, orphans, reach, read::Read, registries, usage,
+    volume, watch,
 };
 use crate::removed;
 
@@ -23,7 +24,7 @@ pub(super) async fn route(
     out: &mut Out,
 ) -> Result<(), Stopped> {
     registries::check(services, &stamp.principal, &request.call).await?;
-    let images = change::images(services, &request.call).await?;
+    let images = change::images(services, &stamp, &request.call).await?;
     let forwarded = ForwardedRequest { request, to: ForwardTarget::Placer, images, task: None, run: None };
     let call = &forwarded.request.call;
     match call.clone() {
@@ -54,6 +55,7 @@ pub(super) async fn route(
             let filter = events::EventFilter::of(services, &stamp, (job, node, since_ms));
             events::all(services, &forwarded, filter, follow, out).await
         }
+        Call::Audit { filter, follow } => audit::show(services, filter, follow, out).await,
         Call::Endpoints { job, follow } => {
             let job = job.map(|job| change::key(&stamp, &job));
             if let Some(job) = &job {
@@ -90,7 +92,7 @@ pub(super) async fn route(
         Call::Usage { by } => out.item(usage::usage(services, by).await?).await,
         Call::Top => out.item(usage::top(services).await?).await,
         Call::Leave { deadline_ms } => leave::leave(services, &forwarded.request, deadline_ms, out).await,
-        Call::NodePrune { node } => out.item(orphans::prune(services, &stamp, node.as_deref()).await?).await,
+        Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) => Err(invalid("this request opens a stream".to_string()).into()),

@@ -27,7 +27,7 @@ async fn one_image(names: &[&str]) -> (Fake, String, Digest, Vec<Node>) {
 
 async fn pull(node: &Node, name: &str) -> Result<agent::images::PulledImage, placement::ledger::Refusal> {
     let (tell, _told) = mpsc::channel(1);
-    node.images.pull_image(name, tell).await
+    node.images.pull_image(name, None, tell).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,4 +246,20 @@ async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     assert_eq!(again.code, "not_found");
     let none = nodes[0].images.login("no registry", login("secret")).await.map(|_| ()).unwrap_err();
     assert!(none.message.contains("is not a registry's host[:port]"), "{none}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_a_user_pulls_counts_for_him_alone() {
+    let (_fake, name, his, nodes) = one_image(&["h1", "h2"]).await;
+    let shared = load(&nodes[1], &name, 2, &[1_000]);
+    let pulled = nodes[0].images.pull_image(&name, Some("ann"), mpsc::channel(1).0).await.unwrap();
+    // Nor does it help him that a task of his fetches it.
+    nodes[0].images.name_pulled_image(&name, his, &pulled.fetched).await;
+    for node in &nodes {
+        for (user, image) in [(Some("ann"), his), (Some("bob"), shared), (None, shared)] {
+            assert_eq!(node.images.resolve_for(&name, user).await.unwrap(), image, "{user:?}");
+        }
+    }
+    let newer = load(&nodes[1], &name, 3, &[100_000]);
+    assert_eq!(nodes[0].images.resolve_for(&name, Some("ann")).await.unwrap(), newer);
 }

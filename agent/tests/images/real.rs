@@ -133,7 +133,7 @@ async fn an_image_of_a_registry_without_tls() {
     let name = registry.push(nodes[0].images.store(), &image).await;
     let here = cell(&["h1"]).await;
     let (tell, _told) = mpsc::channel(1);
-    let pulled = here[0].images.pull_image(&name, tell).await.unwrap();
+    let pulled = here[0].images.pull_image(&name, None, tell).await.unwrap();
     assert_eq!(pulled.digest, image);
     assert!(here[0].whole(&image));
     // Also by its digest.
@@ -162,6 +162,6 @@ async fn a_registry_with_tls_and_credentials() {
     assert!(wrong.message.contains("refuses to user ann"), "{wrong}");
     nodes[0].images.login(&registry.host, login("secret")).await.map_err(|e| e.to_string()).unwrap();
     let (tell, _told) = mpsc::channel(1);
-    let pulled = nodes[1].images.pull_image(&name, tell).await.unwrap();
+    let pulled = nodes[1].images.pull_image(&name, None, tell).await.unwrap();
     assert_eq!((pulled.digest, nodes[1].whole(&image)), (image, true));
 }

@@ -61,7 +61,7 @@ impl Node {
                             stream.finish().await;
                         }
                         Event::Joining { stream, binding, .. } => {
-                            let _ = handle_join(&cell, &held, stream, binding).await;
+                            let _ = handle_join(&cell, &held, stream, binding, |_, _| ()).await;
                         }
                         _ => {}
                     }

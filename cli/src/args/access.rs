@@ -1,9 +1,10 @@
-//! Verbs about users, tokens and quota.
+//! Verbs about users, tokens, quota and the audit log.
 
 use clap::{Args, Subcommand};
-use placement::job::Band;
+use placement::job::{Band, quantity::parse_bytes};
+use wire::audit::MAX_ENTRIES;
 
-use crate::times::DateArg;
+use crate::times::{DateArg, TimeArg};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum User {
@@ -12,8 +13,8 @@ pub(crate) enum User {
     Ls,
     /// End the access of a user
     ///
-    /// Requests of the user are refused from now on, whatever certificate he has. His jobs go on. Nobody else can get the name as long
-    /// as they run.
+    /// Requests of the user are refused from now on, whatever certificate he has, and open ones end. His jobs go on. Nobody else can
+    /// get the name as long as it has jobs, volumes or a quota.
     #[command(after_help = "Examples:\n  covey user rm ann\n  covey user rm ann --login 3f9a2c")]
     Rm {
         /// Name of the user
@@ -27,15 +28,18 @@ pub(crate) enum User {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
-    /// List the tokens that can still be used
+    /// List the tokens that can still be used, or whose nodes are members
     #[command(after_help = "Example: covey token ls")]
     Ls,
     /// End a token: nobody can use it any more
-    #[command(after_help = "Example: covey token rm 3f9a2c")]
+    #[command(after_help = "Examples:\n  covey token rm 3f9a2c\n  covey token rm 3f9a2c --with-nodes")]
     Rm {
         /// The token's id, as `covey token ls` shows it, or its beginning
         #[arg(value_name = "ID")]
         id: String,
+        /// Also remove the nodes that joined with it, even if it has expired
+        #[arg(long)]
+        with_nodes: bool,
     },
 }
 
@@ -66,6 +70,14 @@ pub(crate) enum Quota {
     /// Show the cell's capacity, and what the quotas of production and monitoring promise of it
     #[command(after_help = "Example: covey quota capacity")]
     Capacity,
+    /// Show or change how many jobs, tasks and bytes of the ledger owners may have
+    ///
+    /// Every node has the ledger in memory, so each owner has bounds: 1000 jobs that have not ended, 200000 tasks, and 64MiB for their
+    /// documents and versions. Ended jobs shrink to their result after 7 days, or earlier if their owner needs the room.
+    #[command(
+        after_help = "Examples:\n  covey quota bounds\n  covey quota bounds ci --jobs 5000 --ledger 256MiB"
+    )]
+    Bounds(Bounds),
 }
 
 #[derive(Debug, Args)]
@@ -85,4 +97,47 @@ pub(crate) struct SetQuota {
     /// Promise more than the cell has
     #[arg(long)]
     pub(crate) force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Bounds {
+    /// A user or a team [default: list all owners]
+    #[arg(value_name = "OWNER")]
+    pub(crate) owner: Option<String>,
+    /// Most jobs that have not ended
+    #[arg(long, value_name = "N", requires = "owner")]
+    pub(crate) jobs: Option<u64>,
+    /// Most tasks of these jobs
+    #[arg(long, value_name = "N", requires = "owner")]
+    pub(crate) tasks: Option<u64>,
+    /// Most bytes in the ledger, such as 256MiB
+    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
+    pub(crate) ledger: Option<u64>,
+}
+
+/// Show who has changed what, and who was denied
+///
+/// For admins. The audit log has every change, login, exec, cp and port-forward, and every denial, with the user and the node that he
+/// asked. Repeated denials are one entry with a count. Entries are kept for 90 days, on that node and on the three oldest nodes.
+/// `covey agent --audit` also sends them to stdout or syslog.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey audit\n  covey audit --user ann --since 24h\n  covey audit -f --json"
+)]
+pub(crate) struct Audit {
+    /// Only entries of this user
+    #[arg(long, value_name = "USER")]
+    pub(crate) user: Option<String>,
+    /// Only newer entries: an age (10m) or a time (2026-05-04T12:00:00Z)
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Option<TimeArg>,
+    /// Only older entries
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    pub(crate) until: Option<TimeArg>,
+    /// Only the newest N entries
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_ENTRIES)))]
+    pub(crate) tail: u32,
+    /// Print new entries as they are written
+    #[arg(short, long)]
+    pub(crate) follow: bool,
 }

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use agent::config::AuditSink;
 use clap::Args;
 
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
 /// --join and --token, or starts a new cell. With the directory of an existing node it ignores --join and --token, so that a
 /// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
 ///
-/// The configuration file (--config) is TOML. It has the keys data, socket, name, cell, listen, advertise, join, token and
+/// The configuration file (--config) is TOML. It has the keys data, socket, name, cell, listen, advertise, join, token, audit and
 /// subnet, and the tables label, capacity, estimate, private_network, registry and collect; the README describes them.
 /// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
 #[derive(Debug, Args)]
@@ -57,6 +58,9 @@ pub(crate) struct Agent {
     /// Overcommit: conservative, normal, aggressive, off [default: normal]
     #[arg(long, value_name = "PRESET")]
     pub(crate) estimate: Option<OvercommitPreset>,
+    /// Also send the audit log of this node to stdout or syslog
+    #[arg(long, value_name = "TO")]
+    pub(crate) audit: Option<AuditSink>,
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,

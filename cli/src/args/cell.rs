@@ -132,7 +132,12 @@ fn grant_help() -> String {
     let rights: String = RIGHTS.iter().map(|(right, text)| format!("  {right:<24}{text}\n")).collect();
     let examples = "covey grant\n  covey grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey grant robot jobs:shop\n  covey \
                     grant ann --revoke admin.jobs";
-    format!("Rights:\n{rights}\nExamples:\n  {examples}")
+    let mut verbs = String::new();
+    for (who, names) in wire::access::table() {
+        let lines: Vec<String> = names.chunks(6).map(|names| names.join(", ")).collect();
+        verbs += &format!("  {who}:\n    {}\n", lines.join(",\n    "));
+    }
+    format!("Rights:\n{rights}\nWho may use which verb:\n{verbs}\nExamples:\n  {examples}")
 }
 
 /// Set or remove labels of a node, for `require`, `prefer` and `spread` of jobs

@@ -33,7 +33,7 @@ Nodes and the cell
   label, node, cell          labels; removal of dead nodes; settings
 Access from other machines
   login, context             log in to a cell; select one
-  grant, user, quota         rights; who has access; what he may ask for
+  grant, user, quota, audit  rights; users; what they may ask for; who did what
 
 Options: --json  one JSON document; --node HOST:PORT  ask this node;
          --socket PATH  agent socket; --version

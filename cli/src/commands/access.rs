@@ -1,11 +1,16 @@
 //! `covey user`, `covey quota`, and `covey token ls|rm`.
 
-use placement::ids::Principal;
-use wire::{Call, ChangeCall, ReadCall};
+use placement::{ids::Principal, ledger::NewBounds};
+use serde_json::json;
+use wire::{
+    Call, ChangeCall, ReadCall,
+    documents::{List, cell},
+};
 
 use super::agent::config::Capacity;
 use crate::{
-    args::access::{Quota, SetQuota, TokenVerb, User},
+    args::access::{Bounds, Quota, SetQuota, TokenVerb, User},
+    document,
     failure::Failure,
     output::{self, Output},
     session::Session,
@@ -25,9 +30,19 @@ pub(super) async fn user(verb: User, session: &Session, out: &mut Output) -> Res
 pub(super) async fn token(verb: TokenVerb, session: &Session, out: &mut Output) -> Result<(), Failure> {
     match verb {
         TokenVerb::Ls => out.print(&session.ask(Call::Read(ReadCall::Tokens)).await?, output::tokens),
-        TokenVerb::Rm { id } => {
-            let answer = session.ask(Call::Change(ChangeCall::RemoveToken { id })).await?;
-            out.print(&answer, output::token_removed)
+        TokenVerb::Rm { id, with_nodes } => {
+            let mut answer = session.ask(Call::Change(ChangeCall::RemoveToken { id })).await?;
+            if with_nodes {
+                // One after the other, so that the cell keeps a majority. If it is interrupted, the same command goes on.
+                let nodes = document::read::<cell::Removed>(&answer)?.nodes;
+                for node in nodes.iter().cloned() {
+                    session
+                        .ask(Call::Change(ChangeCall::NodeRemove { node, leaves: false, force: true }))
+                        .await?;
+                    answer["changed"] = true.into();
+                }
+            }
+            out.print(&answer, |token| output::token_removed(token, with_nodes))
         }
     }
 }
@@ -44,9 +59,22 @@ pub(super) async fn quota(verb: Quota, session: &Session, out: &mut Output) -> R
             let call = ChangeCall::SetQuota { owner, band, limits, until_ms, force };
             out.print(&session.ask(Call::Change(call)).await?, output::quota_changed)
         }
+        Quota::Bounds(args) => bounds(args, session, out).await,
         Quota::Rm { owner, band } => {
             let answer = session.ask(Call::Change(ChangeCall::RemoveQuota { owner, band })).await?;
             out.print(&answer, output::quota_removed)
         }
     }
+}
+
+async fn bounds(args: Bounds, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let bounds = NewBounds { jobs: args.jobs, tasks: args.tasks, ledger_bytes: args.ledger };
+    if let Some(owner) = args.owner.clone().filter(|_| bounds != NewBounds::default()) {
+        let answer = session.ask(Call::Change(ChangeCall::SetBounds { owner, bounds })).await?;
+        return out.print(&answer, |owner| output::bounds(std::slice::from_ref(owner)));
+    }
+    let answer = session.ask(Call::Read(ReadCall::Quotas)).await?;
+    let mut items = document::read::<cell::Quotas>(&answer)?.bounds;
+    items.retain(|item| args.owner.as_ref().is_none_or(|owner| *owner == item.owner));
+    out.print(&json!({"items": items}), |list: &List<cell::Bounds>| output::bounds(&list.items))
 }

@@ -48,6 +48,15 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
     };
     let context = shelf.load(&name)?;
     let me = context.credentials(&name)?;
+    if let Some(until) = me.expires_at().ok().filter(|until| *until < std::time::SystemTime::now()) {
+        let (who, role, until) = (&me.principal.0, context.role, humantime::format_rfc3339_seconds(until));
+        let message =
+            format!("the login of `{who}` in the context {name} expired at {until}, by this machine's clock");
+        let hint = format!(
+            "jobs and rights stay: `covey login` again, with a token from `covey token --role {role} --name {who}`"
+        );
+        return Err(placement::ledger::Refusal::new("denied", message, Some(&hint)).into());
+    }
     output::set_current_user(&me.principal.0);
     let nodes = node.map_or(context.nodes, |node| vec![node.to_owned()]);
     Ok(Endpoint::Remote(Box::new(RemoteCell::new(me, nodes))))

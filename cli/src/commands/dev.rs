@@ -44,6 +44,7 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failu
         registries: Default::default(),
         collect: Default::default(),
         estimate: agent::default_estimate(),
+        audit: None,
         dev: true,
     };
     let data = config.data.display().to_string();

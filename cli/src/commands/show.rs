@@ -31,7 +31,10 @@ pub(super) async fn job(
     if !show_env {
         hide_env(&mut document);
     }
-    out.print(&document, |job| output::job(job, SystemTime::now()))
+    out.print(&document, |job| {
+        let environment = if show_env { output::environment(job) } else { String::new() };
+        output::job(job, SystemTime::now()) + &environment
+    })
 }
 
 pub(super) async fn tasks(args: args::Tasks, session: &Session, out: &mut Output) -> Result<(), Failure> {

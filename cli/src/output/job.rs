@@ -88,6 +88,12 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     if let Some(origin) = details.versions.last().and_then(|version| version.origin.as_ref()) {
         text.push_str(&paragraph(&from(origin)));
     }
+    if let Some(summary) = &details.summary {
+        text.push_str(&format!(
+            "only its result is kept; its document had the hash {:.12}\n",
+            printable(&summary.hash)
+        ));
+    }
     if let Some(update) = update {
         let (from, to) = (version(update.from), version(update.to));
         text.push_str(&paragraph(&format!("update {from} → {to}: {}", printable(&update.text))));
@@ -108,4 +114,24 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         text.push_str(&format!("\n{} versions: `covey history {name}`\n", details.versions.len()));
     }
     text
+}
+
+/// The variables of a job's tasks, with their values.
+pub(crate) fn environment(details: &JobDetails) -> String {
+    let document = &details.document;
+    if document.is_null() && details.summary.is_none() {
+        return format!("\nits environment needs the right jobs:{} or read.jobs\n", text(&details.job.owner));
+    }
+    let mut shown = String::new();
+    for table in [&document["task"]].into_iter().chain(document["override"].as_array().into_iter().flatten())
+    {
+        let Some(variables) = table["env"].as_object().filter(|all| !all.is_empty()) else { continue };
+        let of = table.get("index").map(|index| format!(" of index {}", text(index))).unwrap_or_default();
+        shown += &format!("\nenvironment{of}:\n");
+        for (name, value) in variables {
+            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            shown += &format!("  {}={}\n", printable(name), printable(&value));
+        }
+    }
+    if shown.is_empty() { "\nno environment variables\n".to_owned() } else { shown }
 }

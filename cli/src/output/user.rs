@@ -1,13 +1,14 @@
 //! Users, their rights, their quotas, and tokens.
 
 use placement::{
+    job::quantity::format_bytes,
     ledger::Role,
     obstacle::{format_amount, resource_name},
     resources::Resources,
 };
 use wire::documents::{
     List,
-    cell::{KnownToken, Quota, QuotaChange, Quotas, Removed, User},
+    cell::{Bounds, KnownToken, Quota, QuotaChange, Quotas, Removed, User},
 };
 
 use super::{
@@ -50,23 +51,46 @@ pub(crate) fn login_removed(user: &Removed) -> String {
 }
 
 pub(crate) fn tokens(list: &List<KnownToken>) -> String {
-    let mut table = Table::fitting(&["ID", "ROLE", "NAME", "USED", "EXPIRES", "BY"], false);
+    let mut table = Table::fitting(&["ID", "ROLE", "NAME", "USED", "EXPIRES", "BY", "NODES"], false);
     for token in &list.items {
+        let has_ended = token.expires.is_empty();
         let cells = [
             text(&token.id),
             text(&token.role),
             optional(token.name.as_ref()),
-            format!("{} of {}", token.used, token.uses),
-            text(&token.expires),
+            if has_ended { token.used.to_string() } else { format!("{} of {}", token.used, token.uses) },
+            text(if has_ended { "ended" } else { &token.expires }),
             optional(token.by.as_ref()),
+            text(joined(&token.nodes, " ")),
         ];
         table.row(RowStyle::Plain, cells);
     }
     table.render("no tokens; `covey token` creates one") + &notes(&list.coverage)
 }
 
-pub(crate) fn token_removed(token: &Removed) -> String {
-    format!("the token {} cannot be used any more", text(&token.name))
+/// `with_nodes`: its nodes were removed, too.
+pub(crate) fn token_removed(token: &Removed, with_nodes: bool) -> String {
+    let nodes = text(joined(&token.nodes, ", "));
+    let nodes = match with_nodes {
+        _ if token.nodes.is_empty() => String::new(),
+        true => format!("\nremoved the nodes that joined with it: {nodes}"),
+        false => format!("\nthe nodes that joined with it stay, unless --with-nodes is given: {nodes}"),
+    };
+    format!("the token {} cannot be used any more{nodes}", text(&token.name))
+}
+
+pub(crate) fn bounds(owners: &[Bounds]) -> String {
+    let mut table = Table::new(&["OWNER", "JOBS", "TASKS", "LEDGER"]);
+    for Bounds { owner, limits, used } in owners {
+        let row = [
+            text(owner),
+            format!("{} of {}", used.jobs, limits.jobs),
+            format!("{} of {}", used.tasks, limits.tasks),
+            format!("{}KiB of {}", used.ledger_bytes.div_ceil(1024), format_bytes(limits.ledger_bytes)),
+        ];
+        table.row(RowStyle::Plain, row);
+    }
+    table.render("no jobs, and the default bounds: `covey quota bounds --help`")
 }
 
 /// `cpu 12 of 20`, for each resource that a quota names.

@@ -11,7 +11,7 @@ use crate::support::{self, json};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-struct Node<'a> {
+pub(crate) struct Node<'a> {
     dir: &'a Path,
     name: &'static str,
     agent: Option<Child>,
@@ -24,7 +24,7 @@ impl<'a> Node<'a> {
     }
 
     /// The same with a version that knows this ledger level.
-    fn start_version(
+    pub(crate) fn start_version(
         dir: &'a Path,
         name: &'static str,
         listen: &str,
@@ -42,22 +42,22 @@ impl<'a> Node<'a> {
     }
 
     /// A command to the node's agent.
-    fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = support::command(self.dir, args);
         command.env("COVEY_SOCKET", self.dir.join(format!("{}.sock", self.name)));
         command
     }
 
-    fn covey(&self, args: &[&str]) -> Output {
+    pub(crate) fn covey(&self, args: &[&str]) -> Output {
         self.command(args).output().unwrap()
     }
 
-    fn json(&self, args: &[&str]) -> Value {
+    pub(crate) fn json(&self, args: &[&str]) -> Value {
         json(&self.covey(args))
     }
 
     /// Waits until the node sees all of `nodes` alive, and a placer. Returns its address.
-    fn together(&self, nodes: &[&str]) -> String {
+    pub(crate) fn together(&self, nodes: &[&str]) -> String {
         loop {
             let list = self.json(&["nodes", "--json"]);
             let items = list["items"].as_array().cloned().unwrap_or_default();
@@ -72,7 +72,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    fn end(mut self, signal: Signal) {
+    pub(crate) fn end(mut self, signal: Signal) {
         let mut agent = self.agent.take().unwrap();
         support::kill(&agent, signal);
         agent.wait().unwrap();
@@ -89,7 +89,7 @@ impl Drop for Node<'_> {
     }
 }
 
-fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     let out = [output.stdout.as_slice(), output.stderr.as_slice()].concat();
     format!("{:?}: {}", output.status.code(), String::from_utf8(out).unwrap())
 }
@@ -122,7 +122,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
         assert!(jobs.status.success(), "{}", text(&jobs));
     }
     let denied = text(&ann(&["label", "n1", "rack=r1"]));
-    assert!(denied.contains("`ann` is a user: only admins may change the cell"), "{denied}");
+    assert!(denied.contains("`ann` is not an admin; only admins may use `covey label`"), "{denied}");
     let elsewhere = text(&ann(&["leave"]));
     assert!(elsewhere.contains("removes the node on which it runs"), "{elsewhere}");
     let again = text(&ann(&["login", "--node", &second, "--token", &for_ann, "--context", "two"]));

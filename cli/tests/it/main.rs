@@ -2,6 +2,8 @@
 //! They are one program, because each further one would be linked with the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod access;
+mod access_matrix;
 mod agent;
 mod attach;
 mod bad_input;

@@ -8,6 +8,7 @@ use std::fmt;
 use placement::{
     ids::{CellId, NodeId, Principal},
     job::name::is_label,
+    ledger::ROOT,
 };
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
@@ -69,7 +70,10 @@ impl CertificateIdentity {
         let by_principal = principal_suffix(cell);
         let named = parsed.valid_dns_names().find_map(|dns| dns.strip_suffix(&by_principal));
         match named {
-            Some(name) if is_label(name) => Ok(CertificateIdentity::Principal(Principal(name.to_string()))),
+            // Root is an admin without a record, and only the kernel can vouch for it.
+            Some(name) if is_label(name) && name != ROOT => {
+                Ok(CertificateIdentity::Principal(Principal(name.to_string())))
+            }
             Some(name) => Err(BadSubject::Name(name.to_string())),
             None => {
                 Subject::read(certificate, cell).map(CertificateIdentity::Node).map_err(|bad| match bad {

@@ -38,7 +38,7 @@ fn refused(why: BadSubject) -> Error {
 
 /// The validity of `certificate`. webpki has no accessor for it, so it is taken from the errors for a time long before
 /// and one long after.
-pub(super) fn validity(
+pub(crate) fn validity(
     certificate: &CertificateDer<'_>,
     authority: &CertificateDer<'static>,
 ) -> Result<(SystemTime, SystemTime), TlsError> {

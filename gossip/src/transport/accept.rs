@@ -2,7 +2,7 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use placement::ids::{CellId, NodeId, Principal};
@@ -17,7 +17,7 @@ use super::{
     handshakes::{Admission, Handshakes},
     removed,
 };
-use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, key_hash};
+use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, key_hash, validity};
 
 /// Maximum number of concurrent requests on a principal's connection.
 const MAX_REQUESTS: u32 = 64;
@@ -169,7 +169,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
     }
 }
 
-/// Serves a principal's connection. Only requests are allowed.
+/// Serves a principal's connection until its certificate expires. Only requests are allowed.
 async fn principal(transport: Transport, who: Principal, connection: Connection) {
     let from = connection.remote_address();
     let Some(_one) = transport.shared.open.acquire(&who) else {
@@ -178,7 +178,27 @@ async fn principal(transport: Transport, who: Principal, connection: Connection)
         return transport.send_event(Event::Refused { from, why: Refused::TooManyConnections(who.0) }).await;
     };
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_REQUESTS));
-    let key = certificate(&connection).and_then(|certificate| key_hash(&certificate)).unwrap_or_default();
+    if timeout(time_left(&connection).unwrap_or_default(), requests(transport, who, &connection))
+        .await
+        .is_err()
+    {
+        connection.close(
+            VarInt::from_u32(CloseCode::NotAMember as u32),
+            b"the certificate has expired: log in again",
+        );
+    }
+}
+
+/// The time until the other side's certificate expires. None: it has, or the authority's certificate was not sent with it.
+fn time_left(connection: &Connection) -> Option<Duration> {
+    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    let (_, until) = validity(chain.first()?, chain.get(1)?).ok()?;
+    until.duration_since(SystemTime::now()).ok()
+}
+
+async fn requests(transport: Transport, who: Principal, connection: &Connection) {
+    let from = connection.remote_address();
+    let key = certificate(connection).and_then(|certificate| key_hash(&certificate)).unwrap_or_default();
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (transport, who, key) = (transport.clone(), who.clone(), key.clone());
         tokio::spawn(async move {

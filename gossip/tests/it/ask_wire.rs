@@ -79,6 +79,8 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Runs { task: TASK, job: Some(of.job.clone()) },
         PeerRequest::Volumes { of, remove: true },
         PeerRequest::EndOrphans,
+        PeerRequest::StoreAudit { entries: Vec::new() },
+        PeerRequest::Audit { filter: Default::default(), after: [(NodeId(7), 9)].into() },
     ]
 }
 

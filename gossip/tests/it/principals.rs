@@ -294,3 +294,25 @@ async fn forged_packets_do_not_keep_a_user_from_connecting() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_connection_ends_with_its_certificate() {
+    let (cell, key) = (Cell::new("covey"), Key::generate().unwrap());
+    let mut node = Node::new(&cell.node("n1"));
+    let issued = std::time::SystemTime::now() - tls::PRINCIPAL_CERTIFICATE_LIFETIME + Duration::from_secs(4);
+    let certificate = cell.authority.issue_principal(key.public(), &Principal("ann".into()), issued).unwrap();
+    let ann = ClientCredentials::new(&key.pem(), &certificate, &cell.certificate).unwrap();
+    let mut answer = client::send_to(node.peer.addr, &ann, &request()).await.unwrap();
+    let _open = node.next().await;
+    let ended = tokio::time::timeout(Duration::from_secs(20), answer.next()).await.unwrap();
+    assert!(format!("{ended:?}").contains("has expired"), "{ended:?}");
+}
+
+#[test]
+fn a_certificate_for_root_is_not_accepted() {
+    let (cell, key) = (Cell::new("covey"), Key::generate().unwrap());
+    let now = std::time::SystemTime::now();
+    let certificate = cell.authority.issue_principal(key.public(), &Principal("root".into()), now).unwrap();
+    let refused = ClientCredentials::new(&key.pem(), &certificate, &cell.certificate).unwrap_err();
+    assert!(refused.to_string().contains("`root` cannot be"), "{refused}");
+}

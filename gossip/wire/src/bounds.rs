@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::{
     AttachCall, Call, ChangeCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob, Secret,
+    audit::AuditFilter,
 };
 
 /// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
@@ -107,6 +108,9 @@ impl Call {
             Call::Read(ReadCall::Tasks { job })
             | Call::Advise { job, risk: _, enough_ms: _ }
             | Call::Endpoints { job, follow: _ } => each(job, JobName::check),
+            Call::Audit { filter: AuditFilter { user, since_ms: _, until_ms: _, limit: _ }, follow: _ } => {
+                each(user, |user| text("user", user, MAX_NAME))
+            }
             Call::Events { job, node, since_ms: _, follow: _ } => {
                 each(job, JobName::check)?;
                 each(node, |node| text("node", node, MAX_NAME))
@@ -200,6 +204,7 @@ impl Call {
                 each(login, |login| text("login", login, MAX_NAME))
             }
             Call::Change(ChangeCall::RemoveQuota { owner: name, band: _ })
+            | Call::Change(ChangeCall::SetBounds { owner: name, bounds: _ })
             | Call::Change(ChangeCall::RemoveToken { id: name }) => text("name", name, MAX_NAME),
             Call::Change(ChangeCall::Label { node, labels }) => {
                 text("node", node, MAX_NAME)?;

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{
     ids::{NodeId, Principal, RequestId, Uid, Version},
     job::Band,
-    ledger::{Origin, Refusal, Role, UpdateVerb},
+    ledger::{NewBounds, Origin, Refusal, Role, UpdateVerb},
     resources::Resources,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::usage::UsageBy;
+use crate::{AttachCall, audit::AuditFilter, usage::UsageBy};
 
 /// A client's first frame on a stream. The node answers with `Reply` frames.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,6 +53,11 @@ pub enum Call {
         job: Option<JobName>,
         node: Option<String>,
         since_ms: Option<u64>,
+        follow: bool,
+    },
+    /// The audit log, oldest first: a `List<audit::AuditEntry>`. With `follow` each entry is an `Item`, without end.
+    Audit {
+        filter: AuditFilter,
         follow: bool,
     },
     /// Where the ready tasks of a job, or of all jobs, listen: a `List<documents::endpoint::Endpoint>`. With `follow` an `Item`
@@ -261,6 +266,11 @@ pub enum ChangeCall {
         owner: String,
         band: Band,
     },
+    /// Changes how much of the ledger an owner may have. Answered by a `documents::cell::Bounds`.
+    SetBounds {
+        owner: String,
+        bounds: NewBounds,
+    },
     /// Ends a user's access. Answered by a `documents::cell::Removed`.
     RemoveUser {
         principal: Principal,
@@ -297,78 +307,6 @@ pub enum ChangeCall {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         leaves: bool,
     },
-}
-
-/// Opens a stream of bytes into a task. The task's node answers, and then both sides send parts (`gossip::parts`).
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum AttachCall {
-    /// Runs a command in a running task. Needs the right to change its job. The task's node answers with a
-    /// `documents::attach::ExecStarted`; then both sides send parts: see `gossip::parts`.
-    Exec {
-        job: JobName,
-        index: u32,
-        command: Vec<String>,
-        /// Added to the task's environment.
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        env: BTreeMap<String, String>,
-        /// `USER[:GROUP]`. None: the task's user.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        user: Option<String>,
-        /// None: the task's working directory.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        workdir: Option<String>,
-        /// Use a terminal of this size instead of three pipes.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        terminal: Option<TerminalSize>,
-    },
-    /// Opens a connection to a port of a running task, by name or number: a `documents::attach::PortForwarded`,
-    /// then parts.
-    Forward {
-        job: JobName,
-        index: u32,
-        port: String,
-        /// Only find out whether the user may, and whether the task and its port exist.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        check: bool,
-    },
-    /// Copies a file or directory of a task as a tar archive: a `documents::attach::CopyStarted`, then parts. The source is
-    /// the running container. If none runs, or with `previous`, it is the files that the last one left; then `over` is true.
-    CopyOut {
-        job: JobName,
-        index: u32,
-        path: String,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        previous: bool,
-    },
-    /// Copies an archive into a task: its only entry to `path` (or below it, if that is a directory), or with `all`
-    /// everything below the directory `path`. A `documents::attach::CopyStarted`, then parts.
-    CopyIn {
-        job: JobName,
-        index: u32,
-        path: String,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        all: bool,
-    },
-}
-
-impl AttachCall {
-    /// The task into which it opens a stream: its job and index.
-    pub fn task(&self) -> (&JobName, u32) {
-        match self {
-            AttachCall::Exec { job, index, .. }
-            | AttachCall::Forward { job, index, .. }
-            | AttachCall::CopyOut { job, index, .. }
-            | AttachCall::CopyIn { job, index, .. } => (job, *index),
-        }
-    }
-}
-
-/// The size of a terminal, in characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TerminalSize {
-    pub rows: u16,
-    pub columns: u16,
 }
 
 /// A secret. Its debug output hides the value, since that gets into logs.

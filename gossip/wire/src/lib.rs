@@ -2,6 +2,9 @@
 //! (`gossip::frame`). Readers ignore unknown fields, and documents are forwarded unchanged. `PROTOCOL` names the
 //! encoding and its version.
 
+pub mod access;
+mod attach;
+pub mod audit;
 mod bounds;
 mod client;
 pub mod diagnosis;
@@ -22,10 +25,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::{
+    attach::{AttachCall, TerminalSize},
     bounds::TooLong,
     client::{
-        AttachCall, Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request,
-        RunJob, Secret, TerminalSize,
+        Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request, RunJob,
+        Secret,
     },
     keys::{AuthorityKey, BadPublicKey, PublicKey, hex, unhex},
     session::{

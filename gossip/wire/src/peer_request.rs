@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use super::{
     Request,
+    audit::{AuditEntry, AuditFilter, Positions},
     diagnosis::{NodeDiagnosis, Orphan},
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
@@ -101,6 +102,15 @@ pub enum PeerRequest {
     /// Stop orphaned containers on the node's host. Answered by `Orphans`.
     EndOrphans,
     Image(ImageRequest),
+    /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
+    StoreAudit {
+        entries: Vec<AuditEntry>,
+    },
+    /// The entries of the audit log that the node has after these positions. Answered by `Audit`.
+    Audit {
+        filter: AuditFilter,
+        after: Positions,
+    },
 }
 
 fn is_first_level(level: &u32) -> bool {
@@ -164,6 +174,15 @@ pub enum PeerResponse {
     /// The orphaned containers that it has stopped.
     Orphans(Vec<Orphan>),
     Image(ImageResponse),
+    /// How much of the audit log it has on its disk.
+    AuditStored {
+        positions: Positions,
+    },
+    /// `positions`: how far it has looked.
+    Audit {
+        entries: Vec<AuditEntry>,
+        positions: Positions,
+    },
     /// The request failed or was refused.
     Refused(Refusal),
 }

@@ -5,7 +5,6 @@
 
 use alloc::{
     collections::BTreeSet,
-    format,
     string::{String, ToString},
     vec::Vec,
 };
@@ -15,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Access, Answer, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
+    removal::REMOVAL_LEVEL,
     roster::NewNode,
 };
 use crate::{ids::Principal, job::name};
@@ -197,6 +197,9 @@ impl Ledger {
         self.usable_token(at, token_hash, &who, false)?;
         let (admitted, mut changed) = self.add_member(at, new)?;
         changed |= self.count_use(token_hash, who);
+        if let Some(member) = self.roster.get_mut(&new.node).filter(|_| self.level >= REMOVAL_LEVEL) {
+            member.token.get_or_insert_with(|| token_hash.into());
+        }
         Ok(Answer::Done {
             job: None,
             access: Some(Access::Node { admitted, promise: self.activation }),
@@ -270,7 +273,16 @@ impl Ledger {
             }
         }
         if token.used_by.contains(who) {
-            return Ok(token);
+            if !login || self.level < REMOVAL_LEVEL {
+                return Ok(token);
+            }
+            // A login is repeated when its answer was lost. That must not undo `user rm --login`, nor renew a certificate for ever.
+            if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
+                return Err(denied(format_args!("the login with this token was ended"), again));
+            }
+            if at.ms < token.expires_ms {
+                return Ok(token);
+            }
         }
         if token.expires_ms <= at.ms {
             let ago = Ago((at.ms - token.expires_ms) / 1000);
@@ -315,81 +327,6 @@ impl Ledger {
         record.is_some_and(|record| {
             record.logins.is_empty() || record.logins.iter().any(|login| login.key == key)
         })
-    }
-
-    /// Ends a login, which is named by the beginning of its key's hash. Not the last one: without any, all keys would be accepted.
-    fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Refusal> {
-        let who = &principal.0;
-        let logins = self.principals.get_mut(principal).map(|record| &mut record.logins);
-        let Some(logins) = logins else {
-            let message = format_args!("this cell knows no user `{}`", who.escape_debug());
-            return Err(Refusal::new("not_found", message, Some("`covey user ls` lists all")));
-        };
-        let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
-        match (named.next(), named.next()) {
-            (Some(at), None) if logins.len() > 1 => {
-                logins.remove(at);
-                Ok(CHANGED)
-            }
-            (Some(_), None) => {
-                let hint = format!("`covey user rm {who}` ends the access of the user");
-                Err(Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint))
-            }
-            (found, _) => {
-                let number = if found.is_some() { "several logins begin" } else { "no login begins" };
-                let message = format_args!("{number} with `{}`", id.escape_debug());
-                Err(Refusal::new("not_found", message, Some("`covey user ls` lists them")))
-            }
-        }
-    }
-
-    /// Ends a user's access, or only one login. The record of the jobs' owner goes, too: its name stays taken as long as there are
-    /// jobs.
-    pub(super) fn remove_user(
-        &mut self,
-        principal: &Principal,
-        login: Option<&str>,
-    ) -> Result<Answer, Refusal> {
-        if let Some(id) = login {
-            return self.remove_login(principal, id);
-        }
-        if self.principals.remove(principal).is_none() {
-            let message = format_args!("this cell knows no user `{}`", principal.0.escape_debug());
-            return Err(Refusal::new("not_found", message, Some("`covey user ls` lists all")));
-        }
-        if self.has_live_jobs(&principal.0) {
-            self.removed_users.insert(principal.clone());
-        }
-        // Else whoever has one could log in again.
-        self.tokens.retain(|_, token| token.name.as_ref() != Some(&principal.0));
-        Ok(CHANGED)
-    }
-
-    /// Whoever gets the name of a removed user would get his jobs.
-    fn check_removed(&mut self, name: &str) -> Result<(), Refusal> {
-        let principal = Principal(name.into());
-        if !self.removed_users.contains(&principal) {
-            return Ok(());
-        }
-        if self.has_live_jobs(name) {
-            let message =
-                format_args!("the user `{name}` was removed, and his jobs still run: the name is taken");
-            let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
-            return Err(Refusal::conflict(message, &hint));
-        }
-        self.removed_users.remove(&principal);
-        Ok(())
-    }
-
-    pub(super) fn remove_token(&mut self, hash: &str) -> Result<Answer, Refusal> {
-        match self.tokens.remove(hash) {
-            Some(_) => Ok(CHANGED),
-            None => Err(Refusal::new(
-                "not_found",
-                "there is no such token",
-                Some("`covey token ls` lists all; expired ones are deleted"),
-            )),
-        }
     }
 }
 

@@ -3,7 +3,11 @@
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use super::{
-    Answer, Cell, Command, Completion, Entry, Ledger, Refusal, access::NewToken, roster::NewNode, several,
+    Answer, Cell, Command, Completion, Entry, Ledger, Refusal,
+    access::NewToken,
+    roster::NewNode,
+    several,
+    summary::{SHRINK_INTERVAL_MS, SUMMARY_LEVEL},
 };
 use crate::ids::{Activation, CellId, JobKey, NodeId, Principal, Uid};
 
@@ -63,11 +67,19 @@ impl Ledger {
         if self.level < QUOTA_LEVEL {
             return self.execute(&at, &entry.command);
         }
+        let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
         self.clock_ms = self.clock_ms.max(entry.at_ms);
-        match growing_jobs(&entry.command) {
-            jobs if jobs.is_empty() => self.execute(&at, &entry.command),
-            jobs => self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command)),
+        let jobs = growing_jobs(&entry.command);
+        let answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
+        if self.level >= SUMMARY_LEVEL {
+            // The jobs of one entry have one owner.
+            match jobs.first() {
+                _ if is_due => self.shrink_all(),
+                Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
+                _ => {}
+            }
         }
+        answer
     }
 
     fn execute(&mut self, at: &Context<'_>, command: &Command) -> Result<Answer, Refusal> {
@@ -92,6 +104,7 @@ impl Ledger {
             Command::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
+            Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),
             Command::RemoveUser { principal, login } => self.remove_user(principal, login.as_deref()),
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
@@ -127,7 +140,7 @@ impl Ledger {
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
-            Command::Complete { done } => Ok(self.complete(done)),
+            Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }
 
@@ -157,13 +170,19 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    fn complete(&mut self, done: &[Completion]) -> Answer {
+    fn complete(&mut self, at: &Context<'_>, done: &[Completion]) -> Answer {
         let mut by_uid: BTreeMap<Uid, _> = self.jobs.values_mut().map(|job| (job.uid, job)).collect();
         let mut changed = false;
         for done in done {
             // An unknown uid belongs to a deleted job, or to one whose name is used by a later job (PROTOCOL 1).
-            if let Some(job) = by_uid.get_mut(&done.uid) {
-                changed |= Arc::make_mut(job).complete(done);
+            if let Some(job) = by_uid.get_mut(&done.uid).map(|job| Arc::make_mut(job))
+                && job.complete(done)
+            {
+                changed = true;
+                if at.level >= SUMMARY_LEVEL && job.finished.len() >= job.count() as usize {
+                    // From then on its age counts.
+                    job.changed_ms = at.ms;
+                }
             }
         }
         if changed { CHANGED } else { UNCHANGED }

@@ -133,6 +133,7 @@ impl Ledger {
             let hint = "`covey run FILE` starts it again";
             return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
         }
+        record.check_complete(key)?;
         if let Some(index) = index {
             record.has(key, index)?;
         }
@@ -175,6 +176,7 @@ impl Ledger {
             let hint = "`covey run FILE --count N` starts it again";
             return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
         }
+        record.check_complete(key)?;
         if record.count() == count {
             return Ok(record.answer(false));
         }
@@ -272,6 +274,7 @@ impl JobRecord {
             created_ms: at.ms,
             changed_ms: at.ms,
             service_address,
+            summary: None,
             unknown_fields: UnknownFields::new(),
         };
         record.change(at, document, images);

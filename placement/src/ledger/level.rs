@@ -46,6 +46,7 @@ impl Command {
         match self {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
+            Command::SetBounds { .. } => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,
             Command::Submit { again: true, .. } | Command::Submit { force: true, .. } => 2,

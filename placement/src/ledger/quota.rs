@@ -28,9 +28,6 @@ use crate::{
 const MAX_QUOTAS: usize = 10_000;
 /// Most resources that a quota names.
 const MAX_RESOURCES: usize = 16;
-/// Most jobs of an owner that have not ended, and most tasks of them.
-const MAX_JOBS: usize = 1_000;
-const MAX_TASKS: u64 = 200_000;
 
 /// What the tasks of an owner in a band may ask for. What it does not name is unbounded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,9 +105,7 @@ impl JobRecord {
 impl Ledger {
     /// The jobs of an owner that have not ended.
     fn live_jobs<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a JobRecord> {
-        let first = JobKey { owner: owner.into(), name: String::new() };
-        let jobs = self.jobs.range(first..).take_while(move |(key, _)| key.owner == owner);
-        jobs.map(|(_, record)| &**record).filter(|record| !record.is_ended())
+        self.jobs_of(owner).map(|(_, record)| &**record).filter(|record| !record.is_ended())
     }
 
     pub(super) fn has_live_jobs(&self, owner: &str) -> bool {
@@ -133,21 +128,17 @@ impl Ledger {
         change: impl FnOnce(&mut Ledger) -> Result<Answer, Refusal>,
     ) -> Result<Answer, Refusal> {
         let owners: BTreeSet<&String> = jobs.iter().map(|job| &job.owner).collect();
-        let sizes = |ledger: &Ledger, owner: &String| {
-            let counts = ledger.live_jobs(owner).map(|job| u64::from(job.count()));
-            counts.fold((0, 0), |(jobs, tasks), count| (jobs + 1, tasks + count))
-        };
         let demand = |ledger: &Ledger, owner: &String| match ledger.quotas.contains_key(owner) {
             true => ledger.demand(owner),
             false => BTreeMap::new(),
         };
         let before: Vec<_> =
-            owners.into_iter().map(|owner| (owner, sizes(self, owner), demand(self, owner))).collect();
+            owners.into_iter().map(|owner| (owner, self.share_of(owner), demand(self, owner))).collect();
         let records: Vec<_> = jobs.iter().map(|job| (*job, self.jobs.get(*job).cloned())).collect();
         let answer = change(self)?;
         for (owner, was, asked) in before {
-            let now = sizes(self, owner);
-            let checked = check_sizes(owner, was, now)
+            let checked = self
+                .check_bounds(owner, was)
                 .and_then(|()| self.check_quota(owner, &asked, &demand(self, owner)));
             if let Err(refusal) = checked {
                 for (job, record) in records {
@@ -285,19 +276,4 @@ impl Ledger {
         }
         sum
     }
-}
-
-/// Each owner has a share of the ledger, which every node has in memory.
-fn check_sizes(owner: &str, was: (usize, u64), now: (usize, u64)) -> Result<(), Refusal> {
-    let (jobs, tasks) = now;
-    if jobs > was.0 && jobs > MAX_JOBS {
-        let message = format_args!("`{owner}` has {MAX_JOBS} jobs, which is the maximum");
-        return Err(Refusal::new("over_quota", message, Some("`covey stop JOB` ends one")));
-    }
-    if tasks > was.1 && tasks > MAX_TASKS {
-        let message =
-            format_args!("the jobs of `{owner}` would have {tasks} tasks; the maximum is {MAX_TASKS}");
-        return Err(Refusal::new("over_quota", message, Some("`covey scale` gives some back")));
-    }
-    Ok(())
 }

@@ -12,7 +12,7 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Completion, Ledger, Origin, UnknownFields, Update, is_zero_u64};
+use super::{Completion, Ledger, Origin, Summary, UnknownFields, Update, is_zero_u64};
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{DocumentError, Job, document::MAX_COUNT},
@@ -52,6 +52,9 @@ pub struct JobRecord {
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_address: Option<u16>,
+    /// The job has ended, and only this is kept of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<Summary>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -98,6 +101,9 @@ impl JobRecord {
 
     /// Whether it is a batch job and every index has succeeded or failed.
     pub fn is_finished(&self) -> bool {
+        if let Some(Summary { count, succeeded, failed, .. }) = self.summary {
+            return count > 0 && succeeded.saturating_add(failed) == count;
+        }
         let count = self.count();
         self.is_batch() && count > 0 && self.finished.range(..count).count() == count as usize
     }
@@ -128,6 +134,24 @@ impl JobRecord {
     /// Whether an index has succeeded, which is final (PROTOCOL 24).
     pub fn has_succeeded(&self, index: u32) -> bool {
         self.finished.get(&index).is_some_and(|done| done.success)
+    }
+
+    /// Whether every index has succeeded.
+    pub fn all_succeeded(&self) -> bool {
+        match &self.summary {
+            Some(summary) => summary.succeeded == summary.count,
+            None => (0..self.count()).all(|index| self.has_succeeded(index)),
+        }
+    }
+
+    /// The count for people: of a summary, the one that the job had.
+    pub fn last_count(&self) -> u32 {
+        self.summary.as_ref().map_or_else(|| self.count(), |summary| summary.count)
+    }
+
+    /// The lowest index that failed and has no retries left.
+    pub fn first_failure(&self) -> Option<&Completion> {
+        self.finished.range(..self.last_count()).map(|(_, done)| done).find(|done| !done.success)
     }
 
     /// Records the completion of an index. Only the first one counts. Returns false if nothing changed.

@@ -47,6 +47,13 @@ impl Ledger {
                             self.authorize_document(principal, &new.job.owner, &new.document)
                         })
                     }
+                    // More tasks need what a new job needs: the quota or the right may have been taken away.
+                    Command::Scale { job, count, .. } => match self.jobs.get(job) {
+                        Some(record) if *count > record.count() => {
+                            self.authorize_document(principal, &job.owner, &record.document)
+                        }
+                        _ => Ok(()),
+                    },
                     _ => Ok(()),
                 }
             }
@@ -128,6 +135,7 @@ fn may(
         | Command::Set { .. }
         | Command::SetQuota { .. }
         | Command::RemoveQuota { .. }
+        | Command::SetBounds { .. }
         | Command::RemoveUser { .. }
         | Command::RemoveToken { .. }
         | Command::RaiseLevel { .. }

@@ -13,8 +13,9 @@ use serde_json::Value;
 use super::{
     Answer, JobRecord, Ledger, Refusal, Submission, UpdateState,
     apply::{CHANGED, Context, UNCHANGED},
+    summary::SUMMARY_LEVEL,
 };
-use crate::{ids::JobKey, job::document::is_equivalent};
+use crate::ids::JobKey;
 
 impl Ledger {
     pub(super) fn submit_all(
@@ -34,9 +35,9 @@ impl Ledger {
             // A migration that has succeeded does not run twice because the jobs beside it change.
             let done = self.jobs.get(job).is_some_and(|record| {
                 record.is_finished()
-                    && record.failed().is_empty()
-                    && record.images == *images
-                    && is_equivalent(&record.document, document)
+                    && record.all_succeeded()
+                    && record.is_made_of(document, images)
+                    && (self.level >= SUMMARY_LEVEL || record.images == *images)
             });
             if done {
                 continue;

@@ -121,7 +121,7 @@ fn is_ready(cell: Cell<'_>, waiting: &JobKey, name: &str) -> bool {
     let Some(other) = cell.intent.jobs.get(&key) else { return false };
     let Ok(job) = &other.job else { return false };
     if job.kind == Kind::Batch {
-        return (0..job.count).all(|index| other.record.has_succeeded(index));
+        return other.record.all_succeeded();
     }
     let is_empty = other.indexes().next().is_none();
     let settled =

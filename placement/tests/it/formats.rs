@@ -19,7 +19,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 /// Compares with the golden file and parses it again.
-fn frozen<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name: &str, value: &T) -> Value {
+pub(crate) fn frozen<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(
+    name: &str,
+    value: &T,
+) -> Value {
     let text = serde_json::to_string_pretty(value).unwrap() + "\n";
     golden::whole(&format!("tests/golden/{name}.json"), &text);
     assert_eq!(&serde_json::from_str::<T>(&text).unwrap(), value, "{name} is read back");

@@ -12,6 +12,7 @@ mod ledger;
 mod ledger_bounds;
 mod ledger_properties;
 mod node_avoidance;
+mod owners;
 mod plan;
 mod plan_copies;
 mod plan_properties;

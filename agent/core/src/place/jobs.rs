@@ -65,7 +65,7 @@ impl Active {
             band: job.map_or(Band::Batch, |j| j.band),
             priority: job.map_or(0, |j| j.priority),
             kind: job.map_or(Kind::Service, |j| j.kind),
-            count: wanted.record.count(),
+            count: wanted.record.last_count(),
             running: own().filter(|r| r.state == State::Running).count() as u32,
             pending: own().filter(waits).filter(desired).count() as u32,
             state,
@@ -77,15 +77,13 @@ impl Active {
 
     fn job_state(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> (JobState, Option<String>) {
         let record = &wanted.record;
-        let Ok(job) = &wanted.job else {
-            let why = wanted.job.as_ref().err().cloned();
-            return (if record.stopped { JobState::Stopped } else { JobState::Blocked }, why);
-        };
+        if let Err(why) = &wanted.job {
+            return (if record.stopped { JobState::Stopped } else { JobState::Blocked }, Some(why.clone()));
+        }
         if record.is_finished() {
-            let failed = record.finished.range(..job.count).find(|(_, done)| !done.success);
-            return match failed {
+            return match record.first_failure() {
                 None => (JobState::Succeeded, None),
-                Some((index, done)) => (JobState::Failed, Some(format!("index {index}: {}", done.exit))),
+                Some(done) => (JobState::Failed, Some(format!("index {}: {}", done.index, done.exit))),
             };
         }
         if record.stopped {

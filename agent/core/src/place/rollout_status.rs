@@ -39,11 +39,10 @@ impl Active {
         };
         let record = &wanted.record;
         if job.kind == Kind::Batch {
-            let failed = record.finished.range(..job.count).find(|(_, done)| !done.success);
-            if let Some((index, done)) = failed {
-                return RolloutStatus::Failed(format!("index {index}: {}", done.exit));
+            if let Some(done) = record.first_failure() {
+                return RolloutStatus::Failed(format!("index {}: {}", done.index, done.exit));
             }
-            if (0..job.count).all(|i| record.has_succeeded(i)) {
+            if record.all_succeeded() {
                 return RolloutStatus::Complete;
             }
         }

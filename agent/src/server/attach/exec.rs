@@ -94,7 +94,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         }),
     };
     let (terminal, signals) = match (connected, end.signals()) {
-        (Ok(terminal), Ok(signals)) => (terminal, signals),
+        (Ok(terminal), Ok(signals)) => (terminal, HangUp(signals)),
         (Err(error), _) | (_, Err(error)) => {
             let message = format!("the command's streams cannot be read: {error}");
             let _ = out.part(&Part::Failed(Refusal { code: "failed".into(), message, hint: None })).await;
@@ -115,12 +115,21 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
     };
     let other = |part: Part| match (part, &terminal) {
         (Part::Resize(to), Some(terminal)) => terminal.resize(size(to)),
-        (Part::Signal(number), _) => signals.send(number.into()),
+        (Part::Signal(number), _) => signals.0.send(number.into()),
         _ => {}
     };
     tokio::select! {
         _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
-        () = inlet.hear(read, other) => signals.hang_up(),
+        () = inlet.hear(read, other) => {}
+    }
+}
+
+/// Ends the command when it is dropped: the client has disconnected, or has lost its access.
+struct HangUp(exec::Signals);
+
+impl Drop for HangUp {
+    fn drop(&mut self) {
+        self.0.hang_up();
     }
 }
 

@@ -62,6 +62,7 @@ struct ConfigFile {
     advertise: Option<String>,
     join: Option<JoinAddresses>,
     token: Option<String>,
+    audit: Option<String>,
     subnet: Option<String>,
     service_range: Option<String>,
     #[serde(default)]
@@ -198,6 +199,7 @@ pub(super) fn config(
         private_network: file.private_network,
         service_range: service_range.transpose()?,
         exe,
+        audit: args.audit.or(file.audit.map(|text| text.parse()).transpose().map_err(value)?),
         dev: false,
     };
     // The cell of an existing data directory is kept. The token in a unit file may have expired by then.

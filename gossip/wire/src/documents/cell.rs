@@ -2,7 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{ids::CellId, job::Band, ledger::Role, resources::Resources};
+use placement::{
+    ids::CellId,
+    job::Band,
+    ledger::{Role, Share},
+    resources::Resources,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -90,6 +95,18 @@ pub struct Quotas {
     pub capacity: Resources,
     /// What the quotas of production and monitoring promise together.
     pub promised: Resources,
+    /// Of each owner who has jobs, or bounds of his own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bounds: Vec<Bounds>,
+}
+
+/// An item of `covey quota bounds`: how much of the ledger an owner may have, and has.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Bounds {
+    pub owner: String,
+    pub limits: Share,
+    pub used: Share,
 }
 
 /// What the tasks of an owner in a band may ask for together.
@@ -127,10 +144,13 @@ pub struct KnownToken {
     pub name: Option<String>,
     pub uses: u32,
     pub used: usize,
-    /// RFC 3339.
+    /// RFC 3339. Empty: it has ended, and is listed for its nodes.
     pub expires: String,
     /// Who created it.
     pub by: Option<String>,
+    /// The members that joined with it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
 }
 
 /// `covey user rm` and `covey token rm`.
@@ -139,4 +159,7 @@ pub struct KnownToken {
 pub struct Removed {
     pub name: String,
     pub changed: bool,
+    /// The members that joined with the token. The node that was asked is the last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
 }

@@ -55,7 +55,12 @@ fn compare(path: &mut String, old: &Value, new: &Value, found: &mut Vec<String>)
 fn shown(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
-        other => other.to_string(),
+        other => {
+            // Overrides have variables, too.
+            let mut other = other.clone();
+            super::hide_env(&mut other);
+            other.to_string()
+        }
     };
     truncate(text, MAX_VALUE_BYTES)
 }
@@ -72,5 +77,7 @@ mod tests {
         let text = "count removed, task.env.PASSWORD, task.image a:1 → a:2, task.ports [\"http\"] → [\"http\",\"pg\"]";
         assert_eq!(difference(&old, &new), text);
         assert_eq!(difference(&old, &old), "");
+        let overridden = json!({"override": [{"env": {"A": "s3cret"}}]});
+        assert!(!difference(&json!({}), &overridden).contains("s3cret"));
     }
 }

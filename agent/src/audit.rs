@@ -1,0 +1,170 @@
+//! The audit log. The node that a client asks writes the entry, and copies it to the keepers: the three oldest members that are
+//! alive. Entries are deleted only by age, so nobody can push them out. `recorder` bounds what a user can add, `file` stores the
+//! entries, `replicate` copies them, and `sink` sends them to stdout or syslog.
+
+mod file;
+mod recorder;
+mod replicate;
+mod sink;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc::SyncSender},
+    time::Duration,
+};
+
+use host::clock;
+use placement::{ids::NodeId, ledger::Refusal};
+use tokio::{
+    sync::{Notify, watch},
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
+use wire::audit::{AuditEntry, AuditFilter, Positions};
+
+pub use self::sink::AuditSink;
+use self::{file::AuditFile, recorder::Recorder};
+pub(crate) use self::{
+    file::newest,
+    recorder::Report,
+    replicate::{keepers, replicate},
+};
+use crate::journal::Journal;
+
+/// How long entries are kept.
+const RETENTION_MINUTES: u64 = 90 * 24 * 60;
+/// How often the entries grow older, and the last counts of repeated requests are written.
+const AGE_INTERVAL_MINUTES: u64 = 10;
+/// Pause after a write, so that many requests share the next one; and after a write that has failed.
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A handle to this node's part of the audit log; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Audit(Arc<Shared>);
+
+struct Shared {
+    path: PathBuf,
+    recorder: Mutex<Recorder>,
+    /// None until it is needed, and after an error: redb must then open the file again.
+    file: Mutex<Option<AuditFile>>,
+    sink: Option<SyncSender<AuditEntry>>,
+    recorded: Notify,
+    /// Changes when entries of this node were written.
+    written: watch::Sender<()>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Audit {
+    pub(crate) fn new(path: PathBuf, node: NodeId, name: &str, sink: Option<AuditSink>) -> Audit {
+        Audit(Arc::new(Shared {
+            path,
+            recorder: Mutex::new(Recorder::new(node, name)),
+            file: Mutex::default(),
+            sink: sink.map(sink::start),
+            recorded: Notify::new(),
+            written: watch::Sender::new(()),
+        }))
+    }
+
+    /// Checks that a change by this user can be recorded.
+    pub(crate) fn admits(&self, user: &str) -> Result<(), Refusal> {
+        locked(&self.0.recorder).admits(user, clock::now())
+    }
+
+    /// Adds an entry. Does not wait for the disk.
+    pub(crate) fn record(&self, report: Report) {
+        locked(&self.0.recorder).record(report, clock::now());
+        self.0.recorded.notify_one();
+    }
+
+    /// The newest entries after these positions, and the positions of all that this node has. A first read has exact counts.
+    pub(crate) async fn read(
+        &self,
+        filter: AuditFilter,
+        after: Positions,
+    ) -> Result<(Vec<AuditEntry>, Positions), Refusal> {
+        if after.is_empty() {
+            locked(&self.0.recorder).report_counts();
+        }
+        // On a full disk the earlier entries can still be read. `keep` reports the error.
+        let _ = self.flush().await;
+        self.with_file(move |file| Ok((file.search(&filter, &after)?, file.positions()?))).await
+    }
+
+    /// Stores copies. Returns the positions of all that this node has.
+    pub(crate) async fn store(&self, entries: Vec<AuditEntry>) -> Result<Positions, Refusal> {
+        self.with_file(move |file| file.insert(&entries).and_then(|()| file.positions())).await
+    }
+
+    /// Writes what was recorded.
+    async fn flush(&self) -> Result<(), Refusal> {
+        if locked(&self.0.recorder).unwritten.is_empty() {
+            return Ok(());
+        }
+        let shared = self.0.clone();
+        self.with_file(move |file| {
+            let mut entries = locked(&shared.recorder).unwritten.clone();
+            file.append(&mut entries)?;
+            locked(&shared.recorder).unwritten.drain(..entries.len());
+            shared.written.send_replace(());
+            if let Some(sink) = &shared.sink
+                && entries.into_iter().any(|entry| sink.try_send(entry).is_err())
+            {
+                tracing::warn!(
+                    "the stream of the audit log is not read; `covey audit` has the entries that it lacks"
+                );
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn with_file<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&AuditFile) -> Result<T, redb::Error> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let shared = self.0.clone();
+        let done = spawn_blocking(move || {
+            let mut open = locked(&shared.file);
+            let file = open.take().map_or_else(|| AuditFile::open(&shared.path), Ok)?;
+            work(&file).inspect(|_| *open = Some(file))
+        });
+        done.await.unwrap_or_else(|error| Err(redb::Error::Io(error.into()))).map_err(|error| {
+            let message = format!("cannot use the audit log {}: {error}", self.0.path.display());
+            Refusal::new(
+                "failed",
+                message,
+                Some("make room on its disk; if the file is damaged, move it away"),
+            )
+        })
+    }
+
+    /// Writes entries, and deletes old ones. Runs as long as the agent.
+    pub(crate) async fn keep(self, journal: Journal) {
+        let interval = Duration::from_secs(60 * AGE_INTERVAL_MINUTES);
+        let (mut aged, mut has_failed) = (Instant::now(), false);
+        loop {
+            if !has_failed {
+                let _ = timeout(interval.saturating_sub(aged.elapsed()), self.0.recorded.notified()).await;
+            }
+            let mut done = Ok(());
+            if aged.elapsed() >= interval {
+                aged = Instant::now();
+                locked(&self.0.recorder).report_counts();
+                done = self.with_file(|file| file.age(AGE_INTERVAL_MINUTES)).await;
+            }
+            let done = done.and(self.flush().await);
+            if let (Err(error), false) = (&done, has_failed) {
+                journal.warn(error.to_string());
+            }
+            has_failed = done.is_err();
+            sleep(if has_failed { RETRY_INTERVAL } else { WRITE_INTERVAL }).await;
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! `audit.redb`: the entries that this node has written, and its copies of others'. Each node's entries are a sequence that only grows
+//! at its end, so one number says how much of it a node has.
+
+use std::{cmp::Reverse, ops::Bound, path::Path};
+
+use host::{clock::rfc3339, private_files};
+use placement::ids::NodeId;
+use redb::{Database, Error, ReadableDatabase, ReadableTable, TableDefinition};
+use wire::audit::{AuditEntry, AuditFilter, MAX_ENTRIES, Positions};
+
+use super::RETENTION_MINUTES;
+
+/// Node and `seq` → the value of `AGE` when it was stored, and its JSON.
+const ENTRIES: TableDefinition<(u64, u64), (u64, &[u8])> = TableDefinition::new("entries");
+/// Node → its last `seq`. It stays when entries are deleted, so they are not copied here again.
+const POSITIONS: TableDefinition<u64, u64> = TableDefinition::new("positions");
+/// Minutes that were seen to pass. The wall clock deletes nothing: it may jump.
+const AGE: TableDefinition<(), u64> = TableDefinition::new("age");
+const CACHE_BYTES: usize = 256 << 10;
+/// The last time that RFC 3339 can express.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+
+pub(super) struct AuditFile(Database);
+
+/// The keys of a node's entries after a position.
+fn keys(node: NodeId, after: &Positions) -> impl std::ops::RangeBounds<(u64, u64)> + use<> {
+    (Bound::Excluded((node.0, after.get(&node).copied().unwrap_or(0))), Bound::Included((node.0, u64::MAX)))
+}
+
+fn parse(json: &[u8]) -> Result<AuditEntry, Error> {
+    serde_json::from_slice(json).map_err(|error| Error::Io(error.into()))
+}
+
+/// Keeps the newest entries, oldest first, each once and with its highest count.
+pub(crate) fn newest(entries: &mut Vec<AuditEntry>, limit: u32) {
+    entries.sort_by_key(|entry| (entry.node_id, entry.id, Reverse(entry.count)));
+    entries.dedup_by_key(|entry| (entry.node_id, entry.id));
+    entries.sort_by(|a, b| a.time.cmp(&b.time));
+    entries.drain(..entries.len().saturating_sub(limit.min(MAX_ENTRIES) as usize));
+}
+
+impl AuditFile {
+    pub(super) fn open(path: &Path) -> Result<AuditFile, Error> {
+        let file =
+            AuditFile(private_files::open_database(Database::builder().set_cache_size(CACHE_BYTES), path)?);
+        if file.positions().is_err() {
+            // Creates the tables.
+            file.age(0)?;
+        }
+        Ok(file)
+    }
+
+    pub(super) fn positions(&self) -> Result<Positions, Error> {
+        let table = self.0.begin_read()?.open_table(POSITIONS)?;
+        let rows = table.iter()?.map(|row| row.map(|(node, seq)| (NodeId(node.value()), seq.value())));
+        Ok(rows.collect::<Result<_, _>>()?)
+    }
+
+    /// Gives new entries their `seq`, and stores them.
+    pub(super) fn append(&self, entries: &mut [AuditEntry]) -> Result<(), Error> {
+        let mut positions = self.positions()?;
+        for entry in entries.iter_mut() {
+            let last = positions.entry(entry.node_id).or_default();
+            *last = last.saturating_add(1).max(entry.id);
+            entry.seq = *last;
+        }
+        self.insert(entries)
+    }
+
+    /// Stores the entries that continue their node's sequence. None is ever replaced.
+    pub(super) fn insert(&self, entries: &[AuditEntry]) -> Result<(), Error> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let write = self.0.begin_write()?;
+        {
+            let age = write.open_table(AGE)?.get(())?.map_or(0, |age| age.value());
+            let (mut table, mut positions) = (write.open_table(ENTRIES)?, write.open_table(POSITIONS)?);
+            for entry in entries {
+                if positions.get(entry.node_id.0)?.is_none_or(|last| last.value() < entry.seq) {
+                    let json = serde_json::to_vec(entry).map_err(|error| Error::Io(error.into()))?;
+                    table.insert((entry.node_id.0, entry.seq), (age, json.as_slice()))?;
+                    positions.insert(entry.node_id.0, entry.seq)?;
+                }
+            }
+        }
+        Ok(write.commit()?)
+    }
+
+    /// The next entries for a node that has these positions, without those before `since_ms`.
+    pub(super) fn following(
+        &self,
+        after: &Positions,
+        since_ms: u64,
+        most: usize,
+    ) -> Result<Vec<AuditEntry>, Error> {
+        let table = self.0.begin_read()?.open_table(ENTRIES)?;
+        let (since, mut found) = (rfc3339(since_ms), Vec::new());
+        for node in self.positions()?.into_keys() {
+            for row in table.range(keys(node, after))? {
+                found.extend(Some(parse(row?.1.value().1)?).filter(|entry| entry.time >= since));
+                if found.len() >= most {
+                    return Ok(found);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The newest entries after these positions that pass the filter.
+    pub(super) fn search(&self, filter: &AuditFilter, after: &Positions) -> Result<Vec<AuditEntry>, Error> {
+        let table = self.0.begin_read()?.open_table(ENTRIES)?;
+        let time = |ms: Option<u64>, or: u64| rfc3339(ms.unwrap_or(or).min(MAX_TIME_MS));
+        let times = time(filter.since_ms, 0)..=time(filter.until_ms, MAX_TIME_MS);
+        let mut found = Vec::new();
+        for node in self.positions()?.into_keys() {
+            // Later counts of earlier entries do not count for the limit: they are written out of order.
+            let mut left = filter.limit.min(MAX_ENTRIES);
+            for row in table.range(keys(node, after))?.rev() {
+                let entry = parse(row?.1.value().1)?;
+                if left == 0 {
+                    break;
+                }
+                if times.contains(&entry.time) && filter.user.as_ref().is_none_or(|user| *user == entry.user)
+                {
+                    left -= u32::from(entry.count == 1);
+                    found.push(entry);
+                }
+            }
+            newest(&mut found, filter.limit);
+        }
+        Ok(found)
+    }
+
+    /// Lets this time pass, and deletes the entries that are old enough then.
+    pub(super) fn age(&self, minutes: u64) -> Result<(), Error> {
+        let write = self.0.begin_write()?;
+        {
+            let (mut ages, mut table) = (write.open_table(AGE)?, write.open_table(ENTRIES)?);
+            // An entry may have been stored at the end of these minutes, so they count only from the next call.
+            let age = ages.get(())?.map_or(0, |age| age.value());
+            ages.insert((), age + minutes)?;
+            let positions = write.open_table(POSITIONS)?;
+            for row in positions.iter()? {
+                let mut old = Vec::new();
+                for row in table.range(keys(NodeId(row?.0.value()), &Positions::new()))? {
+                    let (key, value) = row?;
+                    if value.value().0 + RETENTION_MINUTES > age {
+                        break;
+                    }
+                    old.push(key.value());
+                }
+                old.into_iter().try_for_each(|key| table.remove(key).map(drop))?;
+            }
+        }
+        Ok(write.commit()?)
+    }
+}

@@ -1,0 +1,165 @@
+//! Makes entries of requests, and bounds what one user can add: repeated refusals are counted, and changes beyond a daily share are
+//! not admitted. Pure.
+
+use std::collections::BTreeMap;
+
+use host::clock::rfc3339;
+use placement::{
+    ids::NodeId,
+    ledger::{ROOT, Refusal, truncate},
+    time::Now,
+};
+use wire::{
+    access::Verb,
+    audit::{AuditEntry, Outcome},
+};
+
+/// For how long repetitions are counted in one entry.
+const REPEAT_INTERVAL_MS: u64 = 3_600_000;
+/// Different refusals of a user in that time. Further ones are counted together.
+pub(super) const MAX_DIFFERENT_REFUSALS: usize = 100;
+/// Changes of a user through one node in a day.
+pub(super) const MAX_DAILY_CHANGES: u32 = 20_000;
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Entries that wait for the disk. From half of it on only root's changes are admitted.
+const MAX_UNWRITTEN: usize = 10_000;
+const MAX_ARGUMENT_BYTES: usize = 500;
+const MAX_DETAIL_BYTES: usize = 200;
+
+/// A request, and how it ended. The fields are those of [`AuditEntry`].
+#[derive(Debug, Clone)]
+pub(crate) struct Report {
+    pub(crate) user: String,
+    pub(crate) login: Option<String>,
+    pub(crate) verb: &'static str,
+    pub(crate) arguments: String,
+    pub(crate) outcome: Outcome,
+    pub(crate) detail: String,
+}
+
+/// Outcome, login, verb and arguments.
+type RepeatKey = (Outcome, Option<String>, &'static str, String);
+
+pub(super) struct Recorder {
+    node: (NodeId, String),
+    last_id: u64,
+    /// The monotonic time of the first call, and the time from then to the last one.
+    first_ms: Option<u64>,
+    elapsed_ms: u64,
+    /// By user: entries that count repetitions, each with the count that was last reported.
+    repeated: BTreeMap<String, BTreeMap<RepeatKey, (AuditEntry, u64)>>,
+    changes_today: BTreeMap<String, u32>,
+    /// Oldest first. They have no `seq` yet.
+    pub(super) unwritten: Vec<AuditEntry>,
+}
+
+impl Recorder {
+    pub(super) fn new(node: NodeId, name: &str) -> Recorder {
+        let (repeated, changes_today, unwritten) = Default::default();
+        Recorder {
+            node: (node, name.into()),
+            last_id: 0,
+            first_ms: None,
+            elapsed_ms: 0,
+            repeated,
+            changes_today,
+            unwritten,
+        }
+    }
+
+    /// Root is never refused: it must be able to repair the node, and could delete the file anyway.
+    pub(super) fn admits(&mut self, user: &str, now: Now) -> Result<(), Refusal> {
+        self.advance(now);
+        let hint = Some("try again later, or ask another node: --node HOST:PORT");
+        if user == ROOT {
+            Ok(())
+        } else if self.changes_today.get(user).is_some_and(|changes| *changes >= MAX_DAILY_CHANGES) {
+            let message = format!(
+                "`{user}` has made {MAX_DAILY_CHANGES} changes through this node in a day, the maximum"
+            );
+            Err(Refusal::new("over_quota", message, hint))
+        } else if self.unwritten.len() >= MAX_UNWRITTEN / 2 {
+            Err(Refusal::new("failed", "this node cannot write its audit log: `covey doctor` says why", hint))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn record(&mut self, report: Report, now: Now) {
+        self.advance(now);
+        let Report { user, login, verb, arguments, outcome, mut detail } = report;
+        let is_refusal = matches!(outcome, Outcome::Denied | Outcome::Refused);
+        let mut key = (outcome, login, verb, clean(arguments, MAX_ARGUMENT_BYTES));
+        let repeated = self.repeated.entry(user.clone()).or_default();
+        if is_refusal && repeated.len() >= MAX_DIFFERENT_REFUSALS && !repeated.contains_key(&key) {
+            (key, detail) = ((outcome, None, "other", "requests".into()), String::new());
+        }
+        let entry = if let Some((entry, reported)) = repeated.get_mut(&key) {
+            (entry.count, entry.time) = (entry.count + 1, rfc3339(now.wall_ms));
+            if entry.count < 10 * *reported {
+                return;
+            }
+            *reported = entry.count;
+            entry.clone()
+        } else {
+            // From the clock, so that ids are not used again after the file was lost.
+            self.last_id = (self.last_id + 1).max(now.wall_ms.saturating_mul(1000));
+            let entry = AuditEntry {
+                time: rfc3339(now.wall_ms),
+                user: user.clone(),
+                login: key.1.clone(),
+                node: self.node.1.clone(),
+                node_id: self.node.0,
+                verb: key.2.into(),
+                arguments: key.3.clone(),
+                outcome: outcome.into(),
+                detail: clean(detail, MAX_DETAIL_BYTES),
+                count: 1,
+                id: self.last_id,
+                seq: 0,
+            };
+            // `port-forward` makes a request for each connection, and a login can be repeated.
+            if is_refusal || verb == Verb::PortForward.name() || [Report::LOGIN, Report::JOIN].contains(&verb)
+            {
+                repeated.insert(key, (entry.clone(), 1));
+            }
+            *self.changes_today.entry(user).or_default() += u32::from(!is_refusal);
+            entry
+        };
+        self.unwritten.push(entry);
+        self.unwritten.truncate(MAX_UNWRITTEN);
+    }
+
+    /// Reports the entries whose count has grown.
+    pub(super) fn report_counts(&mut self) {
+        for (entry, reported) in self.repeated.values_mut().flat_map(BTreeMap::values_mut) {
+            if entry.count > *reported && self.unwritten.len() < MAX_UNWRITTEN {
+                *reported = entry.count;
+                self.unwritten.push(entry.clone());
+            }
+        }
+    }
+
+    fn advance(&mut self, now: Now) {
+        let elapsed = now.mono_ms.saturating_sub(*self.first_ms.get_or_insert(now.mono_ms));
+        if elapsed / REPEAT_INTERVAL_MS > self.elapsed_ms / REPEAT_INTERVAL_MS {
+            self.report_counts();
+            self.repeated.clear();
+        }
+        if elapsed / DAY_MS > self.elapsed_ms / DAY_MS {
+            self.changes_today.clear();
+        }
+        self.elapsed_ms = elapsed;
+    }
+}
+
+impl Report {
+    /// The verbs of clients that have a token instead of a certificate.
+    pub(crate) const LOGIN: &str = "login";
+    pub(crate) const JOIN: &str = "join";
+}
+
+/// Users choose these texts. Control characters would forge lines, and take six bytes each in JSON.
+fn clean(text: String, most: usize) -> String {
+    truncate(text, most).replace(char::is_control, " ")
+}

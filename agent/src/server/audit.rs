@@ -1,0 +1,171 @@
+//! Writes requests to the audit log, and answers `covey audit`.
+
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+
+use gossip::{tls::Verify, token::Token};
+use host::clock;
+use placement::{ids::NodeId, ledger::Refusal};
+use serde_json::json;
+use tokio::{task::JoinSet, time::sleep};
+use wire::{
+    access::{Action, Audited},
+    audit::{AuditEntry, AuditFilter, MAX_ENTRIES, Outcome, Positions},
+    documents::Coverage,
+    join::{CertificateRequest, JoinCredentials, JoinResponse},
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use super::{Client, Out, Services, Stopped, quota::short};
+use crate::{
+    api,
+    audit::{Audit, Report, keepers, newest},
+};
+
+/// How often `covey audit -f` asks the keepers.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The entry of a request that has not ended. It is written when this is dropped, so also if the client goes away.
+pub(super) struct PendingEntry<'a> {
+    audit: &'a Audit,
+    audited: Audited,
+    report: Report,
+}
+
+impl<'a> PendingEntry<'a> {
+    pub(super) fn new(audit: &'a Audit, client: &Client, action: &Action) -> Self {
+        let report = Report {
+            user: client.principal.0.clone(),
+            login: client.key.as_deref().map(short),
+            verb: action.verb.name(),
+            arguments: action.arguments.clone(),
+            outcome: Outcome::Unknown,
+            detail: String::new(),
+        };
+        PendingEntry { audit, audited: action.verb.audited(), report }
+    }
+
+    /// The client may make the request. Refuses it if it cannot be recorded.
+    pub(super) fn begin(&mut self) -> Result<(), Refusal> {
+        if self.audited != Audited::IfDenied {
+            self.audit.admits(&self.report.user)?;
+        }
+        if self.audited == Audited::AtStart {
+            self.audit.record(Report { outcome: Outcome::Allowed, ..self.report.clone() });
+            self.audited = Audited::IfDenied;
+        }
+        Ok(())
+    }
+
+    pub(super) fn end(mut self, result: &Result<(), Stopped>) {
+        match result {
+            Ok(()) => self.report.outcome = Outcome::Done,
+            Err(Stopped::Refused(refusal)) => {
+                (self.report.outcome, self.report.detail) = (outcome(refusal), refusal.message.clone())
+            }
+            Err(Stopped::Frame(_) | Stopped::NotPlacer(_)) => {}
+        }
+    }
+}
+
+impl Drop for PendingEntry<'_> {
+    fn drop(&mut self) {
+        if self.audited != Audited::IfDenied || self.report.outcome == Outcome::Denied {
+            self.audit.record(self.report.clone());
+        }
+    }
+}
+
+fn outcome(refusal: &Refusal) -> Outcome {
+    match refusal.code.as_str() {
+        "denied" => Outcome::Denied,
+        "no_quorum" => Outcome::Unknown,
+        _ => Outcome::Refused,
+    }
+}
+
+/// Records the use of a token.
+pub(crate) fn record_join(
+    audit: &Audit,
+    from: SocketAddr,
+    wanted: &CertificateRequest,
+    answer: &JoinResponse,
+) {
+    let (verb, secret, name) = match &wanted.credentials {
+        JoinCredentials::Node { secret, name, .. } => (Report::JOIN, secret, name.as_str()),
+        JoinCredentials::Principal { secret } => (Report::LOGIN, secret, ""),
+        JoinCredentials::Returning => return,
+    };
+    let (user, login, outcome, detail) = match answer {
+        JoinResponse::Principal(new) => {
+            (new.principal.0.as_str(), Some(short(&wanted.public_key.hash())), Outcome::Done, "")
+        }
+        JoinResponse::Node(_) => (name, None, Outcome::Done, ""),
+        // No certificate was issued, so the outcome is never unknown.
+        JoinResponse::Refused(refusal) if outcome(refusal) == Outcome::Denied => {
+            ("", None, Outcome::Denied, refusal.message.as_str())
+        }
+        JoinResponse::Refused(refusal) => ("", None, Outcome::Refused, refusal.message.as_str()),
+        JoinResponse::Renewed { .. } | JoinResponse::Removed { .. } => return,
+    };
+    let arguments = format!("from {} with the token {}", from.ip(), short(&Token::hash(secret)));
+    audit.record(Report { user: user.into(), login, verb, arguments, outcome, detail: detail.into() });
+}
+
+/// `covey audit`. All nodes are asked first, since the newest entries may not have been copied yet.
+pub(super) async fn show(
+    services: &Services,
+    filter: AuditFilter,
+    follow: bool,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let mut nodes: BTreeSet<NodeId> = services.cell.state().roster.keys().copied().collect();
+    let mut after = Positions::new();
+    let (mut entries, missing) = gather(services, nodes, &filter, &mut after).await;
+    if !follow {
+        return out.item(json!(api::list(clock::now().wall_ms, Coverage::without(missing), entries))).await;
+    }
+    let filter = AuditFilter { limit: MAX_ENTRIES, ..filter };
+    loop {
+        for entry in entries {
+            out.item(json!(entry)).await?;
+        }
+        sleep(FOLLOW_INTERVAL).await;
+        nodes = keepers(&services.cell).into_iter().collect();
+        (entries, _) = gather(services, nodes, &filter, &mut after).await;
+    }
+}
+
+/// The entries of these nodes and of this one, and the names of those that did not answer. Advances `after`.
+async fn gather(
+    services: &Services,
+    mut nodes: BTreeSet<NodeId>,
+    filter: &AuditFilter,
+    after: &mut Positions,
+) -> (Vec<AuditEntry>, Vec<String>) {
+    nodes.insert(services.cell.me());
+    let mut asked = JoinSet::new();
+    for node in nodes.iter().copied().filter(|node| services.cell.peers.is_alive(*node)) {
+        let (peers, audit) = (services.cell.peers.clone(), services.audit.clone());
+        let (filter, after) = (filter.clone(), after.clone());
+        asked.spawn(async move {
+            if node == peers.me() {
+                return Some((node, audit.read(filter, after).await.ok()?));
+            }
+            match peers.ask(node, &PeerRequest::Audit { filter, after }).await {
+                Ok(PeerResponse::Audit { entries, positions }) => Some((node, (entries, positions))),
+                _ => None,
+            }
+        });
+    }
+    let mut all = Vec::new();
+    while let Some(answer) = asked.join_next().await {
+        let Ok(Some((node, (entries, positions)))) = answer else { continue };
+        nodes.remove(&node);
+        all.extend(entries);
+        newest(&mut all, filter.limit);
+        for (writer, seq) in positions {
+            after.entry(writer).and_modify(|known| *known = seq.max(*known)).or_insert(seq);
+        }
+    }
+    (all, nodes.into_iter().map(|node| services.cell.name(node)).collect())
+}

@@ -1,0 +1,162 @@
+//! Many people on one cell: quota, the audit log, and the end of credentials. Needs root.
+
+use std::{
+    env, fs,
+    io::{BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use nix::sys::signal::Signal;
+use placement::ledger::level::LEVEL;
+use serde_json::Value;
+
+use crate::{
+    cell::{Node, text},
+    support::{self, node::TIMEOUT},
+};
+
+/// Starts a cell. Returns its nodes and their addresses.
+pub(crate) fn cell<'a>(dir: &'a Path, names: &[&'static str]) -> (Vec<Node<'a>>, Vec<String>) {
+    let start =
+        |name, args: &[&str], token: &str| Node::start_version(dir, name, "127.0.0.1:0", args, token, LEVEL);
+    let mut nodes = vec![start(names[0], &[], "")];
+    let (first, token) = (nodes[0].together(&names[..1]), done(nodes[0].command(&["token"])));
+    nodes.extend(names[1..].iter().map(|name| start(name, &["--join", &first], &token)));
+    let addresses = nodes.iter().map(|node| node.together(names)).collect();
+    (nodes, addresses)
+}
+
+/// Runs a command that must succeed. Returns its output.
+pub(crate) fn done(mut command: Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", text(&output));
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+/// A user who has logged in, by the directory of his contexts.
+pub(crate) struct User(pub(crate) PathBuf);
+
+impl User {
+    pub(crate) fn login(home: PathBuf, address: &str, token: &str) -> User {
+        let user = User(home);
+        done(user.command(&["login", "--node", address, "--token", token]));
+        user
+    }
+
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = support::command(self.0.parent().unwrap(), args);
+        command.env("XDG_CONFIG_HOME", &self.0).env_remove("COVEY_SOCKET");
+        command
+    }
+
+    fn spawn(&self, args: &[&str]) -> Child {
+        self.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+}
+
+const TOKEN_FOR_ANN: [&str; 5] = ["token", "--role", "user", "--name", "ann"];
+
+fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < TIMEOUT, "{what}");
+        sleep(Duration::from_millis(50));
+    }
+}
+
+/// `ROUNDS=200` repeats it so often.
+#[test]
+fn of_five_submissions_through_five_nodes_exactly_three_fit_the_quota() {
+    let temp = tempfile::tempdir().unwrap();
+    let (nodes, addresses) = cell(temp.path(), &["n1", "n2", "n3", "n4", "n5"]);
+    let quota = ["quota", "set", "ann", "batch", "cpu=10000"];
+    assert!(text(&nodes[0].covey(&quota)).contains("no user or team `ann`"));
+    let ann = User::login(temp.path().join("ann"), &addresses[0], &done(nodes[0].command(&TOKEN_FOR_ANN)));
+    done(nodes[0].command(&quota));
+    let file = |number: usize| temp.path().join(format!("j{number}.toml")).display().to_string();
+    for number in 0..5 {
+        // No node has room for it, so nothing starts.
+        fs::write(
+            file(number),
+            format!("name='j{number}'\nband='batch'\n[task]\nimage='hello:1'\ncpu='3000'"),
+        )
+        .unwrap();
+    }
+    let mut wins = [0; 5];
+    for round in 0..env::var("ROUNDS").map_or(5, |rounds| rounds.parse().unwrap()) {
+        let submit =
+            |number| (number, ann.spawn(&["run", &file(number), "--json", "--node", &addresses[number]]));
+        let racing: Vec<_> = (0..5).map(|turn: usize| submit((round + turn) % 5)).collect();
+        let ended = racing.into_iter().map(|(number, child)| (number, child.wait_with_output().unwrap()));
+        let (accepted, refused): (Vec<_>, Vec<_>) = ended.partition(|(_, output)| output.status.success());
+        assert_eq!(accepted.len(), 3, "round {round}: {refused:?}");
+        assert!(refused.iter().all(|(_, output)| text(output).contains("over_quota")), "{refused:?}");
+        for (number, _) in accepted {
+            wins[number] += 1;
+            done(nodes[0].command(&["stop", &format!("ann/j{number}")]));
+        }
+    }
+    println!("accepted through each node: {wins:?}");
+}
+
+#[test]
+fn the_placer_and_the_nodes_of_a_token_are_removed_and_their_audit_entries_stay() {
+    let temp = tempfile::tempdir().unwrap();
+    let (mut nodes, addresses) = cell(temp.path(), &["n1", "n2", "n3"]);
+    let stolen = nodes[0].json(&["token", "ls", "--json"])["items"][0]["id"].as_str().unwrap().to_owned();
+    let token = done(nodes[0].command(&["token"]));
+    let ann = User::login(temp.path().join("ann"), &addresses[1], &done(nodes[0].command(&TOKEN_FOR_ANN)));
+    assert!(!ann.command(&["stop", "root/db"]).output().unwrap().status.success());
+    let n4 = Node::start_version(temp.path(), "n4", "127.0.0.1:0", &["--join", &addresses[0]], &token, LEVEL);
+    n4.together(&["n1", "n2", "n3", "n4"]);
+    until("three voters", || nodes[0].json(&["cell", "--json"])["voters"][2].is_string());
+
+    let removed = done(nodes[0].command(&["token", "rm", &stolen, "--with-nodes"]));
+    assert!(removed.ends_with("n2, n3"), "{removed}");
+    nodes.drain(1..).for_each(|node| node.end(Signal::SIGKILL));
+    nodes.push(n4);
+    let is_first = nodes[0].json(&["cell", "--json"])["placer"] == "n1";
+    let (placer, last) = if is_first { ("n1", &nodes[1]) } else { ("n4", &nodes[0]) };
+    done(last.command(&["node", "rm", placer, "--force"]));
+    assert_eq!(last.json(&["cell", "--json"])["voters"].as_array().unwrap().len(), 1);
+    done(last.command(&["user", "rm", "ann"]));
+
+    let line = |entry: &Value| ["node", "verb", "outcome"].map(|key| entry[key].as_str().unwrap()).join(" ");
+    let audit = last.json(&["audit", "--user", "ann", "--json"]);
+    let lines: Vec<String> = audit["items"].as_array().unwrap().iter().map(line).collect();
+    assert_eq!(lines, ["n2 login done", "n2 stop denied"]);
+}
+
+#[test]
+fn logs_and_commands_of_a_user_end_when_he_is_removed() {
+    let node = support::node::Node::start("cpu=1,memory=512MiB");
+    let root = |args: &[&str]| done(support::command(node.dir.path(), args));
+    node.run_job(
+        "name='web'\n[task]\nimage='hello:1'\ncommand=['/hello','--listen','127.0.0.1:0']\nenv={A='s3cret'}",
+    );
+    assert!(
+        root(&["job", "web", "--show-env"]).contains("A=s3cret") && !root(&["job", "web"]).contains("s3cret")
+    );
+    let address = node.json(&["nodes", "--json"])["items"][0]["addr"].as_str().unwrap().to_owned();
+    let ann = User::login(node.dir.path().join("ann"), &address, &root(&TOKEN_FOR_ANN));
+    root(&["grant", "ann", "jobs:root"]);
+    root(&["cp", "/bin/busybox", "web/0:/busybox"]);
+    let exec = ["exec", "root/web/0", "--", "/busybox", "sh", "-c", "echo in; exec /busybox sleep 9999"];
+    let mut open = [ann.spawn(&["logs", "-f", "root/web/0"]), ann.spawn(&exec)];
+    for child in &mut open {
+        assert!(BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap() > 0);
+    }
+    root(&["user", "rm", "ann"]);
+    for mut child in open {
+        until("the stream ends", || child.try_wait().unwrap().is_some());
+        let said = text(&child.wait_with_output().unwrap());
+        assert!(said.contains("knows no user `ann`"), "{said}");
+    }
+    until("the command ends", || !root(&["exec", "web/0", "--", "/busybox", "ps"]).contains("9999"));
+    let audit = root(&["audit"]);
+    assert!(audit.contains("ann       allowed  exec root/web/0 -- /busybox sh"), "{audit}");
+    assert!(audit.contains("cp root/web/0 to /busybox") && !audit.contains("s3cret"), "{audit}");
+}

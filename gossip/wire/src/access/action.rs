@@ -1,0 +1,192 @@
+//! What a call asks for, and on whose job.
+
+use std::fmt::Display;
+
+use placement::{job::Job, ledger::UpdateVerb};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Verb;
+use crate::{AttachCall, Call, ChangeCall, JobName, ReadCall};
+
+/// A call as the access check and the audit log see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Action {
+    pub verb: Verb,
+    /// The owner of the jobs. If the call names none: who asks.
+    pub owner: String,
+    /// For people. Never documents, variables or passwords.
+    pub arguments: String,
+}
+
+impl Action {
+    /// `user`: who asks.
+    pub fn of(call: &Call, user: &str) -> Action {
+        let by = Asker(user);
+        match call {
+            Call::Read(call) => by.read(call),
+            Call::Change(call) => by.change(call),
+            Call::Attach(call) => by.attach(call),
+            Call::Usage { .. } => by.asks(Verb::Usage),
+            Call::Top => by.asks(Verb::Top),
+            Call::Advise { .. } => by.asks(Verb::Advise),
+            Call::Events { .. } => by.asks(Verb::Events),
+            Call::Audit { .. } => by.asks(Verb::Audit),
+            Call::Endpoints { .. } => by.asks(Verb::Endpoints),
+            Call::Watch { job } => by.on(Verb::Watch, job, None),
+            Call::Logs { job, index, .. } => by.on(Verb::Logs, job, Some(*index)),
+            Call::ImageLoad { path, name } => by.asks(Verb::ImageLoad).with(path).each("--name ", name),
+            Call::ImageLs => by.asks(Verb::ImageLs),
+            Call::ImageRm { reference } => by.asks(Verb::ImageRm).with(reference),
+            Call::ImagePull { reference } => by.asks(Verb::ImagePull).with(reference),
+            Call::ImagePrune { .. } => by.asks(Verb::ImagePrune),
+            Call::ImageLogin { registry, user, .. } => by.asks(Verb::ImageLogin).with(registry).with(user),
+            Call::ImageLogout { registry } => by.asks(Verb::ImageLogout).with(registry),
+            Call::VolumeRm { job, index, name, on } => {
+                by.on(Verb::VolumeRm, job, Some(*index)).each("", name).each("--on ", on)
+            }
+            Call::Doctor => by.asks(Verb::Doctor),
+            Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
+            Call::Leave { .. } => by.asks(Verb::Leave),
+        }
+    }
+
+    /// The same for a change.
+    pub fn of_change(call: &ChangeCall, user: &str) -> Action {
+        Asker(user).change(call)
+    }
+
+    fn with(mut self, argument: impl Display) -> Action {
+        let space = if self.arguments.is_empty() { "" } else { " " };
+        self.arguments += &format!("{space}{argument}");
+        self
+    }
+
+    fn each(self, prefix: &str, arguments: impl IntoIterator<Item = impl Display>) -> Action {
+        arguments.into_iter().fold(self, |action, argument| action.with(format_args!("{prefix}{argument}")))
+    }
+
+    fn flag(self, name: &str, is_set: bool) -> Action {
+        self.each("", is_set.then_some(name))
+    }
+
+    /// `KEY=VALUE` for each field that has a value.
+    fn fields(self, table: impl Serialize) -> Action {
+        let table = json!(table);
+        let set = table.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+        self.each("", set.map(|(key, value)| format!("{key}={value}")))
+    }
+}
+
+struct Asker<'a>(&'a str);
+
+impl Asker<'_> {
+    fn asks(&self, verb: Verb) -> Action {
+        Action { verb, owner: self.0.into(), arguments: String::new() }
+    }
+
+    fn on(&self, verb: Verb, job: &JobName, index: Option<u32>) -> Action {
+        let owner = job.owner.as_deref().unwrap_or(self.0);
+        let index = index.map(|index| format!("/{index}")).unwrap_or_default();
+        Asker(owner).asks(verb).with(format_args!("{owner}/{}{index}", job.name))
+    }
+
+    /// The agent makes an image of a file when it resolves the name, so also for a `diff`.
+    fn submits<'a>(
+        &self,
+        verb: Verb,
+        owner: Option<&str>,
+        documents: impl Iterator<Item = &'a Value> + Clone,
+    ) -> Action {
+        let mut jobs = documents.clone().filter_map(|document| Job::from_document(document).ok());
+        let has_file = jobs.any(|job| job.images().iter().any(|image| image.starts_with("file://")));
+        let owner = owner.unwrap_or(self.0);
+        let names = documents.filter_map(|document| document["name"].as_str());
+        Asker(owner).asks(if has_file { Verb::FileImage } else { verb }).each(&format!("{owner}/"), names)
+    }
+
+    fn read(&self, call: &ReadCall) -> Action {
+        match call {
+            ReadCall::Nodes => self.asks(Verb::Nodes),
+            ReadCall::Jobs => self.asks(Verb::Jobs),
+            ReadCall::Job { job } => self.on(Verb::Job, job, None),
+            ReadCall::History { job } => self.on(Verb::History, job, None),
+            ReadCall::Diff { documents, owner } => {
+                self.submits(Verb::Diff, owner.as_deref(), documents.iter())
+            }
+            ReadCall::Tasks { .. } => self.asks(Verb::Tasks),
+            ReadCall::Task { job, index } => self.on(Verb::Task, job, Some(*index)),
+            ReadCall::Why { job, index } => self.on(Verb::Why, job, *index),
+            ReadCall::Cell => self.asks(Verb::Cell),
+            ReadCall::Principals => self.asks(Verb::UserLs),
+            ReadCall::Quotas => self.asks(Verb::QuotaLs),
+            ReadCall::Tokens => self.asks(Verb::TokenLs),
+        }
+    }
+
+    fn change(&self, call: &ChangeCall) -> Action {
+        match call {
+            ChangeCall::Run { document, owner, .. } => {
+                self.submits(Verb::Run, owner.as_deref(), [document].into_iter())
+            }
+            ChangeCall::RunAll { jobs, owner, .. } => {
+                self.submits(Verb::Run, owner.as_deref(), jobs.iter().map(|job| &job.document))
+            }
+            ChangeCall::Update { job, verb } => match verb {
+                UpdateVerb::Pause => self.on(Verb::Pause, job, None),
+                UpdateVerb::Resume => self.on(Verb::Resume, job, None),
+                UpdateVerb::Promote => self.on(Verb::Promote, job, None),
+                UpdateVerb::Abort => self.on(Verb::Abort, job, None),
+                UpdateVerb::Rollback { to } => self.on(Verb::Rollback, job, None).each("", to),
+            },
+            ChangeCall::Stop { job, index } => self.on(Verb::Stop, job, *index),
+            ChangeCall::Delete { job } => self.on(Verb::Rm, job, None),
+            ChangeCall::Restart { job, index } => self.on(Verb::Restart, job, *index),
+            ChangeCall::Scale { job, count } => self.on(Verb::Scale, job, None).with(count),
+            ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
+            ChangeCall::Token { hash, role, name, uses, .. } => {
+                let token =
+                    self.asks(Verb::Token).with(format_args!("{hash:.12} --role {role} --uses {uses}"));
+                token.each("--name ", name)
+            }
+            ChangeCall::Grant { principal, give, take } => {
+                self.asks(Verb::Grant).with(&principal.0).each("", give).each("--revoke ", take)
+            }
+            ChangeCall::SetQuota { owner, band, limits, until_ms, force } => {
+                let quota = self.asks(Verb::QuotaSet).with(owner).with(band).fields(limits);
+                quota.each("until_ms=", until_ms).flag("--force", *force)
+            }
+            ChangeCall::RemoveQuota { owner, band } => self.asks(Verb::QuotaRm).with(owner).with(band),
+            ChangeCall::SetBounds { owner, bounds } => {
+                self.asks(Verb::QuotaBounds).with(owner).fields(bounds)
+            }
+            ChangeCall::RemoveUser { principal, login } => {
+                self.asks(Verb::UserRm).with(&principal.0).each("--login ", login)
+            }
+            ChangeCall::RemoveToken { id } => self.asks(Verb::TokenRm).with(id),
+            ChangeCall::Label { node, labels } => {
+                let removed =
+                    labels.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| format!("{key}-"));
+                self.asks(Verb::Label).with(node).fields(labels).each("", removed)
+            }
+            ChangeCall::NodeRemove { node, force, .. } => {
+                self.asks(Verb::NodeRm).with(node).flag("--force", *force)
+            }
+            ChangeCall::Drain { node, on: true, .. } => self.asks(Verb::Drain).with(node),
+            ChangeCall::Drain { node, on: false, .. } => self.asks(Verb::Undrain).with(node),
+        }
+    }
+
+    fn attach(&self, call: &AttachCall) -> Action {
+        let (job, index) = call.task();
+        let on = |verb| self.on(verb, job, Some(index));
+        match call {
+            AttachCall::Exec { command, user, .. } => {
+                on(Verb::Exec).each("--user ", user).with("--").each("", command)
+            }
+            AttachCall::Forward { port, .. } => on(Verb::PortForward).with(port),
+            AttachCall::CopyOut { path, .. } => on(Verb::Cp).with("from").with(path),
+            AttachCall::CopyIn { path, .. } => on(Verb::Cp).with("to").with(path),
+        }
+    }
+}

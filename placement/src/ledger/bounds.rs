@@ -1,0 +1,142 @@
+//! Bounds: the share of an owner in the ledger, which every node has in memory. Like a quota they refuse only growth.
+
+use alloc::{format, string::String, sync::Arc};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Answer, JobRecord, Ledger, Refusal,
+    apply::{CHANGED, UNCHANGED},
+    summary::SUMMARY_LEVEL,
+};
+use crate::{
+    ids::JobKey,
+    job::{document::text_bytes, name, quantity::format_bytes},
+};
+
+/// Most owners whose bounds are not the default.
+const MAX_OWNERS: usize = 10_000;
+/// What a job or a version takes without its document, and what the state of one index takes. Fixed numbers, since all voters must
+/// compute the same whatever fields they know.
+pub(super) const RECORD_BYTES: u64 = 512;
+const INDEX_BYTES: u64 = 128;
+
+/// How much of the ledger an owner has, or may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Share {
+    /// Jobs that have not ended.
+    pub jobs: u64,
+    /// The sum of their counts.
+    pub tasks: u64,
+    /// Their documents, of all versions. An ended job counts as its summary, to which it shrinks when room is needed.
+    pub ledger_bytes: u64,
+}
+
+impl Share {
+    /// The bounds of an owner for whom none were set.
+    pub const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
+}
+
+/// New bounds. Absent ones keep their value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct NewBounds {
+    pub jobs: Option<u64>,
+    pub tasks: Option<u64>,
+    pub ledger_bytes: Option<u64>,
+}
+
+impl JobRecord {
+    /// About how many bytes the job has in the ledger.
+    pub(super) fn bytes(&self) -> u64 {
+        let origins = self.versions.iter().filter_map(|old| old.origin.as_ref());
+        let documents = self.versions.iter().map(|old| &old.document).chain([&self.document]);
+        documents.map(|document| RECORD_BYTES + text_bytes(document) as u64).sum::<u64>()
+            + origins.map(|origin| origin.text_bytes() as u64).sum::<u64>()
+    }
+
+    /// The same for the states of its indexes. While the job runs, the bound on tasks limits them.
+    pub(super) fn index_bytes(&self) -> u64 {
+        INDEX_BYTES * (self.finished.len() + self.restarts.len() + self.stopped_indexes.len()) as u64
+    }
+}
+
+impl Ledger {
+    /// The jobs of an owner, also those that have ended.
+    pub fn jobs_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (&'a JobKey, &'a Arc<JobRecord>)> {
+        let first = JobKey { owner: owner.into(), name: String::new() };
+        self.jobs.range(first..).take_while(move |(key, _)| key.owner == owner)
+    }
+
+    /// What an owner may have.
+    pub fn bounds_of(&self, owner: &str) -> Share {
+        self.bounds.get(owner).copied().unwrap_or(Share::DEFAULT_BOUNDS)
+    }
+
+    /// What an owner has.
+    pub fn share_of(&self, owner: &str) -> Share {
+        let mut share = Share::default();
+        for (_, record) in self.jobs_of(owner) {
+            if record.is_ended() {
+                share.ledger_bytes += RECORD_BYTES;
+            } else {
+                share.jobs += 1;
+                share.tasks += u64::from(record.count());
+                share.ledger_bytes += record.bytes();
+            }
+        }
+        share
+    }
+
+    /// Refuses a share that has grown beyond its bounds.
+    pub(super) fn check_bounds(&self, owner: &str, was: Share) -> Result<(), Refusal> {
+        let (now, most) = (self.share_of(owner), self.bounds_of(owner));
+        let (message, hint, option) = if now.jobs > was.jobs.max(most.jobs) {
+            (
+                format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs)),
+                "`covey stop JOB` ends one",
+                "--jobs N",
+            )
+        } else if now.tasks > was.tasks.max(most.tasks) {
+            let message = format!(
+                "the jobs of `{owner}` would have {} tasks; the maximum is {}",
+                now.tasks, most.tasks
+            );
+            (message, "`covey scale` gives some back", "--tasks N")
+        } else if self.level >= SUMMARY_LEVEL && now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
+            let (now, most) = (now.ledger_bytes.div_ceil(1024), format_bytes(most.ledger_bytes));
+            let message =
+                format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
+            (message, "`covey stop JOB` and `covey rm JOB` give some back", "--ledger SIZE")
+        } else {
+            return Ok(());
+        };
+        // Refusals are stored, so voters of a lower level must write the same.
+        let hint = match self.level >= SUMMARY_LEVEL {
+            true => format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}"),
+            false => hint.into(),
+        };
+        Err(Refusal::new("over_quota", message, Some(&hint)))
+    }
+
+    pub(super) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Refusal> {
+        if !name::is_label(owner) {
+            return Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug())));
+        }
+        let old = self.bounds_of(owner);
+        let new = Share {
+            jobs: new.jobs.unwrap_or(old.jobs),
+            tasks: new.tasks.unwrap_or(old.tasks),
+            ledger_bytes: new.ledger_bytes.unwrap_or(old.ledger_bytes),
+        };
+        if new == Share::DEFAULT_BOUNDS {
+            self.bounds.remove(owner);
+        } else if self.bounds.len() < MAX_OWNERS || self.bounds.contains_key(owner) {
+            self.bounds.insert(owner.into(), new);
+        } else {
+            return Err(Refusal::invalid(format_args!(
+                "at most {MAX_OWNERS} owners have bounds of their own"
+            )));
+        }
+        Ok(if new == old { UNCHANGED } else { CHANGED })
+    }
+}

@@ -1,0 +1,135 @@
+//! Ended jobs shrink to a summary: their result and the hash of their document. Volumes, `after` and repeated submissions still go
+//! by it. It happens while entries are applied, by the entries' time, so all voters compute the same.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{JobRecord, Ledger, Refusal, bounds::RECORD_BYTES, several::after};
+use crate::{
+    ids::JobKey,
+    job::{Job, document::is_equivalent},
+};
+
+/// The ledger level from which jobs shrink, and their bytes are bounded.
+pub(super) const SUMMARY_LEVEL: u32 = 3;
+/// How long an ended job stays complete, if its owner has room.
+const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
+/// How often all owners' jobs are checked for their age.
+pub(super) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
+/// Most ended jobs of an owner that are complete, and most with the summaries. One answer must be able to list all jobs.
+const MAX_COMPLETE_JOBS: usize = 1_000;
+const MAX_ENDED_JOBS: usize = 5_000;
+
+/// What is left of an ended job. Its record has no versions, a document without tasks, and only the first index that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    /// The SHA-256 of the last document and of the digests of its images, in hex.
+    pub hash: String,
+    /// The job's count, and how many of its indexes have succeeded and failed.
+    pub count: u32,
+    pub succeeded: u32,
+    pub failed: u32,
+    /// Its tasks had volumes.
+    pub volumes: bool,
+}
+
+/// `images` may contain those of other jobs.
+fn hash(document: &Value, images: &BTreeMap<String, String>) -> String {
+    let mut hash = Sha256::new_with_prefix(document.to_string());
+    if let Ok(job) = Job::from_document(document) {
+        job.images().into_iter().filter_map(|name| images.get(name)).for_each(|digest| hash.update(digest));
+    }
+    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl JobRecord {
+    /// Whether the job has, or had, this document with these images.
+    pub(super) fn is_made_of(&self, document: &Value, images: &BTreeMap<String, String>) -> bool {
+        match &self.summary {
+            Some(summary) => summary.hash == hash(document, images),
+            None => {
+                self.images.iter().all(|(name, digest)| images.get(name) == Some(digest))
+                    && is_equivalent(&self.document, document)
+            }
+        }
+    }
+
+    /// Refuses what needs the job's document if only its summary is left.
+    pub(super) fn check_complete(&self, key: &JobKey) -> Result<(), Refusal> {
+        let Some(_) = self.summary else { return Ok(()) };
+        let message = format_args!("job {key} has ended, and only its result is kept");
+        Err(Refusal::conflict(message, "`covey run FILE` starts it again"))
+    }
+
+    fn shrink(&mut self) {
+        let (count, old) = (self.count(), &self.document);
+        let tables = old["override"].as_array().into_iter().flatten().chain([&old["task"]]);
+        let summary = Summary {
+            hash: hash(old, &self.images),
+            count,
+            succeeded: self.finished.range(..count).filter(|(_, done)| done.success).count() as u32,
+            failed: self.failed().len() as u32,
+            volumes: tables.into_iter().any(|table| table.get("volumes").is_some()),
+        };
+        // Still a valid document, so that lists show the job as before.
+        let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});
+        for key in ["name", "kind", "band", "priority"] {
+            if let Some(value) = old.get(key) {
+                document[key] = value.clone();
+            }
+        }
+        self.finished = self.first_failure().map(|done| (done.index, done.clone())).into_iter().collect();
+        (self.document, self.summary, self.update, self.queued) = (document, Some(summary), None, false);
+        (self.versions, self.images, self.restarts, self.stopped_indexes) = Default::default();
+    }
+}
+
+impl Ledger {
+    /// Shrinks the ended jobs of all owners.
+    pub(super) fn shrink_all(&mut self) {
+        let owners: BTreeSet<String> = self.jobs.keys().map(|job| job.owner.clone()).collect();
+        owners.iter().for_each(|owner| self.shrink_ended(owner));
+    }
+
+    /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless volumes
+    /// or other jobs depend on them.
+    pub(super) fn shrink_ended(&mut self, owner: &str) {
+        let mut ended: Vec<_> = self.jobs_of(owner).filter(|(_, record)| record.is_ended()).collect();
+        if ended.is_empty() {
+            return;
+        }
+        ended.sort_by_key(|(_, record)| core::cmp::Reverse((record.changed_ms, record.uid)));
+        let mut room = self.bounds_of(owner).ledger_bytes.saturating_sub(self.share_of(owner).ledger_bytes);
+        let (mut shrunk, mut surplus) = (Vec::new(), Vec::new());
+        for (newer, (key, record)) in ended.into_iter().enumerate() {
+            if let Some(summary) = &record.summary {
+                if newer >= MAX_ENDED_JOBS && (record.stopped || !summary.volumes) {
+                    surplus.push(key.clone());
+                }
+                continue;
+            }
+            let is_recent = self.clock_ms.saturating_sub(record.changed_ms) < MAX_ENDED_AGE_MS;
+            match room.checked_sub(record.bytes() + record.index_bytes() - RECORD_BYTES) {
+                Some(left) if is_recent && newer < MAX_COMPLETE_JOBS => room = left,
+                _ => shrunk.push(key.clone()),
+            }
+        }
+        for key in shrunk {
+            self.jobs.entry(key).and_modify(|record| Arc::make_mut(record).shrink());
+        }
+        if !surplus.is_empty() {
+            let awaited: BTreeSet<JobKey> =
+                self.jobs_of(owner).flat_map(|(key, record)| after(key, record)).collect();
+            surplus.iter().filter(|key| !awaited.contains(key)).for_each(|key| drop(self.jobs.remove(key)));
+        }
+    }
+}
