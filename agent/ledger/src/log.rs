@@ -15,6 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Disk, DiskChange, DiskError, LedgerTypeConfig, MetaKey,
+    network::MAX_APPEND_BYTES,
     record::{LogPosition, LogRecord, VoteRecord},
 };
 
@@ -103,9 +104,20 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry<C>>, StorageError<NodeId>> {
-        let entries: Vec<Entry<C>> = self.try_get_log_entries(start..end).await?;
-        let whole = entries.first().is_none_or(|first| first.log_id.index == start);
-        Ok(if whole { entries } else { Vec::new() })
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        // Not much more than one message takes: the whole range may have hundreds of megabytes.
+        for index in start..end {
+            let next: Vec<Entry<C>> = self.try_get_log_entries(index..=index).await?;
+            let Some(entry) = next.into_iter().next() else { break };
+            if let openraft::EntryPayload::Normal(batch) = &entry.payload {
+                bytes += batch.size();
+            }
+            entries.push(entry);
+            if bytes >= MAX_APPEND_BYTES {
+                break;
+            }
+        }
+        Ok(entries)
     }
 }
 

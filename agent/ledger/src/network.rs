@@ -21,8 +21,9 @@ use super::{
     rpc::{RaftCall, RaftCallError, RaftReply, decode_reply},
 };
 
-/// Most bytes of entries in one message. One entry is always sent.
-const MAX_APPEND_BYTES: usize = 4 << 20;
+/// Most bytes of entries in one message. One entry is always sent. openraft gives a message one heartbeat interval, and then
+/// sends the same again: with larger ones a new leader may never get an answer.
+pub(super) const MAX_APPEND_BYTES: usize = 128 << 10;
 /// Time between two attempts to reach a node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time until a leader checks again whether the entry that takes a node's vote away is committed.

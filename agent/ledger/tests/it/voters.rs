@@ -224,3 +224,35 @@ async fn what_voters_say_has_named_fields_and_garbage_is_refused() {
     assert!(matches!(refused, Err(RaftCallError::TooLarge { .. })), "{refused:?}");
     ledger.shutdown().await;
 }
+
+/// A link on which a large message takes longer than openraft waits for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_large_entries_reach_a_voter_over_a_slow_link() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let fast = nodes.ask();
+    let slow: SendRpc =
+        Arc::new(
+            move |node, call| {
+                if call.len() > 300_000 { Box::pin(std::future::pending()) } else { fast(node, call) }
+            },
+        );
+    let leader = LedgerHandle::open_with_peers(&dir.path().join("1.redb"), NodeId(1), slow).await.unwrap();
+    leader.initialize(vec![found(), admit(1)]).await.unwrap();
+    nodes.0.lock().unwrap().insert(NodeId(1), leader.clone());
+    let mut ledgers = BTreeMap::from([(1, leader)]);
+    let large = entry(Command::Submit {
+        job: placement::ids::JobKey { owner: "root".into(), name: "a".into() },
+        document: json!({"fill": "a".repeat(50_000)}),
+        images: BTreeMap::new(),
+        expect: placement::ledger::Expect::Any,
+        again: false,
+        force: false,
+    });
+    for _ in 0..20 {
+        insist(&ledgers, &large).await;
+    }
+    for id in [2, 3] {
+        ledgers.insert(id, nodes.start(&dir, id).await);
+    }
+    tokio::time::timeout(Duration::from_secs(60), follow(&ledgers, &[1, 2, 3], 3)).await.unwrap();
+}
