@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::{
-    place::{JobPreview, JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
+    place::{DrainStatus, JobPreview, JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
     usage_summary,
 };
 use host::clock;
@@ -28,7 +28,7 @@ use wire::{
             HistoryItem, JobDetails, JobSummary, JobUpdate, JobVersion, Settled, SettledState, Unavailable,
             VersionState,
         },
-        node::{AdminState, Allocatable, Node, NodeState, NodeVolumes},
+        node::{AdminState, Allocatable, BlockedTask, Drain, Node, NodeState, NodeVolumes},
         task::Task,
         why,
     },
@@ -84,6 +84,7 @@ pub(crate) fn node(row: &NodeRow, about: &About<'_>) -> Node {
         limits: row.limits.clone(),
         reserved: row.reserved.clone(),
         usage: row.usage.clone(),
+        drain: row.drain.as_ref().map(drain),
         predicted: predicted.map(|predicted| predicted.peak.clone()),
         confidence_permille: predicted.map(|predicted| predicted.confidence_permille.clone()),
         available: allocatable(&row.allocatable),
@@ -92,6 +93,13 @@ pub(crate) fn node(row: &NodeRow, about: &About<'_>) -> Node {
         tasks: row.tasks,
         volumes: info.map(|i| volumes(&i.volumes)).unwrap_or_default(),
     }
+}
+
+pub(crate) fn drain(status: &DrainStatus) -> Drain {
+    let blocked = status.blocked.iter().cloned();
+    let blocked =
+        blocked.map(|(job, index, text)| BlockedTask { job: job.name, owner: job.owner, index, text });
+    Drain { deadline: status.deadline_ms.map(clock::rfc3339), blocked: blocked.collect() }
 }
 
 pub(crate) fn allocatable(from: &usage_summary::Allocatable) -> Allocatable {
@@ -155,6 +163,7 @@ pub(crate) fn why(row: &TaskRow, why: Option<&Why>) -> why::Why {
             .iter()
             .map(|o| why::Obstacle { text: o.text(), nodes: o.nodes.clone() })
             .collect(),
+        timed_out: why.is_some_and(|why| why.timed_out),
         fixes: fixes
             .iter()
             .map(|f| why::Fix { command: f.command.clone(), text: f.text.clone(), cost: f.cost })
@@ -305,7 +314,7 @@ pub(crate) fn diff(preview: &JobPreview) -> JobDiff {
         .into(),
         node: task.node.clone(),
         to: task.to.clone(),
-        evicts: Vec::new(),
+        evicts: task.evicts.iter().map(|(job, index)| format!("{job}/{index}")).collect(),
         text: task.obstacle.clone().unwrap_or_default(),
     };
     JobDiff {

@@ -8,6 +8,7 @@ mod attach;
 mod audit;
 mod cell;
 mod change;
+mod compute;
 mod doctor;
 mod endpoints;
 mod events;
@@ -89,6 +90,7 @@ pub(crate) struct Services {
     pub(crate) audit: Audit,
     /// Limits the memory that clients' requests use.
     pub(crate) intake: Intake,
+    pub(crate) computations: compute::Turns,
     pub(crate) containers: Arc<Containers>,
     pub(crate) storage: Storage,
     /// Notified when this node has left the cell. The agent then stops and ends all remaining containers.

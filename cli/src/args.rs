@@ -12,6 +12,7 @@ pub(crate) mod simulate;
 pub(crate) mod update;
 pub(crate) mod usage;
 mod volume;
+pub(crate) mod whatif;
 
 use std::{path::PathBuf, str::FromStr};
 
@@ -22,7 +23,7 @@ pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, volu
 use crate::{
     address::HostPort,
     names::{Target, TaskName},
-    times::TimeArg,
+    times::{DurationArg, TimeArg},
 };
 
 /// Services and batch jobs in containers on a cluster of machines.
@@ -116,6 +117,7 @@ pub(crate) enum Verb {
         #[arg(value_name = "JOB/INDEX")]
         task: TaskName,
     },
+    Set(update::Set),
     Diff(update::Diff),
     /// Stop the update of a job for now: tasks that run stay as they are
     #[command(after_help = "Example: covey pause web")]
@@ -182,12 +184,28 @@ pub(crate) enum Verb {
     PortForward(attach::PortForward),
     Endpoints(Endpoints),
     /// Show why a job or task does not run, and which changes would make it run
-    #[command(after_help = "Examples:\n  covey why web\n  covey why web/2")]
+    ///
+    /// Each fix is a command that needs no job file. It was tried on a copy of the cell's state: no task of the job that is like
+    /// this one waits after it. Changes of nodes come first, then those with which the job gets less, then those at the cost of
+    /// other jobs.
+    #[command(after_help = "Examples:\n  covey why web\n  covey why web/2\n  covey why --fit")]
     Why {
         /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]")]
-        target: Target,
+        #[arg(value_name = "JOB[/INDEX]", required_unless_present = "fit")]
+        target: Option<Target>,
+        /// Show the largest tasks that fit now, by band
+        #[arg(long, conflicts_with = "target")]
+        fit: bool,
     },
+    /// Show what a change would do to the tasks of the cell, without making it
+    ///
+    /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
+    /// use their whole limits, and that nothing else happens meanwhile.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web"
+    )]
+    Whatif(whatif::WhatIf),
     Events(Events),
     /// List nodes with their state, role and resources
     ///
@@ -211,14 +229,23 @@ pub(crate) enum Verb {
     Label(cell::Label),
     /// Move a node's tasks to other nodes, and place no new ones on it
     ///
-    /// Tasks move one at a time for each job, and only when another node has capacity. The command returns when the drain has
-    /// begun; `covey nodes` shows when it is complete. A node that is a voter keeps its vote if no other node can take it; the
-    /// command then says what shutting the node down would mean.
-    #[command(after_help = "Example: covey drain n2")]
+    /// Tasks move within the `max_unavailable` of their jobs, and only when another node has a place for them. The command returns
+    /// when the drain has begun, and says what blocks it. `covey nodes` shows that too, and when it is complete. `covey undrain`
+    /// cancels the drain and its deadline.
+    ///
+    /// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. One with data in a volume
+    /// waits for this node.
+    ///
+    /// A node that is a voter keeps its vote if no other node can take it; the command then says what shutting the node down would
+    /// mean.
+    #[command(after_help = "Examples:\n  covey drain n2\n  covey drain n2 --deadline 10m")]
     Drain {
         /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
+        /// Stop tasks that have not moved after this time [default: as before, at first none]
+        #[arg(long, value_name = "DURATION")]
+        deadline: Option<DurationArg>,
     },
     /// End the drain of a node: it accepts tasks again
     #[command(after_help = "Example: covey undrain n2")]

@@ -20,6 +20,7 @@ mod once;
 mod render;
 mod run;
 mod schema;
+mod set;
 mod show;
 pub(crate) mod simulate;
 mod task;
@@ -29,6 +30,7 @@ mod update;
 mod usage;
 mod volume;
 mod wait;
+mod whatif;
 
 use std::{env, path::PathBuf};
 
@@ -128,7 +130,10 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Tasks(args) => show::tasks(args, session, out).await,
         Verb::Task { task } => show::task(task, session, out).await,
         Verb::Nodes(wide) => show::nodes(wide.is_wide(), session, out).await,
-        Verb::Why { target } => show::why(target, session, out).await,
+        Verb::Why { target: Some(target), .. } => show::why(target, session, out).await,
+        Verb::Why { target: None, .. } => show::fit(session, out).await,
+        Verb::Whatif(args) => whatif::whatif(args, session, out).await,
+        Verb::Set(args) => set::set(args, session, out).await,
         Verb::Diff(args) => update::diff(&args.files, &args.set, None, session, out).await,
         Verb::Pause(args) => update::control(args.job, UpdateVerb::Pause, session, out).await,
         Verb::Resume(args) => update::control(args.job, UpdateVerb::Resume, session, out).await,
@@ -161,8 +166,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
             change::change(call, &what, &what, session, out).await
         }
         Verb::Label(args) => node::label(args, session, out).await,
-        Verb::Drain { name } => node::drain(name, true, session, out).await,
-        Verb::Undrain { name } => node::drain(name, false, session, out).await,
+        Verb::Drain { name, deadline } => node::drain(name, true, deadline, session, out).await,
+        Verb::Undrain { name } => node::drain(name, false, None, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
         Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
@@ -212,12 +217,15 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Exec(args) => format!("run a command in {}", args.target),
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),
-        Verb::Why { target } => format!("show why {target} does not run"),
+        Verb::Set(args) => format!("change {}", JobDisplay(&args.job)),
+        Verb::Whatif(_) => "show what would happen".into(),
+        Verb::Why { target: None, .. } => "show what fits".into(),
+        Verb::Why { target: Some(target), .. } => format!("show why {target} does not run"),
         Verb::Events(_) => "list events".into(),
         Verb::Endpoints(_) => "list endpoints".into(),
         Verb::Nodes(_) => "list nodes".into(),
         Verb::Label(args) => format!("label node {}", args.name),
-        Verb::Drain { name } => format!("drain node {name}"),
+        Verb::Drain { name, .. } => format!("drain node {name}"),
         Verb::Undrain { name } => format!("undrain node {name}"),
         Verb::Leave(_) => "leave the cell".into(),
         Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),

@@ -21,6 +21,7 @@ mod update;
 mod usage;
 mod user;
 mod volume;
+mod whatif;
 mod why;
 
 use std::{
@@ -44,7 +45,7 @@ pub(crate) use self::{
     event::event_line,
     image::{images, logged_in, pruned, removed},
     job::{environment, job, jobs, version},
-    node::nodes,
+    node::{drain_notes, nodes},
     overcommit::{PolicyScore, overcommit},
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
@@ -56,7 +57,8 @@ pub(crate) use self::{
         tokens, user_removed, users,
     },
     volume::{volumes, volumes_removed},
-    why::{why, why_job, why_no_tasks},
+    whatif::{more, whatif},
+    why::{fit, why, why_job, why_no_tasks},
 };
 use crate::{document, failure::Failure};
 
@@ -181,6 +183,11 @@ fn full_name(owner: &str, job: &str, index: Option<u32>) -> String {
         Some(index) => format!("{job}/{index}"),
         None => job,
     }
+}
+
+/// The same for a task that is given as `OWNER/JOB/INDEX`.
+fn task_name(task: &str) -> String {
+    task.split_once('/').map_or_else(|| text(task), |(owner, rest)| full_name(owner, rest, None))
 }
 
 #[cfg(test)]

@@ -13,12 +13,12 @@ use crate::{
     intent::{DesiredJob, Intent},
     job::update::Stage,
     ledger::{Answer, Command, Entry, Ledger, Refusal, UpdateState, UpdateStep},
-    plan::{Plan, PlannedStep, plan},
+    plan::{Plan, PlannedStep, Planner},
     view::View,
 };
 
 /// More plans than the update of the largest job needs, task by task.
-const MAX_PLANS: usize = 50_000;
+const MAX_PLANS: usize = 100_000;
 
 /// Says whether a computation may go on. The caller has the clock.
 pub type HasTime<'a> = &'a dyn Fn() -> bool;
@@ -50,10 +50,12 @@ impl Forecast {
     /// The ledger refuses it.
     pub fn apply(&mut self, command: Command) -> Result<(), Refusal> {
         self.commit(command.clone())?;
-        if let Command::Drain { node, .. } | Command::Label { node, .. } = &command {
+        if let Command::Drain { node, .. } | Command::DrainWithin { node, .. } | Command::Label { node, .. } =
+            &command
+        {
             if let (Some(node), Some(member)) = (self.view.nodes.get_mut(node), self.ledger.roster.get(node))
             {
-                node.draining = member.draining;
+                (node.draining, node.drain_deadline_ms) = (member.draining, member.drain_deadline_ms);
                 node.labels.clone_from(&member.labels);
             }
         } else {
@@ -66,11 +68,21 @@ impl Forecast {
     /// waits. `observe` sees each plan before it is carried out. None: the time was not enough.
     pub fn settle(&mut self, has_time: HasTime<'_>, mut observe: impl FnMut(&Plan)) -> Option<Plan> {
         nodes::finish_orders(&mut self.view, &self.intent);
+        let mut planner = Planner::default();
+        // A start takes longer than orders and entries do, so the placer acts on those first.
+        let mut starting = Vec::new();
         for _ in 0..MAX_PLANS {
             if !has_time() {
                 break;
             }
-            let mut plan = plan(&self.intent, &self.view);
+            let mut plan = planner.plan(&self.intent, &self.view);
+            if plan.is_empty() && !starting.is_empty() {
+                for (node, key) in starting.drain(..) {
+                    nodes::set_ready(&mut self.view, node, key, true);
+                    planner.node_changed(node);
+                }
+                continue;
+            }
             if plan.is_empty() {
                 plan.steps = self.intent.jobs.values().filter_map(|job| self.skip_pause(job)).collect();
             }
@@ -78,7 +90,15 @@ impl Forecast {
                 return Some(plan);
             }
             observe(&plan);
-            self.carry_out(&plan);
+            let before = (!plan.steps.is_empty() || !plan.complete.is_empty()).then(|| self.intent.clone());
+            self.carry_out(&plan).into_iter().for_each(|node| planner.node_changed(node));
+            for offer in &plan.offers {
+                nodes::set_ready(&mut self.view, offer.node, offer.key, false);
+                starting.push((offer.node, offer.key));
+            }
+            if let Some(before) = before {
+                self.intent.changed_since(&before).for_each(|job| planner.job_changed(job));
+            }
         }
         None
     }

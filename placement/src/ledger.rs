@@ -107,6 +107,11 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         leaves: bool,
     },
+    /// Starts a drain, or continues one, with a deadline: `within_ms` after the entry's `at_ms`.
+    DrainWithin {
+        node: NodeId,
+        within_ms: u64,
+    },
     /// Sets labels of a node. A label without a value is removed.
     Label {
         node: NodeId,
@@ -399,6 +404,9 @@ pub struct Member {
     /// It is being drained: its tasks move to other nodes, and it gets no new ones.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub draining: bool,
+    /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_deadline_ms: Option<u64>,
     /// It is being drained in order to leave the cell, so it must not vote.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub leaving: bool,

@@ -29,4 +29,5 @@ pub mod time;
 pub mod view;
 pub mod volume_affinity;
 pub mod voters;
+pub mod whatif;
 pub mod why;

@@ -80,6 +80,8 @@ pub struct NodeView {
     pub status: NodeStatus,
     /// It is being drained.
     pub draining: bool,
+    /// The wall time at which the drain stops what has not moved.
+    pub drain_deadline_ms: Option<u64>,
     /// Set by operators, in the ledger.
     pub labels: BTreeMap<String, String>,
     /// None until the first report.
@@ -175,6 +177,11 @@ impl NodeView {
         self.offers.values().for_each(|o| free.allocate(o.band, &o.limit));
         self.sent_updates.values().for_each(|a| free.allocate(a.band, &a.added));
         free
+    }
+
+    /// Whether the deadline of its drain has passed.
+    pub fn is_overdue(&self, wall_ms: u64) -> bool {
+        self.drain_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= wall_ms)
     }
 
     /// The value of a label. Operators' labels override detected ones. `node` is the node's name.

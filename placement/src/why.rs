@@ -1,27 +1,41 @@
 //! Explains why a task does not run, and finds the cheapest changes that would make it run.
 //!
-//! A fix is a command. It is suggested only if a plan made after it would place the task: the change is applied to a
-//! copy of the intent or the view, and `plan` is called again.
+//! A fix is a command that needs no file. One for tasks without a place is suggested only if all of them run after it, in a forecast.
+//! docs/why-and-whatif.md has the costs.
 
+mod cuts;
+mod fit;
 mod fixes;
+mod remedy;
+mod room;
+mod search;
 
 use alloc::{
+    collections::BTreeMap,
     format,
     string::{String, ToString},
     vec::Vec,
 };
-use core::ops::Range;
+use core::{
+    cell::OnceCell,
+    ops::{Range, RangeInclusive},
+};
 
+pub use self::{
+    cuts::exact_amount,
+    fit::{Fit, fits},
+};
 use crate::{
     feasible::Obstacles,
+    forecast::{Forecast, HasTime},
     ids::{JobKey, TaskKey},
-    intent::{DesiredJob, Intent, Verdict},
+    intent::{DesiredJob, Verdict},
     job::{Template, update::Stage},
     ledger::UpdateState,
     obstacle::{Infeasible, Obstacle},
     plan::{Plan, plan},
     task::{Report, State},
-    view::{NodeStatus, View},
+    view::NodeStatus,
 };
 
 /// If many indexes are asked about: the number of distinct sets of obstacles for which fixes are computed.
@@ -34,6 +48,8 @@ pub struct Why {
     pub obstacles: Vec<Obstacle>,
     /// Cheapest first.
     pub fixes: Vec<Fix>,
+    /// The search for fixes ended early: there may be more.
+    pub timed_out: bool,
 }
 
 /// A command that would make the task run.
@@ -48,34 +64,28 @@ pub struct Fix {
 }
 
 /// Explains one index or the whole job. Jobs of `asker` are shown without their owner.
-pub fn why(intent: &Intent, view: &View, job: &JobKey, index: Option<u32>, asker: &str) -> Why {
-    let Some(wanted) = intent.jobs.get(job) else { return Why::default() };
-    let now = plan(intent, view);
-    let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
-
-    let (first, end) = index.map_or((0, wanted.record.count()), |index| (index, index.saturating_add(1)));
-    let (obstacles, stuck) = of_indexes(wanted, first..end, view, &now, &name);
-    let question = fixes::Question::new((intent, view, &now), (wanted, &name), stuck, index.is_none());
-    Why { obstacles, fixes: fixes::fixes(&question) }
+pub fn why(cell: &Forecast, job: &JobKey, index: Option<u32>, asker: &str) -> Why {
+    let Some(case) = Case::new(cell, job, asker, &|| true) else { return Why::default() };
+    let indexes = index.map_or(0..case.wanted.record.count(), |index| index..index.saturating_add(1));
+    let (obstacles, stuck) = case.obstacles(indexes);
+    case.explain(obstacles, stuck, index.is_none())
 }
 
 /// Explains each index separately, with a single plan for all, since a job may have many. Fixes are computed for the
 /// first few indexes with distinct obstacles, and reused for the others. `whole`: also with fixes that concern the whole job.
 pub fn why_each(
-    intent: &Intent,
-    view: &View,
+    cell: &Forecast,
     job: &JobKey,
     (indexes, whole): (impl IntoIterator<Item = u32>, bool),
     asker: &str,
+    has_time: HasTime<'_>,
 ) -> Vec<Why> {
-    let Some(wanted) = intent.jobs.get(job) else {
+    let Some(case) = Case::new(cell, job, asker, has_time) else {
         return indexes.into_iter().map(|_| Why::default()).collect();
     };
-    let now = plan(intent, view);
-    let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let mut tried: Vec<Why> = Vec::new();
     let mut each = |index: u32| {
-        let (obstacles, stuck) = of_indexes(wanted, index..index.saturating_add(1), view, &now, &name);
+        let (obstacles, stuck) = case.obstacles(index..index.saturating_add(1));
         if let Some(same) = tried.iter().find(|why| why.obstacles == obstacles) {
             let mut why = same.clone();
             // A restart concerns that index only.
@@ -83,10 +93,9 @@ pub fn why_each(
             return why;
         }
         if obstacles.is_empty() || tried.len() == MAX_TRIED {
-            return Why { obstacles, fixes: Vec::new() };
+            return Why { obstacles, ..Why::default() };
         }
-        let question = fixes::Question::new((intent, view, &now), (wanted, &name), stuck, whole);
-        let why = Why { obstacles, fixes: fixes::fixes(&question) };
+        let why = case.explain(obstacles, stuck, whole);
         tried.push(why.clone());
         why
     };
@@ -94,7 +103,7 @@ pub fn why_each(
     let mut order: Vec<(bool, usize, u32)> = indexes
         .into_iter()
         .enumerate()
-        .map(|(at, index)| (!now.pending.contains_key(&wanted.task(index)), at, index))
+        .map(|(at, index)| (!case.now.pending.contains_key(&case.wanted.task(index)), at, index))
         .collect();
     order.sort_unstable();
     let mut all: Vec<(usize, Why)> = order.into_iter().map(|(_, at, index)| (at, each(index))).collect();
@@ -102,25 +111,90 @@ pub fn why_each(
     all.into_iter().map(|(_, why)| why).collect()
 }
 
-/// The obstacles of these indexes, and the first index that has one of its own.
-fn of_indexes(
-    wanted: &DesiredJob,
-    indexes: Range<u32>,
-    view: &View,
-    now: &Plan,
-    name: &str,
-) -> (Vec<Obstacle>, Option<u32>) {
-    let mut all = Obstacles::default();
-    of_job(wanted).into_iter().for_each(|reason| all.add(reason, None));
-    let mut stuck = None;
-    for index in indexes {
-        let reasons = of_index(wanted, index, view, now, name);
-        if !reasons.is_empty() {
-            stuck.get_or_insert(index);
+/// What the explanations of all indexes of a job share.
+struct Case<'a> {
+    cell: &'a Forecast,
+    wanted: &'a DesiredJob,
+    asker: &'a str,
+    name: String,
+    now: Plan,
+    /// The newest copy of each index, with the name of its node.
+    copies: BTreeMap<u32, (&'a str, &'a Report)>,
+    /// The cell at rest and its plan, once a fix was searched. None: the time was not enough.
+    rest: OnceCell<Option<(Forecast, Plan)>>,
+    has_time: HasTime<'a>,
+}
+
+impl<'a> Case<'a> {
+    fn new(cell: &'a Forecast, job: &JobKey, asker: &'a str, has_time: HasTime<'a>) -> Option<Case<'a>> {
+        let wanted = cell.intent.jobs.get(job)?;
+        let mut copies = Vec::new();
+        for node in cell.view.nodes.values().filter(|node| node.status != NodeStatus::Gone) {
+            let own = node.tasks.range(wanted.task(0)..=wanted.task(u32::MAX));
+            copies.extend(own.map(|(key, copy)| (key.index, (node.name.as_str(), copy))));
         }
-        reasons.into_iter().for_each(|obstacle| all.merge(obstacle));
+        copies.sort_by_key(|(_, (_, copy))| copy.generation);
+        let (name, now) = (short_name(job, asker), plan(&cell.intent, &cell.view));
+        let copies = copies.into_iter().collect();
+        Some(Case { cell, wanted, asker, name, now, copies, rest: OnceCell::new(), has_time })
     }
-    (all.into_list(), stuck)
+
+    /// The obstacles of these indexes, and the first index that has one of its own.
+    fn obstacles(&self, indexes: Range<u32>) -> (Vec<Obstacle>, Option<u32>) {
+        let mut all = Obstacles::default();
+        of_job(self.wanted).into_iter().for_each(|reason| all.add(reason, None));
+        let mut stuck = None;
+        for index in indexes {
+            let reasons =
+                of_index(self.wanted, index, self.copies.get(&index).copied(), &self.now, &self.name);
+            if !reasons.is_empty() {
+                stuck.get_or_insert(index);
+            }
+            reasons.into_iter().for_each(|obstacle| all.merge(obstacle));
+        }
+        (all.into_list(), stuck)
+    }
+
+    fn explain(&self, obstacles: Vec<Obstacle>, index: Option<u32>, whole: bool) -> Why {
+        let Case { wanted, asker, has_time, ref name, .. } = *self;
+        let rest = self.rest.get_or_init(|| {
+            let mut cell = self.cell.clone();
+            cell.settle(has_time, |_| ()).map(|rest| (cell, rest))
+        });
+        let question = rest.as_ref().map(|(cell, rest)| fixes::Question {
+            cell,
+            rest,
+            wanted,
+            asker,
+            name,
+            index,
+            whole,
+            has_time,
+        });
+        let fixes = question.as_ref().map(fixes::fixes).unwrap_or_default();
+        Why { obstacles, fixes, timed_out: !has_time() }
+    }
+}
+
+/// The name of a job as the asker would write it.
+fn short_name(job: &JobKey, asker: &str) -> String {
+    if job.owner == asker { job.name.clone() } else { job.to_string() }
+}
+
+/// Why a task has no place, or cannot be replaced.
+pub(crate) fn obstacles_of(plan: &Plan, key: TaskKey) -> &[Obstacle] {
+    let pending = plan.pending.get(&key).map(|pending| &pending.obstacles);
+    pending.or_else(|| plan.blocked.get(&key)).map_or(&[], |obstacles| obstacles)
+}
+
+/// The largest number for which `holds` is true, by bisection. It is taken to hold for the first.
+pub(crate) fn largest(range: RangeInclusive<u64>, mut holds: impl FnMut(u64) -> bool) -> u64 {
+    let (mut low, mut high) = range.into_inner();
+    while low < high {
+        let middle = low + (high - low).div_ceil(2);
+        if holds(middle) { low = middle } else { high = middle - 1 }
+    }
+    low
 }
 
 /// The obstacle that applies to every index of the job.
@@ -134,7 +208,13 @@ fn of_job(wanted: &DesiredJob) -> Option<Infeasible> {
 }
 
 /// The obstacles of one index.
-fn of_index(wanted: &DesiredJob, index: u32, view: &View, now: &Plan, name: &str) -> Vec<Obstacle> {
+fn of_index(
+    wanted: &DesiredJob,
+    index: u32,
+    copy: Option<(&str, &Report)>,
+    now: &Plan,
+    name: &str,
+) -> Vec<Obstacle> {
     let everywhere = |text: String| Vec::from([Obstacle::everywhere(Infeasible::Job(text))]);
     let key = wanted.task(index);
     match wanted.verdict(index) {
@@ -158,15 +238,11 @@ fn of_index(wanted: &DesiredJob, index: u32, view: &View, now: &Plan, name: &str
     }
     let mut obstacles = match now.pending.get(&key) {
         Some(pending) => pending.obstacles.to_vec(),
-        None => copy_of(view, key)
-            .and_then(|(node, copy)| not_well(wanted, node, copy, name))
-            .into_iter()
-            .collect(),
+        None => copy.and_then(|(node, copy)| not_well(wanted, node, copy, name)).into_iter().collect(),
     };
     if let Some(stuck) = now.blocked.get(&key) {
         obstacles.extend(stuck.iter().cloned());
     }
-    let copy = copy_of(view, key);
     obstacles.extend(copy.and_then(|(node, copy)| failing_successor(node, copy, name)));
     obstacles.extend(waiting_update(wanted).map(|text| Obstacle::everywhere(Infeasible::Job(text))));
     obstacles
@@ -199,12 +275,6 @@ fn failing_successor(node: &str, copy: &Report, name: &str) -> Option<Obstacle> 
         next.version.number, copy.key.index
     );
     Some(Obstacle::on(Infeasible::Unhealthy(text), node))
-}
-
-fn copy_of(view: &View, key: TaskKey) -> Option<(&str, &Report)> {
-    let nodes = view.nodes.values().filter(|n| n.status != NodeStatus::Gone);
-    let copies = nodes.filter_map(|n| n.tasks.get(&key).map(|t| (n.name.as_str(), t)));
-    copies.max_by_key(|(_, t)| t.generation)
 }
 
 /// The obstacle of a copy that is on a node and is not healthy.

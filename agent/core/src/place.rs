@@ -6,6 +6,7 @@
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
 
+mod drain_status;
 mod instruct;
 mod jobs;
 mod leaderless;
@@ -36,9 +37,10 @@ use placement::{
 };
 use wire::{FromAgent, SessionId, ToAgent};
 
+pub use drain_status::DrainStatus;
 pub use jobs::JobRow;
 pub use leaderless::self_report;
-pub use preview::JobPreview;
+pub use preview::{JobPreview, preview_job};
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
 pub use update_status::{Unavailable, UpdateStatus};
@@ -345,6 +347,7 @@ impl Active {
         for (id, member) in &ledger.roster {
             let is_same = |node: &NodeView| {
                 (&node.name, node.draining, &node.labels) == (&member.name, member.draining, &member.labels)
+                    && node.drain_deadline_ms == member.drain_deadline_ms
             };
             if self.view.nodes.get(id).is_some_and(is_same) {
                 continue;
@@ -358,7 +361,7 @@ impl Active {
                 NodeView { status: standing, ..NodeView::default() }
             });
             node.name.clone_from(&member.name);
-            node.draining = member.draining;
+            (node.draining, node.drain_deadline_ms) = (member.draining, member.drain_deadline_ms);
             node.labels.clone_from(&member.labels);
         }
     }

@@ -51,6 +51,7 @@ fn a_node_is_what_the_placer_and_membership_say_together() {
             short: Resources::default(),
             tasks: 0,
             is_empty: true,
+            drain: None,
         };
         let about = About { alive, stale, addr: Some("10.0.0.1:7411"), ..About::default() };
         let document = node(&row, &about);
@@ -127,6 +128,7 @@ fn node_rows() -> [NodeRow; 2] {
         short: room(7),
         tasks: 8,
         is_empty: false,
+        drain: None,
     };
     let bare = NodeRow {
         info: None,
@@ -196,7 +198,7 @@ fn update_status() -> UpdateStatus {
 fn reasons() -> Why {
     let obstacle = Obstacle::on(Infeasible::NoNode, "n1");
     let fix = Fix { command: "covey scale web 2".into(), text: "one less".into(), cost: 20 };
-    Why { obstacles: vec![obstacle], fixes: vec![fix] }
+    Why { obstacles: vec![obstacle], fixes: vec![fix], timed_out: false }
 }
 
 /// Clients depend on every field and value of these documents. `UPDATE=1` rewrites the file: fields may be

@@ -110,6 +110,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         identity: IdentityHandle::new(&dir, identity)?,
         journal: journal.clone(),
         intake: Intake::default(),
+        computations: Default::default(),
         storage: containers.storage.clone(),
         containers,
         left: Arc::new(Notify::new()),

@@ -24,9 +24,9 @@ use wire::{
 use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota};
 
 /// The most tasks of one job: one answer must be able to show all of them.
-const MAX_JOB_TASKS: u32 = 10_000;
+pub(super) const MAX_JOB_TASKS: u32 = 10_000;
 
-fn check_count(count: u32) -> Result<(), Refusal> {
+pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
     if count <= MAX_JOB_TASKS {
         return Ok(());
     }
@@ -109,7 +109,9 @@ pub(super) async fn decide(
         ChangeCall::NodeRemove { node, leaves, force } => {
             member::remove(services, stamp, node, (*leaves, *force)).await
         }
-        ChangeCall::Drain { node, on, leaves } => member::drain(services, stamp, node, *on, *leaves).await,
+        ChangeCall::Drain { node, on, leaves, deadline_ms } => {
+            member::drain(services, stamp, node, (*on, *leaves), *deadline_ms).await
+        }
     }
 }
 
@@ -139,7 +141,8 @@ pub(super) async fn images(
 ) -> Result<Option<BTreeMap<String, String>>, Refusal> {
     let documents = match call {
         Call::Change(ChangeCall::Run { document, keep_images: false, .. }) => std::slice::from_ref(document),
-        Call::Read(ReadCall::Diff { documents, .. }) => documents,
+        Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents,
+        Call::Read(ReadCall::WhatIf(call)) => call.documents(),
         Call::Change(ChangeCall::RunAll { jobs, .. }) => {
             &jobs.iter().map(|job| job.document.clone()).collect::<Vec<Value>>()
         }
@@ -180,7 +183,7 @@ async fn run(
     };
     let ledger = services.cell.ledger.state();
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
-    let images = match there {
+    let images = match ledger.jobs.get(&key) {
         Some(record) if wish.keep_images => record.images.clone(),
         _ => images,
     };
@@ -212,7 +215,7 @@ async fn run(
 }
 
 /// The owner of a new job: the one that the request names, or who asks.
-fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<String, Refusal> {
+pub(super) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<String, Refusal> {
     match named {
         Some(owner) if !is_label(owner) => {
             let what = format_args!("`{}` cannot own a job", owner.escape_debug());

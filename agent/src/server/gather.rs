@@ -13,23 +13,27 @@ use placement::{
 };
 use serde_json::Value;
 use tokio::{
-    task::JoinSet,
+    sync::OwnedSemaphorePermit,
+    task::{JoinSet, spawn_blocking},
     time::{sleep, timeout},
 };
 use wire::{
-    Reply,
+    Call, ReadCall, Reply,
     peer_request::{ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse},
 };
 
 use super::{
     Services,
+    compute::COMPUTE_TIMEOUT,
     forward::{ForwardError, RETRY_INTERVAL, another, pass},
     invalid,
-    read::{Read, Seen},
+    read::{Read, Rows, Seen},
 };
 
 /// If the placer has not answered within this time, the other nodes are queried too.
 const PLACER_TIMEOUT: Duration = Duration::from_millis(200);
+/// The same beside a computation, for which the placer of a large cell first copies its state.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the placer waits at most until its view contains all applied ledger entries and a report from
 /// each live node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
@@ -46,7 +50,7 @@ pub(super) async fn gather(
     let mut fresh = pin!(of_placer(services, forwarded, read));
     tokio::select! {
         answer = &mut fresh => return answer,
-        () = sleep(PLACER_TIMEOUT) => {}
+        () = patience(services, forwarded, read) => {}
     }
     // Keep waiting for the placer too: if it is only slow, it can still answer before all nodes have.
     tokio::select! {
@@ -54,6 +58,42 @@ pub(super) async fn gather(
         answer = &mut fresh => answer,
         answer = of_all(services, read) => answer,
     }
+}
+
+/// Returns when the placer should have answered. A computation gets its time if the placer answers a simple read at once.
+async fn patience(services: &Services, forwarded: &ForwardedRequest, read: &Read) {
+    if !matches!(read, Read::Computed(_)) {
+        return sleep(PLACER_TIMEOUT).await;
+    }
+    let mut probe = forwarded.clone();
+    probe.request.call = Call::Read(ReadCall::Cell);
+    if timeout(PROBE_TIMEOUT, of_placer(services, &probe, &Read::Cell)).await.is_ok() {
+        sleep(2 * COMPUTE_TIMEOUT).await;
+    }
+}
+
+/// For a computation: waits for its turn. That comes before the copy of the state, which takes memory.
+async fn turn(services: &Services, read: &Read) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
+    match read {
+        Read::Computed(_) => services.computations.take().await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Makes the answer; that of a computation in another thread, which keeps the turn also if the client has gone.
+async fn show(
+    read: &Read,
+    rows: Rows,
+    seen: Seen,
+    turn: Option<OwnedSemaphorePermit>,
+) -> Result<Value, Refusal> {
+    let Some(turn) = turn else { return read.show(rows, &seen) };
+    let read = read.clone();
+    let answer = spawn_blocking(move || {
+        let _turn = turn;
+        read.show(rows, &seen)
+    });
+    answer.await.map_err(|error| invalid(format!("the computation has failed: {error}")))?
 }
 
 /// The placer's answer. Waits until there is a placer.
@@ -92,8 +132,8 @@ async fn of_placer(services: &Services, forwarded: &ForwardedRequest, read: &Rea
     }
 }
 
-/// This node's answer, if it is the placer.
-pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
+/// Waits a moment until this node's placer has seen all entries and all live nodes.
+pub(super) async fn catch_up(services: &Services) {
     let applied = services.cell.ledger.state().applied;
     let caught_up = async {
         let mut changed = services.placer.changed();
@@ -114,11 +154,17 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
         }
     };
     let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await;
+}
+
+/// This node's answer, if it is the placer.
+pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
+    catch_up(services).await;
+    let turn = turn(services, read).await?;
     let question = read.clone();
     let seen = services.placer.read(move |core| core.activation().map(|_| question.look(core)));
     let seen = seen.await.ok_or_else(|| invalid("the agent is ending".to_string()))?;
     let Some(rows) = seen else { return Err(ForwardError::NotPlacer(elsewhere(services))) };
-    Ok(read.show(rows, &view_of(services, services.cell.ledger.state(), false))?)
+    Ok(show(read, rows, view_of(services, services.cell.ledger.state(), false), turn).await?)
 }
 
 /// The placer, if it is another node.
@@ -177,9 +223,10 @@ async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
     let ledger = newest(services, ledger, &parts).await;
     let mut seen = view_of(services, ledger.clone(), true);
     seen.voters.extend(parts.iter().filter(|part| part.voter).map(|part| part.node.id));
+    let turn = turn(services, read).await?;
     let core = PlacerCore::from_node_reports(ledger, parts, seen.now);
     let rows = read.look(&core);
-    read.show(rows, &seen)
+    show(read, rows, seen, turn).await
 }
 
 /// The newest ledger among the nodes. It contains changes that were acknowledged by a placer that is dead

@@ -43,7 +43,7 @@ pub(super) async fn leave(
         return Ok(());
     }
     check_leave(&services.cell.state(), me, &services.cell.peers.alive())?;
-    let drain = |leaves| ChangeCall::Drain { node: me.to_string(), on: true, leaves };
+    let drain = |leaves| ChangeCall::Drain { node: me.to_string(), on: true, leaves, deadline_ms: None };
     insist(services, request, "drain", drain(false)).await?;
     let left = emptied(services, patience, "tasks have moved to other nodes", out).await?;
     // The vote is given up only after the drain: while tasks cannot move, the node stays in the cell and

@@ -53,11 +53,15 @@ pub(super) async fn drain(
     services: &Services,
     stamp: &RequestStamp,
     node: &str,
-    on: bool,
-    leaves: bool,
+    (on, leaves): (bool, bool),
+    deadline_ms: Option<u64>,
 ) -> Result<Value, ForwardError> {
     let id = find(&services.cell.ledger.state(), node)?;
-    let (_, changed) = propose(services, stamp, Command::Drain { node: id, on, leaves }).await?;
+    let command = match deadline_ms {
+        Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
+        _ => Command::Drain { node: id, on, leaves },
+    };
+    let (_, changed) = propose(services, stamp, command).await?;
     let name = services.cell.name(id);
     if changed {
         let by = &stamp.principal.0;
@@ -70,7 +74,10 @@ pub(super) async fn drain(
     let (voters, here) = (services.cell.ledger.voters(), services.cell.peers.alive());
     let next_loss = voter_loss::consequence_without(id, &voters, &here).filter(|_| on && !leaves);
     let next_loss = next_loss.map(|means| format!("while {name} is off, {means}"));
-    Ok(json!(Drained { id, name, draining: on, changed, next_loss }))
+    super::gather::catch_up(services).await;
+    let drain = services.placer.read(move |core| core.drain_status(id)).await.flatten();
+    let drain = drain.as_ref().map(crate::api::drain);
+    Ok(json!(Drained { id, name, draining: on, changed, next_loss, drain }))
 }
 
 /// `covey node rm NAME`. Only the placer decides this: when it reports a node as gone, that node's tasks are

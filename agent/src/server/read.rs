@@ -6,31 +6,32 @@ use std::{
     sync::Arc,
 };
 
-use agent_core::place::{JobPreview, JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus};
+use agent_core::place::{JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus};
 use placement::{
+    forecast::Forecast,
     ids::{JobKey, NodeId, TaskKey},
     ledger::{Ledger, Refusal, RequestStamp},
     resources::Resources,
     time::Now,
     view::NodeStatus,
-    why::{self, Why},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 use wire::{
     ReadCall,
-    documents::{Coverage, Single, cell::Quotas, diff::Diff, node::Node},
+    documents::{Coverage, Single, cell::Quotas, node::Node},
 };
 
 use super::{
     cell::{cell, principals},
     change::key,
+    compute::{Question, Topic},
     quota,
 };
 use crate::api;
 
 /// A read request, with full job keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) enum Read {
     Cell,
     Principals,
@@ -40,20 +41,10 @@ pub(super) enum Read {
     Jobs,
     Job(JobKey),
     History(JobKey),
-    /// What the submission of these documents would change, with the digests of their images.
-    Diff {
-        jobs: Vec<(JobKey, Value)>,
-        images: BTreeMap<String, String>,
-    },
     Tasks(Option<JobKey>),
     Task(JobKey, u32),
-    /// The reasons why a job's tasks, or one of them, do not run. The answer shows jobs of `asker` without
-    /// their owner.
-    Why {
-        job: JobKey,
-        index: Option<u32>,
-        asker: String,
-    },
+    /// It is answered from a copy of the state.
+    Computed(Box<Question>),
 }
 
 /// The data that a placer core returns for a read.
@@ -71,9 +62,9 @@ enum What {
     Nodes(Vec<NodeRow>),
     Jobs(Vec<JobRow>),
     Job(Box<JobParts>),
-    Diff(Vec<Result<JobPreview, Refusal>>),
     Tasks(Vec<TaskRow>),
-    Why(Vec<(Option<Why>, TaskRow)>),
+    /// A copy of the placer's state, and the tasks that the question is about.
+    State(Option<Box<Forecast>>, Vec<TaskRow>),
 }
 
 /// The data of one job.
@@ -107,6 +98,9 @@ impl Read {
         stamp: &RequestStamp,
         images: Option<&BTreeMap<String, String>>,
     ) -> Read {
+        let computed = |topic| {
+            Read::Computed(Box::new(Question { topic, stamp: stamp.clone(), images: images.cloned() }))
+        };
         match call {
             ReadCall::Cell => Read::Cell,
             ReadCall::Principals => Read::Principals,
@@ -116,20 +110,14 @@ impl Read {
             ReadCall::Jobs => Read::Jobs,
             ReadCall::Job { job } => Read::Job(key(stamp, job)),
             ReadCall::History { job } => Read::History(key(stamp, job)),
-            ReadCall::Diff { documents, owner } => {
-                let owner = owner.as_ref().unwrap_or(&stamp.principal.0);
-                let job = |document: &Value| {
-                    let name = document.get("name").and_then(Value::as_str).unwrap_or_default().to_string();
-                    (JobKey { owner: owner.clone(), name }, document.clone())
-                };
-                let jobs = documents.iter().map(job).collect();
-                Read::Diff { jobs, images: images.cloned().unwrap_or_default() }
+            ReadCall::Diff { documents, owner, .. } => {
+                computed(Topic::Diff { documents: documents.clone(), owner: owner.clone() })
             }
             ReadCall::Tasks { job } => Read::Tasks(job.as_ref().map(|job| key(stamp, job))),
             ReadCall::Task { job, index } => Read::Task(key(stamp, job), *index),
-            ReadCall::Why { job, index } => {
-                Read::Why { job: key(stamp, job), index: *index, asker: stamp.principal.0.clone() }
-            }
+            ReadCall::Why { job, index } => computed(Topic::Why { job: key(stamp, job), index: *index }),
+            ReadCall::Fit => computed(Topic::Fit),
+            ReadCall::WhatIf(call) => computed(Topic::WhatIf(call.clone())),
         }
     }
 
@@ -147,26 +135,15 @@ impl Read {
                 settled: core.rollout_status(job),
                 update: core.update_status(job),
             })),
-            Read::Diff { jobs, images } => What::Diff(
-                jobs.iter().filter_map(|(job, document)| core.preview(job, document, images)).collect(),
-            ),
             Read::Tasks(None) => What::Tasks(core.tasks()),
             Read::Tasks(Some(job)) | Read::Task(job, _) => What::Tasks(core.job_tasks(job)),
-            Read::Why { job, index, asker } => {
-                let asked =
-                    core.job_tasks(job).into_iter().filter(|row| index.is_none_or(|i| i == row.key.index));
-                let rows: Vec<TaskRow> = asked.collect();
-                let indexes = rows.iter().map(|row| row.key.index);
-                let whys = match core.view() {
-                    Some((intent, view)) => {
-                        why::why_each(intent, view, job, (indexes, index.is_none()), asker)
-                            .into_iter()
-                            .map(Some)
-                            .collect()
-                    }
-                    None => vec![None; rows.len()],
+            Read::Computed(question) => {
+                let rows = if let Topic::Why { job, .. } = &question.topic {
+                    core.job_tasks(job)
+                } else {
+                    Vec::new()
                 };
-                What::Why(whys.into_iter().zip(rows).collect())
+                What::State(core.forecast().map(Box::new), rows)
             }
         };
         let nodes = core.view().into_iter().flat_map(|(_, view)| view.nodes.values());
@@ -200,23 +177,13 @@ impl Read {
                 Some(record) => Ok(list(seen, coverage, api::history(record, &seen.ledger.roster))),
                 None => Err(no_such_job(job)),
             },
-            (_, What::Diff(jobs)) => {
-                let jobs = jobs.into_iter().collect::<Result<Vec<JobPreview>, Refusal>>()?;
-                Ok(json!(Diff { jobs: jobs.iter().map(api::diff).collect() }))
+            (Read::Computed(question), What::State(Some(cell), rows)) => {
+                question.answer(*cell, rows, seen, coverage)
             }
             (Read::Tasks(Some(job)), What::Tasks(_)) if record(job).is_none() => Err(no_such_job(job)),
             (Read::Task(job, index), What::Tasks(rows)) => {
                 let row = rows.iter().find(|row| row.key.index == *index);
                 row.map(|row| one(coverage, api::task(row)))
-                    .ok_or_else(|| no_such_task(&seen.ledger, job, *index))
-            }
-            (Read::Why { job, .. }, What::Why(found)) if found.is_empty() && record(job).is_none() => {
-                Err(no_such_job(job))
-            }
-            (Read::Why { job, index: Some(index), .. }, What::Why(found)) => {
-                let found = found.first();
-                found
-                    .map(|(why, row)| one(coverage, api::why(row, why.as_ref())))
                     .ok_or_else(|| no_such_task(&seen.ledger, job, *index))
             }
             (Read::Principals, _) => Ok(list(seen, coverage, principals(&seen.ledger))),
@@ -234,19 +201,18 @@ impl Read {
             }
             (_, What::Jobs(rows)) => Ok(list(seen, coverage, rows.iter().map(api::job).collect())),
             (_, What::Tasks(rows)) => Ok(list(seen, coverage, rows.iter().map(api::task).collect())),
-            (_, What::Why(found)) => {
-                Ok(list(seen, coverage, found.iter().map(|(why, row)| api::why(row, why.as_ref())).collect()))
+            (_, What::Job(..) | What::State(..)) => {
+                Err(super::invalid("the answer is not what was asked for".to_string()))
             }
-            (_, What::Job(..)) => Err(super::invalid("the answer is not what was asked for".to_string())),
         }
     }
 }
 
-fn one<T: Serialize>(coverage: Coverage, document: T) -> Value {
+pub(super) fn one<T: Serialize>(coverage: Coverage, document: T) -> Value {
     json!(Single { coverage, document })
 }
 
-fn list<T: Serialize>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> Value {
+pub(super) fn list<T: Serialize>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> Value {
     json!(api::list(seen.now.wall_ms, coverage, items))
 }
 
@@ -270,7 +236,7 @@ pub(super) fn no_such_job(job: &JobKey) -> Refusal {
     }
 }
 
-fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
+pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
     let Some(record) = ledger.jobs.get(job) else { return no_such_job(job) };
     Refusal {
         code: "not_found".into(),

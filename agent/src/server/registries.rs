@@ -18,7 +18,8 @@ pub(super) async fn check(services: &Services, principal: &Principal, call: &Cal
     let images = &services.storage.images;
     let documents: Vec<&Value> = match call {
         Call::ImagePull { reference } => return images.check_registry(reference, true).await,
-        Call::Read(ReadCall::Diff { documents, .. }) => documents.iter().collect(),
+        Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents.iter().collect(),
+        Call::Read(ReadCall::WhatIf(call)) => call.documents().iter().collect(),
         Call::Change(ChangeCall::Run { document, .. }) => vec![document],
         Call::Change(ChangeCall::RunAll { jobs, .. }) => jobs.iter().map(|job| &job.document).collect(),
         _ => return Ok(()),

@@ -9,7 +9,7 @@ Try it
   run IMAGE -- CMD           run a command once, and print its output
 Change jobs
   run FILE                   create or update the job that a file describes
-  diff FILE                  what `run` would change
+  diff FILE, set JOB K=V     what `run` would change; change single values
   render, schema             jobs from a program (Starlark); keys of job files
   stop, restart, scale, rm   of a job or task; remove a job that has ended
   pause, resume, promote     hold an update, go on, pass its stage
@@ -17,7 +17,7 @@ Change jobs
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
   endpoints                  where ready tasks listen
-  why                        why a task does not run, and how to fix it
+  why, whatif                why a task does not run; what a change would do
   logs, events               output of tasks; what has happened
 Work in a task
   exec, cp, port-forward     run a command, copy files, reach its ports

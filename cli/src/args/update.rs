@@ -4,7 +4,7 @@ use clap::Args;
 use wire::JobName;
 
 use super::number;
-use crate::jobfile::DocumentOverride;
+use crate::{jobfile::DocumentOverride, times::DurationArg};
 
 #[derive(Debug, Args)]
 pub(crate) struct OfJob {
@@ -36,7 +36,7 @@ fn version(text: &str) -> Result<u64, &'static str> {
 /// Show what `covey run` would change, task by task, without changing anything
 ///
 /// in place: the task gets new limits and continues; restart: it starts anew on its node; move: its node has no place for the new
-/// version. The placer computes this as it would for `run`.
+/// version. The placer computes this as it would for `run`, and says which tasks of lower priority it would evict.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey diff web.toml")]
 pub(crate) struct Diff {
@@ -46,4 +46,37 @@ pub(crate) struct Diff {
     /// Override a value, for example task.memory=64MiB; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<DocumentOverride>,
+}
+
+/// Change single values of a job, without its file
+///
+/// Keys and values are those of job files. All other values stay, and so do the job's images unless you set one. The tasks get the
+/// change as after `covey run`. A later `covey run` of the job's file sets its values again.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey set web task.memory=1GiB priority=180\n  covey set web task.image=app:2 --wait\n  covey set \
+    web 'require=[\"disk=ssd\"]' --dry-run"
+)]
+pub(crate) struct Set {
+    /// NAME or OWNER/NAME
+    #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
+    pub(crate) job: JobName,
+    /// New values, for example task.memory=1GiB
+    #[arg(value_name = "KEY=VALUE", required = true, value_parser = DocumentOverride::positional)]
+    pub(crate) values: Vec<DocumentOverride>,
+    /// Also run a version that was taken back, or a job that has ended
+    #[arg(long)]
+    pub(crate) again: bool,
+    /// Also if another job needs what this one does not provide any more
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Only show what would change, as `covey diff` does
+    #[arg(long, conflicts_with_all = ["wait", "again"])]
+    pub(crate) dry_run: bool,
+    /// Wait until the job is settled, and show its progress
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Maximum time to wait, for example 30s or 2m [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait")]
+    pub(crate) timeout: Option<DurationArg>,
 }

@@ -10,8 +10,9 @@ use wire::{
 use crate::{
     args::cell,
     failure::Failure,
-    output::{Output, printable},
+    output::{Output, drain_notes, printable},
     session::Session,
+    times::DurationArg,
 };
 
 pub(super) async fn label(args: cell::Label, session: &Session, out: &mut Output) -> Result<(), Failure> {
@@ -61,10 +62,12 @@ pub(super) async fn prune(node: Option<String>, session: &Session, out: &mut Out
 pub(super) async fn drain(
     node: String,
     on: bool,
+    deadline: Option<DurationArg>,
     session: &Session,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let done = session.ask(Call::Change(ChangeCall::Drain { node, on, leaves: false })).await?;
+    let deadline_ms = deadline.map(|deadline| deadline.millis());
+    let done = session.ask(Call::Change(ChangeCall::Drain { node, on, leaves: false, deadline_ms })).await?;
     out.print(&done, |done: &Drained| {
         let name = printable(&done.name);
         let mut text = match (on, done.changed) {
@@ -78,7 +81,7 @@ pub(super) async fn drain(
         if let Some(next_loss) = &done.next_loss {
             text.push_str(&format!("\nnote: {}", printable(next_loss)));
         }
-        text
+        text + "\n" + &done.drain.as_ref().map(|drain| drain_notes(&done.name, drain)).unwrap_or_default()
     })
 }
 

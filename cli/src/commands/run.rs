@@ -109,16 +109,23 @@ fn about_dropped(names: &[String], stopped: bool) -> String {
 }
 
 fn what_happened(targets: &[(Job, JobName)], submitted: &[Submitted]) -> String {
-    let line = |((_, JobName { name, .. }), done): (&(Job, JobName), &Submitted)| {
-        let now = output::version(done.version);
-        match done.was {
-            _ if !done.changed => format!("{name} {now} is unchanged"),
-            None => format!("created {name} {now}"),
-            Some(was) if was == done.version => {
-                format!("changed the settings of {name}; its tasks stay at {now}")
-            }
-            Some(was) => format!("changed {name} {} → {now}", output::version(was)),
+    targets
+        .iter()
+        .zip(submitted)
+        .map(|((_, job), done)| report(&job.name, done))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+/// What a submission has done to a job.
+pub(super) fn report(name: &str, done: &Submitted) -> String {
+    let now = output::version(done.version);
+    match done.was {
+        _ if !done.changed => format!("{name} {now} is unchanged"),
+        None => format!("created {name} {now}"),
+        Some(was) if was == done.version => {
+            format!("changed the settings of {name}; its tasks stay at {now}")
         }
-    };
-    targets.iter().zip(submitted).map(line).collect::<Vec<_>>().join("\n")
+        Some(was) => format!("changed {name} {} → {now}", output::version(was)),
+    }
 }

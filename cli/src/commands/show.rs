@@ -70,3 +70,7 @@ pub(super) async fn why(target: Target, session: &Session, out: &mut Output) -> 
     let job = session.ask(Call::Read(ReadCall::Job { job: target.job })).await?;
     out.print(&job, output::why_no_tasks)
 }
+
+pub(super) async fn fit(session: &Session, out: &mut Output) -> Result<(), Failure> {
+    out.print(&session.ask(Call::Read(ReadCall::Fit)).await?, output::fit)
+}

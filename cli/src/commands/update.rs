@@ -23,7 +23,7 @@ pub(super) async fn diff(
 ) -> Result<(), Failure> {
     let jobs = configuration::read(files, sets, session).await?;
     let documents = jobs.into_iter().map(|job| job.file.document).collect();
-    let document = session.ask(Call::Read(ReadCall::Diff { documents, owner })).await?;
+    let document = session.ask(Call::Read(ReadCall::Diff { documents, owner, keep_images: false })).await?;
     out.print(&document, output::diff)
 }
 

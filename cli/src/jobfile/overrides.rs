@@ -42,6 +42,17 @@ impl DocumentOverride {
         Some((name.to_owned(), value.to_owned()))
     }
 
+    /// A `KEY=VALUE` of `covey set`.
+    pub fn positional(text: &str) -> Result<Self, String> {
+        Ok(DocumentOverride { argument: text.to_owned(), ..text.parse()? })
+    }
+
+    /// Whether it sets the image of the task, or of an override.
+    pub fn is_image(&self) -> bool {
+        let steps: Vec<&str> = self.steps.iter().map(String::as_str).collect();
+        matches!(steps[..], ["task", "image"] | ["override", _, "image"])
+    }
+
     /// `--count N`.
     pub fn count(count: u32) -> Self {
         DocumentOverride {

@@ -3,12 +3,12 @@
 use placement::resources::{CPU, DISK, MEMORY, Resources};
 use wire::documents::{
     List,
-    node::{AdminState, Node, NodeState},
+    node::{AdminState, Drain, Node, NodeState},
 };
 
 use super::{
-    notes, optional, printable,
-    table::{RowStyle, Table},
+    full_name, notes, optional, printable,
+    table::{RowStyle, Table, paragraph},
     text,
     units::{Format, amount, bytes, cpu},
 };
@@ -60,7 +60,24 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         table.row(RowStyle::of_node(&node.state), row);
     }
     let kept = if wide { kept_free(&list.items) } else { String::new() };
-    table.render("no nodes") + &kept + &disk_pressure(&list.items) + &notes(&list.coverage)
+    let draining = list.items.iter().filter(|node| node.admin.is(AdminState::Draining));
+    let drains: String =
+        draining.filter_map(|node| Some(drain_notes(&node.name, node.drain.as_ref()?))).collect();
+    table.render("no nodes") + &drains + &kept + &disk_pressure(&list.items) + &notes(&list.coverage)
+}
+
+/// What blocks a drain, and its deadline.
+pub(crate) fn drain_notes(node: &str, drain: &Drain) -> String {
+    let node = printable(node);
+    let blocked = drain.blocked.iter().map(|task| {
+        let name = full_name(&task.owner, &task.job, Some(task.index));
+        format!("{name} cannot leave {node} yet: {}", printable(&task.text))
+    });
+    let deadline = drain
+        .deadline
+        .iter()
+        .map(|time| format!("what is still on {node} at the deadline, {}, is stopped", printable(time)));
+    blocked.chain(deadline).map(|line| paragraph(&line)).collect()
 }
 
 /// Notes about nodes with disk pressure: they accept no batch and free tasks, even with capacity for them.

@@ -13,7 +13,7 @@ use super::{
     job::version,
     notes, optional, printable,
     table::{RowStyle, Table, paragraph},
-    text,
+    task_name, text,
     units::age,
 };
 
@@ -62,6 +62,10 @@ fn job_diff(job: &JobDiff) -> String {
     }
     if same > 0 && same < job.tasks.len() {
         text.push_str(&format!("{same} unchanged\n"));
+    }
+    for task in job.tasks.iter().filter(|task| !task.evicts.is_empty()) {
+        let victims: Vec<String> = task.evicts.iter().map(|victim| task_name(victim)).collect();
+        text.push_str(&paragraph(&format!("{name}/{} would evict {}", task.index, victims.join(", "))));
     }
     text
 }

@@ -1,13 +1,50 @@
 //! The reasons why a job or task does not run (`covey why`).
 
-use placement::task::State;
+use placement::{
+    job::Band,
+    resources::{CPU, DISK, MEMORY},
+    task::State,
+    why::exact_amount,
+};
 use wire::documents::{
     List,
     job::{JobDetails, JobState},
-    why::{Why, WhyJob},
+    why::{Fit, Why, WhyJob},
 };
 
-use super::{full_name, joined, notes, printable, text};
+use super::{
+    full_name, joined, notes, printable,
+    table::{RowStyle, Table},
+    text,
+};
+
+/// The largest tasks that fit, with amounts as in job files.
+pub(crate) fn fit(list: &List<Fit>) -> String {
+    let mut table =
+        Table::fitting(&["BAND", ">PRIORITY", ">CPU", ">MEMORY", ">DISK", "NODE", "EVICTS", "OTHER"], false);
+    for fit in &list.items {
+        let [cpu, memory, disk] = [CPU, MEMORY, DISK].map(|name| exact_amount(name, fit.limit.get(name)));
+        let others = fit.limit.0.iter().filter(|(name, _)| ![CPU, MEMORY, DISK].contains(&name.as_str()));
+        let others: Vec<String> =
+            others.map(|(name, amount)| format!("{}={amount}", printable(name))).collect();
+        let evicts = text(if fit.evicts { "yes" } else { "no" });
+        let cells = [
+            text(&fit.band),
+            text(fit.priority),
+            cpu,
+            memory,
+            disk,
+            text(&fit.node),
+            evicts,
+            others.join(","),
+        ];
+        table.row(RowStyle::Plain, cells);
+    }
+    let is_full = |band: &Band| !list.items.iter().any(|fit| fit.band.is(*band));
+    let full =
+        Band::ALL.into_iter().rev().filter(is_full).map(|band| format!("no task fits in the band {band}\n"));
+    table.render("no node has room") + &full.collect::<String>() + &notes(&list.coverage)
+}
 
 /// The tasks of a job, and its name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
@@ -91,6 +128,9 @@ fn why_task(why: &Why, more: usize) -> String {
             text.push_str(&format!("  {}\n    ", printable(&fix.command)));
         }
         text.push_str(&format!("  {}\n", printable(&fix.text)));
+    }
+    if why.timed_out {
+        text.push_str("the search for fixes ran out of time; `covey why --fit` shows what fits\n");
     }
     text
 }

@@ -28,6 +28,11 @@ const CALLS: &str = r#"
 {"read": {"tasks": {JOB}}}
 {"read": {"task": {JOB, "index": 0}}}
 {"read": {"why": {JOB}}}
+{"read": "fit"}
+{"read": {"what_if": {"crash": {"nodes": ["n1"]}}}}
+{"read": {"what_if": {"more": {JOB}}}}
+{"read": {"what_if": {"run": {"owner": "ann", "documents": [DOCUMENT]}}}}
+{"read": {"what_if": {"more_of": {"document": {"name": "a", "task": {"image": "file:///none"}}}}}}
 {"read": {"diff": {"owner": "ann", "documents": [DOCUMENT]}}}
 {"read": {"diff": {"documents": [{"name": "a", "task": {"image": "file:///none"}}]}}}
 {"change": {"run": {"create": true, "document": {"name": "a", "task": {"image": "file:///none"}}}}}

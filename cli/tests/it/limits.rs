@@ -175,7 +175,7 @@ fn processes_that_are_killed_at_the_memory_limit_are_reported() {
     assert!(says(&["events", "--job", "shell"]).contains(reached));
     assert!(says(&["why", "shell/0"]).contains(reached));
     for args in [&["why", "shell/0"][..], &["doctor"]] {
-        assert!(says(args).contains("covey run shell.toml --set task.memory=64MiB"), "{}", says(args));
+        assert!(says(args).contains("shell task.memory=64MiB"), "{}", says(args));
     }
     // The suggested fix is applied, and the same shell continues.
     node.run_job(&shell("512MiB"));

@@ -22,3 +22,4 @@ mod support;
 mod usage;
 #[path = "../verbs/mod.rs"]
 mod verbs;
+mod whatif;

@@ -132,7 +132,8 @@ fn a_node_is_drained_and_leaves() {
     let said = "n1 has left the cell; its agent is stopping; 1 task could not move and was stopped\n";
     assert_eq!(done.out, said);
     assert!(done.err.ends_with("tasks have moved to other nodes: 1 of 2\n"), "{done:?}");
-    let drain = |on| Call::Change(ChangeCall::Drain { node: "n2".into(), on, leaves: false });
+    let drain =
+        |on| Call::Change(ChangeCall::Drain { node: "n2".into(), on, leaves: false, deadline_ms: None });
     assert_eq!(fake.calls(), [drain(true), drain(false), Call::Leave { deadline_ms: Some(60_000) }]);
 }
 

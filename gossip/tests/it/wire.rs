@@ -82,7 +82,29 @@ pub(crate) fn requests() -> Vec<Request> {
             force: false,
         }),
         Call::Read(ReadCall::History { job: name() }),
-        Call::Read(ReadCall::Diff { documents: vec![json!({"name": "web"})], owner: None }),
+        Call::Read(ReadCall::Diff {
+            documents: vec![json!({"name": "web"})],
+            owner: None,
+            keep_images: false,
+        }),
+        Call::Read(ReadCall::Fit),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Crash { nodes: vec!["rack=r1".into()] })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Drain { nodes: vec!["n2".into()] })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Add {
+            count: 2,
+            like: Some("n1".into()),
+            capacity: Resources::new(2000, 1 << 30),
+            labels: [("rack".into(), "r1".into())].into(),
+        })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Run {
+            documents: vec![json!({"name": "web"})],
+            owner: None,
+        })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::More { job: name() })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::MoreOf {
+            document: json!({"name": "web"}),
+            owner: None,
+        })),
         Call::Change(ChangeCall::Restart { job: name(), index: Some(0) }),
         Call::Change(ChangeCall::Delete { job: name() }),
         Call::Change(ChangeCall::Scale { job: name(), count: 3 }),
@@ -160,7 +182,13 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: false, force: false }),
         Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: true, force: false }),
         Call::NodePrune { node: Some("n2".into()) },
-        Call::Change(ChangeCall::Drain { node: "n2".into(), on: true, leaves: false }),
+        Call::Change(ChangeCall::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: None }),
+        Call::Change(ChangeCall::Drain {
+            node: "n2".into(),
+            on: true,
+            leaves: false,
+            deadline_ms: Some(5000),
+        }),
         Call::Leave { deadline_ms: Some(60_000) },
     ];
     let request = |call| Request {

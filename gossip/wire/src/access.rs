@@ -66,6 +66,7 @@ verbs! {
     Tasks: "tasks", Login, IfDenied;
     Task: "task", Login, IfDenied;
     Why: "why", Login, IfDenied;
+    WhatIf: "whatif", Login, IfDenied;
     Events: "events", Login, IfDenied;
     Endpoints: "endpoints", Login, IfDenied;
     Usage: "usage", Login, IfDenied;
@@ -79,9 +80,11 @@ verbs! {
     ImagePull: "image pull", Login, AtEnd;
     History: "history", Read, IfDenied;
     Diff: "diff", Read, IfDenied;
+    WhatIfMore: "whatif more", Read, IfDenied;
     Logs: "logs", Read, IfDenied;
     Watch: "run --wait", Read, IfDenied;
     Run: "run", Change, AtEnd;
+    WhatIfRun: "whatif run", Change, IfDenied;
     Stop: "stop", Change, AtEnd;
     Restart: "restart", Change, AtEnd;
     Scale: "scale", Change, AtEnd;

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{
     AttachCall, Call, ChangeCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob, Secret,
-    audit::AuditFilter,
+    WhatIfCall, audit::AuditFilter,
 };
 
 /// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
@@ -44,6 +44,8 @@ const MAX_RIGHT: usize = MAX_PATH;
 const MAX_RIGHTS: usize = 200;
 /// Number of jobs in one request.
 const MAX_JOBS: usize = 1000;
+/// Number of nodes that one request names.
+const MAX_NODES: usize = 1000;
 /// The key of a node's label, or its value.
 const MAX_LABEL: usize = 253;
 /// Number of labels set or removed in one request.
@@ -86,6 +88,7 @@ impl Call {
             | Call::Read(ReadCall::Jobs)
             | Call::Usage { by: _ }
             | Call::Top
+            | Call::Read(ReadCall::Fit)
             | Call::ImageLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
@@ -135,11 +138,10 @@ impl Call {
                     each(origin, |origin| over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES))
                 })
             }
-            Call::Read(ReadCall::Diff { documents, owner }) => {
-                each(owner, |owner| text("owner", owner, MAX_NAME))?;
-                items("documents", documents.len(), MAX_JOBS)?;
-                documents.iter().try_for_each(job_document)
+            Call::Read(ReadCall::Diff { documents, owner, keep_images: _ }) => {
+                job_documents(documents, owner)
             }
+            Call::Read(ReadCall::WhatIf(call)) => call.check(),
             Call::Logs { job, index: _, follow: _, previous: _, tail: _, from, since_ms: _ } => {
                 job.check()?;
                 each(from, |LogPosition { run, stdout: _, stderr: _ }| text("from.run", run, MAX_RUN))
@@ -211,10 +213,40 @@ impl Call {
                 check_labels(labels)
             }
             Call::Change(ChangeCall::NodeRemove { node, leaves: _, force: _ })
-            | Call::Change(ChangeCall::Drain { node, on: _, leaves: _ }) => text("node", node, MAX_NAME),
+            | Call::Change(ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ }) => {
+                text("node", node, MAX_NAME)
+            }
             Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
         }
     }
+}
+
+impl WhatIfCall {
+    fn check(&self) -> Checked {
+        match self {
+            WhatIfCall::Crash { nodes } | WhatIfCall::Drain { nodes } => {
+                items("nodes", nodes.len(), MAX_NODES)?;
+                nodes.iter().try_for_each(|node| text("nodes", node, 2 * MAX_LABEL + 1))
+            }
+            WhatIfCall::Add { count: _, like, capacity, labels } => {
+                each(like, |node| text("like", node, MAX_NAME))?;
+                items("capacity", capacity.0.len(), MAX_LABELS)?;
+                capacity.0.keys().try_for_each(|name| text("capacity", name, MAX_NAME))?;
+                items("labels", labels.len(), MAX_LABELS)?;
+                labels.keys().chain(labels.values()).try_for_each(|part| text("labels", part, MAX_LABEL))
+            }
+            WhatIfCall::Run { documents: _, owner } | WhatIfCall::MoreOf { document: _, owner } => {
+                job_documents(self.documents(), owner)
+            }
+            WhatIfCall::More { job } => job.check(),
+        }
+    }
+}
+
+fn job_documents(documents: &[Value], owner: &Option<String>) -> Checked {
+    each(owner, |owner| text("owner", owner, MAX_NAME))?;
+    items("documents", documents.len(), MAX_JOBS)?;
+    documents.iter().try_for_each(job_document)
 }
 
 impl JobName {

@@ -158,13 +158,23 @@ pub enum ReadCall {
     /// The versions of a job, newest first: a `List<documents::job::HistoryItem>`.
     History { job: JobName },
     /// What a `Run` of these documents would change: a `documents::diff::Diff`.
-    Diff { documents: Vec<Value>, owner: Option<String> },
+    Diff {
+        documents: Vec<Value>,
+        owner: Option<String>,
+        /// As for `Run`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keep_images: bool,
+    },
     /// A `List<documents::task::Task>`.
     Tasks { job: Option<JobName> },
     /// A `Single<documents::task::Task>`.
     Task { job: JobName, index: u32 },
     /// A `List<documents::why::Why>`; of one index a `Single`.
     Why { job: JobName, index: Option<u32> },
+    /// The largest tasks that would be placed now: a `List<documents::why::Fit>`.
+    Fit,
+    /// A `Single<documents::whatif::WhatIf>`; for how many more tasks fit, a `Single<documents::whatif::More>`.
+    WhatIf(crate::WhatIfCall),
     /// The cell itself: a `Single<documents::cell::Cell>`.
     Cell,
     /// The users and admins who have logged in: a `List<documents::cell::User>`.
@@ -306,6 +316,9 @@ pub enum ChangeCall {
         /// The node itself is leaving the cell. It gives up its vote first.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         leaves: bool,
+        /// Tasks that have not moved after this time are stopped. None: an earlier deadline stays.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        deadline_ms: Option<u64>,
     },
 }
 

@@ -17,6 +17,7 @@ mod open_enum;
 pub mod task;
 pub mod usage;
 pub mod volume;
+pub mod whatif;
 pub mod why;
 
 use serde::{Deserialize, Serialize};

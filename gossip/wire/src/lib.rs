@@ -17,6 +17,7 @@ pub mod profile;
 pub mod service;
 mod session;
 pub mod usage;
+mod whatif;
 
 use std::collections::BTreeMap;
 
@@ -36,6 +37,7 @@ pub use self::{
         AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,
         UpdateRefusal, Welcome,
     },
+    whatif::WhatIfCall,
 };
 
 /// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC.

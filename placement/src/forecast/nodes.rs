@@ -60,6 +60,9 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
     view.completing.clear();
     view.sent_steps.clear();
     for node in view.nodes.values_mut().filter(|node| node.status == NodeStatus::Live) {
+        let mut victims: Vec<_> =
+            node.tasks.values_mut().flat_map(|copy| take(&mut copy.waits_for)).collect();
+        victims.extend(node.offers.values().flat_map(|offer| &offer.victims));
         let successors = node.tasks.values().filter_map(|copy| {
             let next = copy.successor.as_ref().filter(|next| next.failures == 0)?;
             let is_on_trial = matches!(next.state, State::Starting | State::Running);
@@ -75,7 +78,10 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
                 view.moving.remove(&key);
             }
         }
-        let stopping = node.tasks.values().filter(|copy| node.is_stopping(copy.key, copy.generation));
+        let stopping = node.tasks.values().filter(|copy| {
+            node.is_leaving(copy)
+                || victims.iter().any(|victim| (victim.key, victim.generation) == (copy.key, copy.generation))
+        });
         for key in stopping.map(|copy| copy.key).collect::<Vec<_>>() {
             end(node, key);
         }
@@ -89,6 +95,14 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
             (copy.state, copy.ready, copy.watched) = (State::Running, true, true);
             (copy.settling_ms, copy.replaces) = (None, None);
         }
+    }
+}
+
+/// Makes a copy that was just started ready, or not ready yet.
+pub(super) fn set_ready(view: &mut View, id: NodeId, key: TaskKey, is_ready: bool) {
+    if let Some(copy) = view.nodes.get_mut(&id).and_then(|node| node.tasks.get_mut(&key)) {
+        copy.state = if is_ready { State::Running } else { State::Starting };
+        (copy.ready, copy.watched) = (is_ready, is_ready);
     }
 }
 
@@ -109,6 +123,7 @@ fn change(node: &mut NodeView, key: TaskKey, change: impl FnOnce(&mut Report)) {
 fn start(node: &mut NodeView, copy: Report) {
     end(node, copy.key);
     node.sent_keeps.insert(copy.key, copy.generation);
+    node.info.iter_mut().for_each(|info| info.images.extend([copy.digest.clone()]));
     insert(node, copy);
 }
 

@@ -89,6 +89,7 @@ impl Ledger {
             Command::Admit { node, name } => self.admit(at, &NewNode { node: *node, name, addr: None }),
             Command::Remove { node, proof } => self.remove(*node, proof.as_deref()),
             Command::Drain { node, on, leaves } => self.drain(*node, *on, *leaves),
+            Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
             Command::Label { node, labels } => self.label(*node, labels),
             Command::Address { node, addr } => self.address(*node, addr),
             Command::Token { hash, role, name, uses, ttl_ms } => {

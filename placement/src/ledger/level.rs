@@ -21,7 +21,7 @@ use crate::job::expand;
 ///
 /// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
 ///
-/// 3: bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
+/// 3: deadlines of drains, bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
 pub const LEVEL: u32 = 3;
 
 /// The level of covey 0.1.0.
@@ -47,6 +47,7 @@ impl Command {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
+            Command::DrainWithin { .. } => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,
             Command::Submit { again: true, .. } | Command::Submit { force: true, .. } => 2,

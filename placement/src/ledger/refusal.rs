@@ -33,7 +33,8 @@ impl Refusal {
         Refusal::new("invalid", message, None)
     }
 
-    pub(super) fn no_job(key: &JobKey) -> Self {
+    /// There is no such job.
+    pub fn no_job(key: &JobKey) -> Self {
         let hint = "`covey jobs` lists the jobs";
         Refusal::new("not_found", format_args!("there is no job {key}"), Some(hint))
     }

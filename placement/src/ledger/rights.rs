@@ -126,6 +126,7 @@ fn may(
         | Command::Admit { .. }
         | Command::Remove { .. }
         | Command::Drain { .. }
+        | Command::DrainWithin { .. }
         | Command::Label { .. }
         | Command::Address { .. }
         | Command::Token { .. }

@@ -11,6 +11,7 @@ use crate::{ids::NodeId, job::name};
 /// Limits for the labels of a node: their number, and the length of a key or value in bytes.
 const MAX_LABELS: usize = 64;
 const MAX_LABEL_BYTES: usize = 253;
+const MAX_DRAIN_MS: u64 = 366 * 24 * 3_600_000;
 /// Hex digits of a signature on P-256, which has at most 72 bytes.
 const MAX_PROOF_BYTES: usize = 144;
 
@@ -100,7 +101,27 @@ impl Ledger {
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let before = (member.draining, member.leaving);
         (member.draining, member.leaving) = (on, on && leaves);
+        member.drain_deadline_ms.take_if(|_| !on);
         if before == (member.draining, member.leaving) { Ok(UNCHANGED) } else { Ok(CHANGED) }
+    }
+
+    /// Starts a drain if there is none, and sets its deadline.
+    pub(super) fn drain_within(
+        &mut self,
+        at: &Context<'_>,
+        node: NodeId,
+        within_ms: u64,
+    ) -> Result<Answer, Refusal> {
+        if within_ms > MAX_DRAIN_MS {
+            return Err(Refusal::new(
+                "invalid",
+                "the deadline is more than a year away",
+                Some("leave it out"),
+            ));
+        }
+        let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
+        (member.draining, member.drain_deadline_ms) = (true, Some(at.ms.saturating_add(within_ms)));
+        Ok(CHANGED)
     }
 
     /// Sets labels, and removes those without a value.

@@ -83,7 +83,9 @@ fn place_first<'a>(
         None => Box::new(Request::new(now, index, None, nodes)?),
     };
     let place = request.best(now, nodes).or_else(|| {
-        let left = nodes.table.row_of(*now.cell.view.moving.get(&key)?)?;
+        let view = now.cell.view;
+        let (left, node) = view.nodes.get_key_value(view.moving.get(&key)?)?;
+        let left = nodes.table.row_of(*left).filter(|_| !node.is_overdue(view.wall_ms))?;
         request.on_row(left, Some(Infeasible::Draining), nodes)
     });
     let Some(place) = place else { return Err(request.into_obstacles(nodes)) };

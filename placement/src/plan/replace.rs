@@ -32,7 +32,9 @@ pub(super) fn replace(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mu
         // PROTOCOL 11: a replacement is a new generation, too.
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
-        let (outdated, restart) = (core::mem::take(&mut now.outdated), core::mem::take(&mut now.restart));
+        let (mut outdated, restart) = (core::mem::take(&mut now.outdated), core::mem::take(&mut now.restart));
+        // Those that a deadline stops count against the limit of the others.
+        outdated.sort_by_key(|copy| !copy.node.is_overdue(now.cell.view.wall_ms));
         for copy in outdated.iter().filter(may_leave) {
             replace_copy(now, copy, nodes, plan);
         }
@@ -60,6 +62,12 @@ pub(super) fn replace(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mu
 /// Replaces a copy that has an old version, or whose node is being drained.
 fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {
     let (key, generation, wanted) = (copy.report.key, copy.report.generation, now.wanted);
+    if copy.node.is_overdue(now.cell.view.wall_ms) {
+        now.down.add(key.index, DownCause::Ordered);
+        let reason = format!("the deadline of the drain of {} has passed", copy.node.name);
+        return plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
+    }
+    plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms).min();
     let if_down = !copy.report.ready;
     let limit = wanted.job.as_ref().map_or(1, Job::disruption_limit);
     let purpose = if copy.node.draining { Purpose::Move } else { Purpose::Update };

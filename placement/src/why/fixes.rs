@@ -1,48 +1,46 @@
-//! Finds changes that would help. Each is tried on a copy of the state.
-
-mod cuts;
-mod repair;
+//! Finds changes that would help. Each is tried in a forecast.
 
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     format,
     string::{String, ToString},
-    sync::Arc,
     vec::Vec,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Fix, waiting_update};
+use super::{Fix, obstacles_of, search::search, waiting_update};
 use crate::{
-    change::growth,
-    ids::{Generation, TaskKey},
-    intent::{DesiredJob, Intent, Verdict},
-    job::Job,
-    ledger::{JobRecord, UnknownFields, UpdateState, VersionRecord},
+    forecast::{Forecast, HasTime},
+    ids::{Principal, TaskKey},
+    intent::{DesiredJob, Verdict},
+    ledger::{Command, Expect, UpdateState},
     obstacle::{Infeasible, format_amount},
-    plan::{Plan, is_current, plan},
-    resources::{MEMORY, Resources},
-    view::View,
+    plan::Plan,
+    resources::MEMORY,
+    task::Report,
 };
-
-/// How many other jobs are tried, and how many are suggested.
-const MAX_JOBS_TRIED: usize = 20;
-const MAX_JOBS_NAMED: usize = 3;
 
 /// The task or job that is asked about.
 pub(super) struct Question<'a> {
-    pub(super) intent: &'a Intent,
-    pub(super) view: &'a View,
+    /// The cell once all is done that happens anyway, and its plan then.
+    pub(super) cell: &'a Forecast,
+    pub(super) rest: &'a Plan,
     pub(super) wanted: &'a DesiredJob,
+    pub(super) asker: &'a str,
     /// The job's name as the asker would write it.
     pub(super) name: &'a str,
     /// The first index that has obstacles.
     pub(super) index: Option<u32>,
     /// Whether the question is about the whole job.
     pub(super) whole: bool,
-    pub(super) now: &'a Plan,
-    /// The tasks that wait for the same: a fix is tried for all of them.
-    waiting: Vec<TaskKey>,
+    pub(super) has_time: HasTime<'a>,
+}
+
+/// The cell at rest after some commands.
+pub(super) struct After {
+    pub(super) cell: Forecast,
+    pub(super) rest: Plan,
+    pub(super) evicted: BTreeSet<TaskKey>,
 }
 
 pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
@@ -52,116 +50,82 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
     if let Some(index) = question.index {
         all.extend(question.read_log(index));
         all.extend(question.restart(index));
-        all.extend(question.load_image(index));
         if question.wanted.verdict(index) == Verdict::Wanted {
+            all.extend(question.load_image(index));
             all.extend(question.more_memory(index));
-            if question.waiting.contains(&question.wanted.task(index)) {
-                all.extend(question.repairs(index));
-                all.extend(question.stop_another());
-                all.extend(question.scale_down());
-            }
+            all.extend(question.scale_down(index));
+            all.extend(search(question, index));
         }
     }
     all.sort_by(|a, b| (a.cost, &a.command).cmp(&(b.cost, &b.command)));
     all
 }
 
-impl<'a> Question<'a> {
-    pub(super) fn new(
-        (intent, view, now): (&'a Intent, &'a View, &'a Plan),
-        (wanted, name): (&'a DesiredJob, &'a str),
-        index: Option<u32>,
-        whole: bool,
-    ) -> Question<'a> {
-        let mut question = Question { intent, view, wanted, name, index, whole, now, waiting: Vec::new() };
-        let Some(index) = index else { return question };
-        let of_job = wanted.task(0)..=wanted.task(u32::MAX);
-        let keys = now.pending.of_job(wanted.uid()).map(|(key, _)| key);
-        let keys: BTreeSet<TaskKey> = keys.chain(now.blocked.range(of_job).map(|(key, _)| *key)).collect();
-        let waits = |key: &TaskKey| question.is_alike(index, key.index) && is_hindered(now, *key);
-        question.waiting = keys.into_iter().filter(waits).collect();
-        question
-    }
+fn copy_of(cell: &Forecast, key: TaskKey) -> Option<&Report> {
+    cell.view.nodes.values().filter_map(|node| node.tasks.get(&key)).max_by_key(|copy| copy.generation)
+}
 
-    /// Whether two tasks of the job have the same specification.
-    fn is_alike(&self, one: u32, other: u32) -> bool {
-        let template = |index| self.wanted.template(index).map(core::ptr::from_ref);
-        template(one) == template(other)
-    }
-
-    /// The cell's jobs after a change to this job's record.
-    fn changed(&self, change: impl FnOnce(&mut JobRecord)) -> Intent {
-        let mut record = self.wanted.record.clone();
-        record.versions.push(VersionRecord {
-            version: record.version,
-            at_ms: 0,
-            by: None,
-            node: None,
-            document: record.document.clone(),
-            images: record.images.clone(),
-            passed: false,
-            went_back: None,
-            origin: None,
-            unknown_fields: UnknownFields::new(),
-        });
-        change(&mut record);
-        record.update = None;
-        if record.document != self.wanted.record.document {
-            record.version.number += 1;
+impl Question<'_> {
+    /// None: the ledger would refuse a command, or the time is over. The placer acts after each command, as it does for a user.
+    pub(super) fn after(&self, commands: impl IntoIterator<Item = Command>) -> Option<After> {
+        let mut after = After { cell: self.cell.clone(), rest: Plan::default(), evicted: BTreeSet::new() };
+        for command in commands {
+            after.cell.apply(command).ok()?;
+            let count = |plan: &Plan| {
+                after
+                    .evicted
+                    .extend(plan.offers.iter().flat_map(|offer| &offer.victims).map(|victim| victim.key))
+            };
+            after.rest = after.cell.settle(self.has_time, count)?;
         }
-        let mut jobs = self.intent.jobs.clone();
-        jobs.insert(self.wanted.key.clone(), Arc::new(DesiredJob::read(&self.wanted.key, &record)));
-        Intent::from_jobs(self.intent.cell, self.intent.applied, jobs)
+        Some(after)
     }
 
-    fn after(&self, change: impl FnOnce(&mut JobRecord)) -> Plan {
-        plan(&self.changed(change), self.view)
+    /// Whether the asker has the right. One whom the ledger does not know cannot be judged.
+    pub(super) fn is_allowed(&self, command: &Command) -> bool {
+        let (ledger, asker) = (&self.cell.ledger, Principal(self.asker.into()));
+        ledger.role(&asker).is_none() || ledger.authorize(&asker, command).is_ok()
     }
 
-    /// How many of the waiting tasks would get a place, or could move.
-    fn helped(&self, intent: &Intent, view: &View) -> usize {
-        let mut next = plan(intent, view);
-        let moved: BTreeSet<TaskKey> = next.stops.iter().map(|stop| stop.key).collect();
-        if next.updates.iter().any(|update| update.key.uid == self.wanted.uid()) {
-            // Running tasks release what their lower limits leave.
-            next = plan(intent, &carried_out(view, &next));
+    /// What `covey set` submits for these dotted keys and values, and its command line.
+    pub(super) fn set(&self, values: &[(String, Value)]) -> (Command, String) {
+        let mut document = self.wanted.record.document.clone();
+        let mut line = format!("covey set {}", self.name);
+        for (key, value) in values {
+            let place = key.split('.').try_fold(&mut document, |outer, step| match outer {
+                Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
+                Value::Object(table) => Some(table.entry(step).or_insert_with(|| json!({}))),
+                _ => None,
+            });
+            place.into_iter().for_each(|place| place.clone_from(value));
+            line.push_str(&match value {
+                Value::String(text) => format!(" {key}={text}"),
+                Value::Array(_) => format!(" '{key}={value}'"),
+                _ => format!(" {key}={value}"),
+            });
         }
-        let helped = |key: &&TaskKey| {
-            moved.contains(key) || !is_hindered(&next, **key) && !self.fails_repeatedly(**key)
+        let (job, images) = (self.wanted.key.clone(), self.wanted.record.images.clone());
+        (Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }, line)
+    }
+
+    /// The dotted key from which the index gets a value of `[task]`: that of its `[[override]]`, if this has one.
+    pub(super) fn key_of(&self, key: &str) -> String {
+        let overrides = self.wanted.record.document["override"].as_array().into_iter().flatten();
+        let has_it = |table: &Value| {
+            table["index"].as_array().is_some_and(|indexes| indexes.contains(&json!(self.index)))
+                && key.split('.').try_fold(table, |outer, step| outer.get(step)).is_some()
         };
-        self.waiting.iter().filter(helped).count()
-    }
-
-    /// Whether the task waits because it fails on its node: then only a move helps.
-    fn fails_repeatedly(&self, key: TaskKey) -> bool {
-        let failures =
-            self.view.nodes.values().filter_map(|node| node.info.as_ref()).flat_map(|i| &i.failures);
-        self.now.blocked.contains_key(&key)
-            && failures.into_iter().any(|f| f.key == key && is_current(f, self.wanted))
-    }
-
-    /// `helped`: for how many of the waiting tasks.
-    fn fix(&self, command: String, text: String, cost: u32, helped: usize) -> Fix {
-        let text = match self.waiting.len() {
-            0 | 1 => text,
-            all => format!("{text}; helps {helped} of {all} tasks"),
-        };
-        Fix { command, text, cost }
-    }
-
-    fn can_place(&self, plan: &Plan, index: u32) -> bool {
-        let key = self.wanted.task(index);
-        plan.offers.iter().any(|o| o.key == key)
+        overrides
+            .into_iter()
+            .position(has_it)
+            .map_or(format!("task.{key}"), |at| format!("override.{at}.{key}"))
     }
 
     fn run_again(&self) -> Option<Fix> {
-        if !self.wanted.record.stopped {
-            return None;
-        }
-        let plan = self.after(|record| record.stopped = false);
-        plan.offers.iter().any(|o| o.key.uid == self.wanted.uid()).then(|| Fix {
-            command: format!("covey run {}", self.file()),
-            text: "with the job's file: creates the job again".to_string(),
+        let count = self.wanted.record.count();
+        (self.wanted.record.stopped && self.wanted.record.summary.is_none()).then(|| Fix {
+            command: format!("covey set {} count={count} --again", self.name),
+            text: "creates the job again".to_string(),
             cost: 1,
         })
     }
@@ -199,162 +163,58 @@ impl<'a> Question<'a> {
 
     /// For indexes that were stopped, have failed, or were refused a moment ago.
     fn restart(&self, index: u32) -> Option<Fix> {
+        let key = self.wanted.task(index);
+        let is_refused =
+            obstacles_of(self.rest, key).iter().any(|o| matches!(o.reason, Infeasible::Refused(_)));
         let text = match self.wanted.verdict(index) {
             Verdict::Finished if !self.wanted.record.has_succeeded(index) => "retries it",
             Verdict::Unwanted(_) if self.wanted.record.stopped_indexes.contains(&index) => "starts it again",
-            Verdict::Wanted if self.refused(index) => "tries again at once",
+            Verdict::Wanted if is_refused && self.rest.pending.contains_key(&key) => "tries again at once",
             _ => return None,
         };
-        let plan = self.after(|record| {
-            record.stopped_indexes.remove(&index);
-            record.finished.remove(&index);
-            record.restarts.insert(index, self.intent.applied + 1);
-        });
-        self.can_place(&plan, index).then(|| Fix {
+        let after = self.after([Command::Restart { job: self.wanted.key.clone(), index: Some(index) }])?;
+        (!after.rest.pending.contains_key(&key)).then(|| Fix {
             command: format!("covey restart {}/{index}", self.name),
             text: text.to_string(),
             cost: 1,
         })
     }
 
-    fn refused(&self, index: u32) -> bool {
-        let pending = self.now.pending.get(&self.wanted.task(index));
-        pending.is_some_and(|p| p.obstacles.iter().any(|o| matches!(o.reason, Infeasible::Refused(_))))
-    }
-
     fn load_image(&self, index: u32) -> Option<Fix> {
         let image = &self.wanted.template(index)?.image;
-        if self.wanted.record.images.contains_key(image) {
-            return None;
-        }
-        let plan = self.after(|record| {
-            record.images.insert(image.clone(), String::from("sha256:"));
-        });
-        self.can_place(&plan, index).then(|| Fix {
-            command: format!("covey image load FILE --name {image}"),
-            text: format!("with an archive of the image; then `covey run {}` again", self.file()),
+        (!self.wanted.record.images.contains_key(image)).then(|| Fix {
+            command: self.set(&[(self.key_of("image"), json!(image))]).1,
+            text: format!(
+                "looks the image up again; `covey image load FILE --name {image}` adds it to the cell"
+            ),
             cost: 2,
         })
     }
 
     /// For a running task that loses processes at its memory limit.
     fn more_memory(&self, index: u32) -> Option<Fix> {
-        let key = self.wanted.task(index);
-        let copy =
-            self.view.nodes.values().filter_map(|node| node.tasks.get(&key)).max_by_key(|t| t.generation)?;
+        let copy = copy_of(self.cell, self.wanted.task(index))?;
         let memory = copy.oom_kills?.higher_limit(&copy.limit)?;
-        let plan = self.after(|record| record.document["task"]["memory"] = json!(memory));
-        let in_place = plan.updates.iter().any(|update| update.key == key);
-        (in_place || plan.stops.iter().any(|stop| stop.key == key)).then(|| Fix {
-            command: format!("covey run {} --set task.memory={memory}", self.file()),
-            text: format!(
-                "with the job's file: each task may use {memory} instead of {}{}",
-                format_amount(MEMORY, copy.limit.get(MEMORY)),
-                if in_place { ", without a restart" } else { "" }
-            ),
-            cost: 5,
-        })
+        let (submit, command) = self.set(&[(self.key_of("memory"), json!(memory))]);
+        let after = self.after([submit])?;
+        let new = copy_of(&after.cell, copy.key).filter(|new| new.limit != copy.limit)?;
+        let old = format_amount(MEMORY, copy.limit.get(MEMORY));
+        let how = if new.generation == copy.generation { ", without a restart" } else { "" };
+        Some(Fix { command, text: format!("each task may use {memory} instead of {old}{how}"), cost: 5 })
     }
 
     /// Only for the whole job: reduces the count to the tasks that can run now.
-    fn scale_down(&self) -> Option<Fix> {
-        let job = self.wanted.job.as_ref().ok().filter(|_| self.whole && !self.wanted.record.stopped)?;
-        let waiting = |plan: &Plan| plan.pending.keys().filter(|k| k.uid == self.wanted.uid()).count() as u32;
-        let count = job.count.checked_sub(waiting(self.now)).filter(|n| (1..job.count).contains(n))?;
-        let plan = self.after(|record| crate::job::document::set_count(&mut record.document, count));
-        (waiting(&plan) == 0).then(|| Fix {
+    fn scale_down(&self, index: u32) -> Option<Fix> {
+        let is_pending = |plan: &Plan, index: u32| plan.pending.contains_key(&self.wanted.task(index));
+        let job = self.wanted.job.as_ref().ok().filter(|_| self.whole && is_pending(self.rest, index))?;
+        let waiting = |plan: &Plan| (0..job.count).filter(|index| is_pending(plan, *index)).count() as u32;
+        let count = Some(job.count - waiting(self.rest)).filter(|count| *count > 0)?;
+        let after =
+            self.after([Command::Scale { job: self.wanted.key.clone(), count, expect: Expect::Any }])?;
+        (waiting(&after.rest) == 0).then(|| Fix {
             command: format!("covey scale {} {count}", self.name),
             text: format!("then no task is pending: {count} of {} can run", job.count),
-            cost: 30,
+            cost: 90,
         })
     }
-
-    /// Suggests stopping jobs of the same or a lower priority, the least important and smallest first.
-    fn stop_another(&self) -> Vec<Fix> {
-        let priority = |w: &DesiredJob| w.job.as_ref().map_or(0, |j: &Job| j.priority);
-        let mine = priority(self.wanted);
-        let mut held: BTreeMap<_, u64> = BTreeMap::new();
-        for report in self.view.nodes.values().flat_map(|n| n.tasks.values()).filter(|t| !t.state.is_final())
-        {
-            *held.entry(report.key.uid).or_default() += report.limit.get(MEMORY).saturating_add(1);
-        }
-        let others = self.intent.jobs.values().filter(|w| w.uid() != self.wanted.uid() && !w.record.stopped);
-        let mut others: Vec<(u32, u64, &DesiredJob)> = others
-            .filter_map(|w| held.get(&w.uid()).map(|memory| (priority(w), *memory, &**w)))
-            .filter(|(priority, ..)| *priority <= mine)
-            .collect();
-        others.sort_by(|a, b| (a.0, a.1, &a.2.key).cmp(&(b.0, b.1, &b.2.key)));
-        others
-            .into_iter()
-            .take(MAX_JOBS_TRIED)
-            .map(|(priority, _, other)| (priority, other, self.helped_without(other)))
-            .filter(|(.., helped)| *helped > 0)
-            .take(MAX_JOBS_NAMED)
-            .map(|(priority, other, helped)| {
-                let command = format!("covey stop {}", self.short(other));
-                let text = format!("stops {}, which has priority {priority} (this job: {mine})", other.key);
-                self.fix(command, text, 100 + priority, helped)
-            })
-            .collect()
-    }
-
-    fn helped_without(&self, other: &DesiredJob) -> usize {
-        let mut jobs = self.intent.jobs.clone();
-        jobs.remove(&other.key);
-        let intent = Intent::from_jobs(self.intent.cell, self.intent.applied, jobs);
-        self.helped(&intent, &without(self.view, |key| key.uid == other.uid()))
-    }
-
-    /// The name of another job as the asker would write it.
-    fn short(&self, other: &DesiredJob) -> String {
-        let bare = self.name == self.wanted.key.name && other.key.owner == self.wanted.key.owner;
-        if bare { other.key.name.clone() } else { other.key.to_string() }
-    }
-
-    /// A guess at the name of the job's file, which the placer never saw.
-    fn file(&self) -> String {
-        format!("{}.toml", self.wanted.key.name)
-    }
-}
-
-/// Whether something keeps the task from a place that does not pass by itself.
-fn is_hindered(plan: &Plan, key: TaskKey) -> bool {
-    let pending = plan.pending.get(&key).into_iter().flat_map(|pending| pending.obstacles.iter());
-    let blocked = plan.blocked.get(&key).into_iter().flat_map(|obstacles| obstacles.iter());
-    pending.chain(blocked).any(|obstacle| !obstacle.reason.is_passing())
-}
-
-/// The view without some tasks, as if they had ended.
-fn without(view: &View, ended: impl Fn(TaskKey) -> bool) -> View {
-    let mut view = view.clone();
-    for node in view.nodes.values_mut() {
-        for copy in node.tasks.values().filter(|t| ended(t.key) && t.state.holds_resources()) {
-            node.allocations.remove(copy.band, &copy.limit, &copy.reservation);
-        }
-        node.tasks.retain(|key, _| !ended(*key));
-        node.offers.retain(|key, _| !ended(*key));
-        node.sent_updates.retain(|key, _| !ended(*key));
-    }
-    view
-}
-
-/// The view once the nodes have made the plan's updates in place. Its offers are open.
-fn carried_out(view: &View, plan: &Plan) -> View {
-    let mut view = view.clone();
-    for update in &plan.updates {
-        let Some(node) = view.nodes.get_mut(&update.node) else { continue };
-        let Some(copy) = node.tasks.get_mut(&update.key) else { continue };
-        let released = growth(&update.spec.limit, &copy.limit);
-        // A node reserves no more than the limit.
-        let unreserved = growth(&update.spec.limit, &copy.reservation);
-        node.allocations.remove(copy.band, &released, &unreserved);
-        copy.reservation.sub(&unreserved);
-        node.allocations.add(copy.band, &update.added, &Resources::default());
-        (copy.version, copy.limit) = (update.version, update.spec.limit.clone());
-    }
-    for offer in &plan.offers {
-        let Some(node) = view.nodes.get_mut(&offer.node) else { continue };
-        node.offers.insert(offer.key, offer.open(Generation::default()));
-    }
-    view
 }

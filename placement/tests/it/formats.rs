@@ -373,6 +373,10 @@ fn commands_about_the_cell() {
             json!({"drain": {"node": "00000000000000a1", "on": true, "leaves": true}}),
         ),
         (
+            Command::DrainWithin { node, within_ms: 5 },
+            json!({"drain_within": {"node": "00000000000000a1", "within_ms": 5}}),
+        ),
+        (
             Command::Label { node, labels },
             json!({"label": {"node": "00000000000000a1", "labels": {"disk": null, "rack": "r1"}}}),
         ),

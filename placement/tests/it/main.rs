@@ -23,6 +23,8 @@ mod updates_protection;
 mod updates_several;
 mod volume_affinity;
 mod voters;
+mod whatif;
 mod why;
+mod why_brute_force;
 #[path = "../world/mod.rs"]
 mod world;

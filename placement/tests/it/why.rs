@@ -33,8 +33,7 @@ fn too_large() {
         [
             "cpu: needs 2.5 cores, 2 of 2 cores free on n2",
             "memory: needs 9 GiB, at most 8 of 8 GiB free on n1 and n2",
-            "covey run web.toml --set task.cpu=2 --set task.memory=8GiB: with the job's file: each task may use 2 instead \
-         of 2500m and 8GiB instead of 9GiB",
+            "covey set web task.memory=4GiB: each task may use 4GiB of memory instead of 9GiB",
         ]
     );
 }
@@ -51,8 +50,8 @@ fn another_job_is_in_the_way() {
         shown(&why),
         [
             "memory: needs 1 GiB, 0 of 4 GiB free on n1",
-            "covey stop you/low: stops you/low, which has priority 110 (this job: 150)",
-            "covey stop mine: stops me/mine, which has priority 150 (this job: 150)",
+            "covey set web band=production priority=200: it has priority 200 instead of 150",
+            "covey stop mine: stops me/mine (priority 150)",
         ]
     );
     assert!(why.fixes[0].cost < why.fixes[1].cost);
@@ -66,7 +65,7 @@ fn more_than_fit() {
         shown(&world.why("me", "web", None)),
         [
             "memory: needs 1.5 GiB, 1 of 4 GiB free on n1",
-            "covey run web.toml --set task.memory=1.3GiB: with the job's file: each task may use 1.3GiB instead of 1.5GiB",
+            "covey set web task.memory=1365MiB: each task may use 1365MiB of memory instead of 1536MiB",
             "covey scale web 2: then no task is pending: 2 of 3 can run",
         ]
     );
@@ -83,10 +82,10 @@ fn labels_and_memory_are_mended_together() {
             "memory: needs 64 GiB, at most 8 of 8 GiB free on n1 and n2",
             "no node has env=y",
             "no node has role=x",
-            "covey label n1 role=x env=y && covey run web.toml --set task.memory=8GiB: if this is true for n1; with the \
-             job's file: each task may use 8GiB instead of 64GiB",
-            "covey run web.toml --set 'require=[]' --set task.memory=8GiB: with the job's file: it no longer requires \
-             role=x and env=y, and each task may use 8GiB instead of 64GiB",
+            "covey set web task.memory=8GiB && covey label n1 role=x env=y: if this is true for n1; each task may use 8GiB of \
+             memory instead of 64GiB",
+            "covey set web 'require=[]' task.memory=8GiB: it no longer requires role=x and env=y; each task may use 8GiB of \
+             memory instead of 64GiB",
         ]
     );
 }
@@ -112,8 +111,8 @@ fn drained_nodes_are_among_the_fixes_and_so_are_disk_and_countable_resources() {
         [
             "disk: needs 20 GiB, 10 of 10 GiB free on n1",
             "gpu: needs 2, 1 of 1 free on n1",
-            "covey run web.toml --set task.disk=10GiB --set task.resources.gpu=1: with the job's file: each task may use \
-             10GiB of disk instead of 20GiB and 1 gpu instead of 2",
+            "covey set web task.disk=10GiB task.resources.gpu=1: each task may use 10GiB of disk instead of 20GiB and \
+             1 of gpu instead of 2",
         ]
     );
     world.submit("me", "web", json!({"task.resources": {"tpu": 1}}));
@@ -121,13 +120,13 @@ fn drained_nodes_are_among_the_fixes_and_so_are_disk_and_countable_resources() {
         shown(&world.why("me", "web", None)),
         [
             "tpu: needs 1, 0 of 0 free on n1",
-            "covey run web.toml --set task.resources.tpu=0: with the job's file: each task may use 0 tpu instead of 1",
+            "covey set web task.resources.tpu=0: each task may use 0 of tpu instead of 1",
         ]
     );
 }
 
 #[test]
-fn a_fix_is_for_all_tasks_that_wait_and_says_how_many_it_helps() {
+fn a_fix_is_for_all_tasks_that_wait() {
     let mut world = World::new(&[("n1", 8, 4), ("n2", 8, 4), ("n3", 8, 4)]);
     world
         .submit("you", "low", json!({"priority": 110, "task.memory": "1GiB", "require": ["node=n1"]}))
@@ -140,11 +139,9 @@ fn a_fix_is_for_all_tasks_that_wait_and_says_how_many_it_helps() {
         [
             "memory: needs 600 MiB, 72 MiB of 4 GiB free on n1",
             "n2 and n3 are being drained",
-            "covey undrain n2 && covey undrain n3: ends the drain of n2 and n3; helps 11 of 11 tasks",
-            "covey run web.toml --set task.memory=192MiB: with the job's file: each task may use 192MiB instead of 600MiB; \
-             helps 11 of 11 tasks",
+            "covey undrain n2 && covey undrain n3: ends the drain of n2 and n3",
+            "covey set web task.memory=192MiB: each task may use 192MiB of memory instead of 600MiB",
             "covey scale web 5: then no task is pending: 5 of 16 can run",
-            "covey stop you/low: stops you/low, which has priority 110 (this job: 150); helps 1 of 11 tasks",
         ]
     );
 }
@@ -154,7 +151,7 @@ fn a_fix_is_for_all_tasks_that_wait_and_says_how_many_it_helps() {
 fn of_many_each_says_what_stands_in_its_way() {
     let mut world = World::new(&[("n1", 1000, 64)]);
     world.submit("me", "web", json!({"count": 5000, "task.memory": "32GiB"})).settle();
-    let all = why_each(&world.intent(), &world.view, &job("me", "web"), (0..5000, false), "me");
+    let all = why_each(&world.forecast(), &job("me", "web"), (0..5000, false), "me", &|| true);
     assert_eq!(all.len(), 5000);
     assert_eq!(all[0], Why::default());
     assert!(!all[4999].fixes.is_empty());
@@ -165,7 +162,7 @@ fn of_many_each_says_what_stands_in_its_way() {
     assert_eq!(all[4999], all[2]);
     assert_eq!(all[4999].obstacles, world.why("me", "web", Some(4999)).obstacles);
     assert_eq!(
-        why_each(&world.intent(), &world.view, &job("me", "none"), ([0, 1], false), "me"),
+        why_each(&world.forecast(), &job("me", "none"), ([0, 1], false), "me", &|| true),
         [Why::default(), Why::default()]
     );
 }
@@ -180,9 +177,9 @@ fn failing_tasks_do_not_hide_the_fixes_of_pending_ones() {
         let key = world.key("me", "web", index);
         world.node(1).tasks.get_mut(&key).unwrap().reason = Some(format!("exited with code {index}"));
     }
-    let all = why_each(&world.intent(), &world.view, &job("me", "web"), (0..8, true), "me");
+    let all = why_each(&world.forecast(), &job("me", "web"), (0..8, true), "me", &|| true);
     let commands: Vec<&str> = all[7].fixes.iter().map(|fix| fix.command.as_str()).collect();
-    assert_eq!(commands, ["covey run web.toml --set task.memory=512MiB", "covey scale web 5"]);
+    assert_eq!(commands, ["covey set web task.memory=512MiB", "covey scale web 5"]);
 }
 
 #[test]
@@ -195,7 +192,7 @@ fn a_label_that_no_node_has() {
         [
             "no node has disk=ssd, only disk=hdd",
             "covey label n2 disk=ssd: if this is true for n2",
-            "covey run web.toml --set 'require=[\"node!=n9\"]': with the job's file: it no longer requires disk=ssd",
+            "covey set web 'require=[\"node!=n9\"]': it no longer requires disk=ssd",
         ]
     );
     // Only working fixes are suggested, not those for nodes that are full or excluded.
@@ -203,7 +200,12 @@ fn a_label_that_no_node_has() {
     assert_eq!(world.why("me", "web", Some(0)).fixes[0].command, "covey label n1 disk=ssd");
     world.submit("me", "web", json!({"require": ["disk in (ssd,nvme)", "size=large", "node!=n1"]}));
     let plan = world.why("me", "web", Some(0));
-    assert!(plan.fixes.iter().all(|fix| !fix.command.starts_with("covey label")), "{plan:?}");
+    assert!(
+        plan.fixes
+            .iter()
+            .all(|fix| !fix.command.starts_with("covey label") || fix.command.ends_with("stop you/big")),
+        "{plan:?}"
+    );
     world.submit("me", "web", json!({"require": ["disk in (ssd,nvme)", "size=large"]}));
     assert_eq!(world.why("me", "web", Some(0)).fixes[0].command, "covey label n1 disk=ssd size=large");
 }
@@ -222,7 +224,7 @@ fn a_label_that_some_nodes_have() {
             "it requires disk=ssd, but disk is hdd on n2",
             "n1 is gone",
             "covey label n3 disk=ssd: if this is true for n3",
-            "covey run web.toml --set 'require=[]': with the job's file: it no longer requires disk=ssd",
+            "covey set web 'require=[]': it no longer requires disk=ssd",
         ]
     );
 }
@@ -237,7 +239,7 @@ fn what_the_agent_detects_is_not_for_an_operator_to_say() {
         shown(&world.why("me", "web", Some(0))),
         [
             "no node has arch=aarch64, only arch=x86_64",
-            "covey run web.toml --set 'require=[]': with the job's file: it no longer requires arch=aarch64",
+            "covey set web 'require=[]': it no longer requires arch=aarch64",
         ]
     );
     world.submit("me", "web", json!({"require": ["arch!=x86_64"]}));
@@ -265,7 +267,7 @@ fn stopped_by_people() {
     assert_eq!(shown(&world.why("you", "web", None)), [""; 0]);
     assert_eq!(
         shown(&world.why("me", "web", None)),
-        ["the job was stopped", "covey run web.toml: with the job's file: creates the job again",]
+        ["the job was stopped", "covey set web count=2 --again: creates the job again",]
     );
 }
 
@@ -314,8 +316,7 @@ fn it_runs_and_loses_processes_at_its_memory_limit() {
         shown(&world.why("me", "web", None)),
         [
             "n1: it is running, but the kernel killed processes of it: it reached its memory limit of 64MiB",
-            "covey run web.toml --set task.memory=128MiB: with the job's file: each task may use 128MiB instead of 64MiB, \
-             without a restart",
+            "covey set web task.memory=128MiB: each task may use 128MiB instead of 64MiB, without a restart",
         ]
     );
     world.submit("me", "web", json!({"task.memory": "128MiB"})).settle();
@@ -342,7 +343,7 @@ fn an_image_without_a_digest() {
         shown(&world.why("me", "web", None)),
         [
             "the image `hello:1` has no digest; submit the job again to resolve it",
-            "covey image load FILE --name hello:1: with an archive of the image; then `covey run web.toml` again",
+            "covey set web task.image=hello:1: looks the image up again; `covey image load FILE --name hello:1` adds it to the cell",
         ]
     );
 }

@@ -195,7 +195,7 @@ impl World {
     }
 
     pub(crate) fn why(&self, owner: &str, name: &str, index: Option<u32>) -> Why {
-        why(&self.intent(), &self.view, &job(owner, name), index, "me")
+        why(&self.forecast(), &job(owner, name), index, "me")
     }
 
     /// Adds a copy to a node and to its allocations.

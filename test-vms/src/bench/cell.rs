@@ -6,6 +6,7 @@ pub(crate) mod placer;
 pub(crate) mod reclaimed;
 pub(crate) mod submit;
 pub(crate) mod up;
+pub(crate) mod whatif;
 
 use std::fs;
 use std::ops::Deref;

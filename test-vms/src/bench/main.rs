@@ -43,7 +43,7 @@ use test_vms::lab::Result;
 /// The benchmark's name, what it measures, its default count, and its function, which returns whether the goal was met.
 type Bench = (&'static str, &'static str, usize, fn(usize) -> Result<bool>);
 
-const BENCHES: [Bench; 29] = [
+const BENCHES: [Bench; 30] = [
     ("start", "agent start to first task running", 20, |count| Ok(start::run(count)?)),
     ("submit", "submit to running, one task, image present", 50, |count| Ok(submit::run(count)?)),
     ("agent-kills", "kills and restarts of the agent under 20 running tasks", 1000, |count| {
@@ -94,6 +94,7 @@ const BENCHES: [Bench; 29] = [
         4,
         cell::reclaimed::run,
     ),
+    ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", 10, updates::run),
     ("render", "evaluation of a configuration of 10,000 lines", 20, |count| Ok(render::run(count)?)),

@@ -40,7 +40,7 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
             let limit = format_amount(MEMORY, lost.limit_bytes);
             let more = format_amount(MEMORY, lost.limit_bytes.saturating_mul(2));
             let text = format!("{job}: {killed}, at the memory limit of {limit}");
-            let run = format!("covey run {}.toml --set task.memory={more}", job.name);
+            let run = format!("covey set {job} task.memory={more}");
             (text, format!("set a higher memory limit: {run} (covey advise {job} recommends one)"))
         };
         let means =

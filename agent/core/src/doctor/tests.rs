@@ -304,7 +304,7 @@ fn oom_kills_are_reported_by_job() {
             ),
         ]
     );
-    assert!(found[0].hint.contains("covey run web.toml --set task.memory=128MiB"), "{}", found[0].hint);
+    assert!(found[0].hint.contains("/web task.memory=128MiB"), "{}", found[0].hint);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use placement::{
+    forecast::Forecast,
     ids::{JobKey, Version},
     intent::{DesiredJob, Intent},
     job::{document::difference, update::Stage},
@@ -29,54 +30,59 @@ pub struct JobPreview {
 }
 
 impl PlacerCore {
-    /// None: this node is not the placer.
-    ///
-    /// # Errors
-    /// The ledger would refuse it.
-    pub fn preview(
-        &self,
-        job: &JobKey,
-        document: &Value,
-        images: &BTreeMap<String, String>,
-    ) -> Option<Result<JobPreview, Refusal>> {
+    /// A copy of the state, for computations outside of the placer's loop. None: this node is not the placer.
+    pub fn forecast(&self) -> Option<Forecast> {
         let active = self.active.as_ref()?;
-        let mut ledger = (*active.ledger).clone();
-        let command = Command::Submit {
-            job: job.clone(),
-            document: document.clone(),
-            images: images.clone(),
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        };
-        // At the level of the ledger, whatever the command needs: nothing is proposed.
-        let entry = Entry { level: 1, ..Entry::new(None, active.view.wall_ms, command) };
-        if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
-            return Some(Err(refusal));
-        }
-        let record = ledger.jobs.get(job)?;
-        let before = active.ledger.jobs.get(job).filter(|before| before.uid == record.uid);
-        let stages = match (&record.update, record.job()) {
-            (Some(update), Ok(job)) if update.state.is_open() => {
-                job.update.stages.iter().map(|stage| show_stage(stage, &active.view)).collect()
-            }
-            _ => Vec::new(),
-        };
-        // All tasks, as they are after the update.
-        let mut after = (**record).clone();
-        after.update = None;
-        let mut jobs = active.intent.jobs.clone();
-        jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &after)));
-        let next = Intent::from_jobs(active.intent.cell, ledger.applied, jobs);
-        Some(Ok(JobPreview {
-            job: job.clone(),
-            from: before.map(|before| before.version),
-            to: record.version,
-            changed: before.map_or(String::new(), |before| difference(&before.document, &record.document)),
-            stages,
-            tasks: preview(&next, &active.view, job),
-        }))
+        Some(Forecast::new((*active.ledger).clone(), &active.intent, active.view.clone()))
     }
+}
+
+/// The effects of submitting a document.
+///
+/// # Errors
+/// The ledger would refuse it.
+pub fn preview_job(
+    cell: &Forecast,
+    job: &JobKey,
+    document: &Value,
+    images: &BTreeMap<String, String>,
+) -> Result<JobPreview, Refusal> {
+    let mut ledger = cell.ledger.clone();
+    let command = Command::Submit {
+        job: job.clone(),
+        document: document.clone(),
+        images: images.clone(),
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    };
+    // At the level of the ledger, whatever the command needs: nothing is proposed.
+    let entry = Entry { level: 1, ..Entry::new(None, cell.view.wall_ms, command) };
+    if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
+        return Err(refusal);
+    }
+    let record = ledger.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
+    let before = cell.ledger.jobs.get(job).filter(|before| before.uid == record.uid);
+    let stages = match (&record.update, record.job()) {
+        (Some(update), Ok(job)) if update.state.is_open() => {
+            job.update.stages.iter().map(|stage| show_stage(stage, &cell.view)).collect()
+        }
+        _ => Vec::new(),
+    };
+    // All tasks, as they are after the update.
+    let mut after = (**record).clone();
+    after.update = None;
+    let mut jobs = cell.intent.jobs.clone();
+    jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &after)));
+    let next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
+    Ok(JobPreview {
+        job: job.clone(),
+        from: before.map(|before| before.version),
+        to: record.version,
+        changed: before.map_or(String::new(), |before| difference(&before.document, &record.document)),
+        stages,
+        tasks: preview(&next, &cell.view, job),
+    })
 }
 
 /// A stage for a label that no node has passes at once, which is mostly a mistake.

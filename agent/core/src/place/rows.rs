@@ -70,6 +70,7 @@ pub struct NodeRow {
     pub tasks: u32,
     /// Whether no task runs there or was offered to it. False while that is not known.
     pub is_empty: bool,
+    pub drain: Option<super::DrainStatus>,
 }
 
 /// A copy and its node.
@@ -112,6 +113,7 @@ impl PlacerCore {
             },
             short: node.allocations.reserved_for_prod.clone(),
             tasks: node.tasks.values().filter(|t| t.state.holds_resources()).count() as u32,
+            drain: self.drain_status(*id),
             is_empty: node.status != NodeStatus::NotReported
                 && node.offers.is_empty()
                 && !node.tasks.values().any(|t| t.state.holds_resources()),

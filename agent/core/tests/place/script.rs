@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 31;
+const SCRIPTS: usize = 32;
 
 #[test]
 fn scripts() {
@@ -133,6 +133,13 @@ impl Script {
             "drain" | "undrain" => {
                 let (node, on) = (self.id(&name), words[0] == "drain");
                 self.entry(Command::Drain { node, on, leaves: false });
+            }
+            "deadline" => {
+                self.entry(Command::RaiseLevel { level: 3 });
+                self.entry(Command::DrainWithin {
+                    node: self.id(&name),
+                    within_ms: words[2].parse().unwrap(),
+                });
             }
             "commit" => {
                 while let Some(command) = self.proposed.pop_front() {
@@ -253,8 +260,7 @@ impl Script {
             }
             "why" => {
                 let (job, index) = target(words[1]);
-                let (intent, view) = self.core.view()?;
-                let why = why(intent, view, &job, index, "me");
+                let why = why(&self.core.forecast()?, &job, index, "me");
                 self.answers.extend(why.obstacles.iter().map(|o| o.text()));
                 self.answers.extend(why.fixes.iter().map(|f| format!("{}: {}", f.command, f.text)));
             }
@@ -319,7 +325,7 @@ impl Script {
 
     fn entry(&mut self, command: Command) {
         let index = self.ledger.applied + 1;
-        let answer = self.ledger.apply(index, &Entry::new(None, 0, command));
+        let answer = self.ledger.apply(index, &Entry::new(None, self.now, command));
         if let Answer::Refused(refusal) = answer {
             self.answers.push(format!("refused: {refusal}"));
         }

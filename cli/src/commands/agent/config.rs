@@ -23,7 +23,7 @@ use crate::{
 
 /// `KEY=VALUE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Label(String, String);
+pub(crate) struct Label(pub(crate) String, pub(crate) String);
 
 /// `cpu=2,memory=4GiB`.
 #[derive(Debug, Clone, PartialEq, Eq)]

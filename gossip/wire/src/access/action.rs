@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Verb;
-use crate::{AttachCall, Call, ChangeCall, JobName, ReadCall};
+use crate::{AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall};
 
 /// A call as the access check and the audit log see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,12 +111,22 @@ impl Asker<'_> {
             ReadCall::Jobs => self.asks(Verb::Jobs),
             ReadCall::Job { job } => self.on(Verb::Job, job, None),
             ReadCall::History { job } => self.on(Verb::History, job, None),
-            ReadCall::Diff { documents, owner } => {
+            ReadCall::Diff { documents, owner, .. } => {
                 self.submits(Verb::Diff, owner.as_deref(), documents.iter())
             }
             ReadCall::Tasks { .. } => self.asks(Verb::Tasks),
             ReadCall::Task { job, index } => self.on(Verb::Task, job, Some(*index)),
             ReadCall::Why { job, index } => self.on(Verb::Why, job, *index),
+            ReadCall::Fit => self.asks(Verb::Why),
+            ReadCall::WhatIf(call) => match call {
+                WhatIfCall::Crash { .. } | WhatIfCall::Drain { .. } | WhatIfCall::Add { .. } => {
+                    self.asks(Verb::WhatIf)
+                }
+                WhatIfCall::More { job } => self.on(Verb::WhatIfMore, job, None),
+                WhatIfCall::Run { owner, .. } | WhatIfCall::MoreOf { owner, .. } => {
+                    self.submits(Verb::WhatIfRun, owner.as_deref(), call.documents().iter())
+                }
+            },
             ReadCall::Cell => self.asks(Verb::Cell),
             ReadCall::Principals => self.asks(Verb::UserLs),
             ReadCall::Quotas => self.asks(Verb::QuotaLs),
@@ -172,7 +182,9 @@ impl Asker<'_> {
             ChangeCall::NodeRemove { node, force, .. } => {
                 self.asks(Verb::NodeRm).with(node).flag("--force", *force)
             }
-            ChangeCall::Drain { node, on: true, .. } => self.asks(Verb::Drain).with(node),
+            ChangeCall::Drain { node, on: true, deadline_ms, .. } => {
+                self.asks(Verb::Drain).with(node).each("deadline_ms=", deadline_ms)
+            }
             ChangeCall::Drain { node, on: false, .. } => self.asks(Verb::Undrain).with(node),
         }
     }

@@ -35,7 +35,7 @@ pub struct TaskDiff {
     pub node: Option<String>,
     /// The node on which it will run. None: no node has a place for it.
     pub to: Option<String>,
-    /// The tasks that it would evict.
+    /// The tasks that it would evict: `OWNER/JOB/INDEX`.
     pub evicts: Vec<String>,
     /// The change, or what prevents it: a sentence.
     pub text: String,

@@ -46,6 +46,29 @@ pub struct Node {
     /// How many tasks hold resources there.
     pub tasks: u32,
     pub volumes: Vec<NodeVolumes>,
+    /// None: it is not being drained.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
+}
+
+/// The state of a drain.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drain {
+    /// When the tasks that have not moved are stopped, RFC 3339.
+    pub deadline: Option<String>,
+    /// One task for each of the first jobs that cannot leave now.
+    pub blocked: Vec<BlockedTask>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockedTask {
+    pub job: String,
+    pub owner: String,
+    pub index: u32,
+    /// Its obstacles.
+    pub text: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +133,9 @@ pub struct Drained {
     pub changed: bool,
     /// What the loss of one more node would mean while this one is off: a sentence.
     pub next_loss: Option<String>,
+    /// None: it is not being drained.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
 }
 
 /// `covey node rm`.

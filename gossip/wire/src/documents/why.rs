@@ -1,6 +1,6 @@
 //! `covey why`.
 
-use placement::task::State;
+use placement::{job::Band, resources::Resources, task::State};
 use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum};
@@ -39,6 +39,9 @@ pub struct Why {
     pub obstacles: Vec<Obstacle>,
     /// Cheapest first.
     pub fixes: Vec<Fix>,
+    /// The search for fixes ended early: there may be more.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -59,4 +62,18 @@ pub struct Fix {
     pub text: String,
     /// To sort by; no unit.
     pub cost: u32,
+}
+
+/// An item of `covey why --fit`: limits that one more task without constraints can have, all at once.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fit {
+    pub band: OpenEnum<Band>,
+    /// The default of the band.
+    pub priority: u32,
+    pub limit: Resources,
+    /// A node that has this much.
+    pub node: String,
+    /// Tasks of lower priority would end for it.
+    pub evicts: bool,
 }

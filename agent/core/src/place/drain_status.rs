@@ -1,0 +1,37 @@
+//! How the drain of a node stands.
+
+use placement::{
+    ids::{JobKey, NodeId},
+    obstacle::Obstacle,
+};
+
+use super::PlacerCore;
+
+/// Jobs that are named for one node.
+const MAX_BLOCKERS: usize = 10;
+
+/// The state of a drain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DrainStatus {
+    /// Milliseconds since 1970.
+    pub deadline_ms: Option<u64>,
+    /// For each job whose tasks cannot leave now: one of them, and why. Those that only wait for their turn come last.
+    pub blocked: Vec<(JobKey, u32, String)>,
+}
+
+impl PlacerCore {
+    /// None: the node is not being drained, or this node is not the placer.
+    pub fn drain_status(&self, id: NodeId) -> Option<DrainStatus> {
+        let node = self.view()?.1.nodes.get(&id).filter(|node| node.draining)?;
+        let blocked = &self.plan()?.blocked;
+        let mut copies: Vec<_> =
+            node.tasks.values().filter_map(|copy| Some((copy, blocked.get(&copy.key)?))).collect();
+        copies.sort_by_key(|(_, obstacles)| obstacles.iter().all(|obstacle| obstacle.reason.is_passing()));
+        copies.dedup_by_key(|(copy, _)| copy.key.uid);
+        let blocked = copies.into_iter().take(MAX_BLOCKERS).map(|(copy, obstacles)| {
+            let texts: Vec<String> = obstacles.iter().map(Obstacle::text).collect();
+            (copy.job.clone(), copy.key.index, texts.join("; "))
+        });
+        Some(DrainStatus { deadline_ms: node.drain_deadline_ms, blocked: blocked.collect() })
+    }
+}

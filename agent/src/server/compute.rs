@@ -1,0 +1,232 @@
+//! Reads that need the planner: `why`, `whatif` and `diff`. The placer's loop only copies its state. The answer is computed from
+//! that copy in another thread, within a time limit.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use agent_core::place::{TaskRow, preview_job};
+use placement::{
+    forecast::{Forecast, HasTime},
+    ids::{JobKey, NodeId},
+    job::{Job, document::set_count},
+    ledger::{Command, Expect, Refusal, RequestStamp, Submission},
+    whatif::{self, Prediction, Scenario, out_of_time},
+    why,
+};
+use serde_json::{Value, json};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+use wire::{
+    WhatIfCall,
+    documents::{
+        Coverage,
+        diff::Diff,
+        whatif::{TaskOutcome, WhatIf},
+        why::Fit,
+    },
+};
+
+use super::{
+    change::{MAX_JOB_TASKS, check_count, key, owner_of},
+    member,
+    read::{Seen, list, no_such_job, no_such_task, one},
+};
+use crate::api;
+
+/// Each computation takes a core, and the memory of a few copies of the state.
+const MAX_COMPUTATIONS: usize = 2;
+/// How long a question waits for its turn, and how long it may take then. Together less than a client waits.
+pub(super) const COMPUTE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bounds of an answer of `whatif`: its tasks, and the bytes of the text of each.
+const MAX_LISTED_TASKS: usize = 5_000;
+const MAX_TEXT_BYTES: usize = 400;
+
+/// Limits the computations of a node.
+pub(crate) struct Turns(Arc<Semaphore>);
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns(Arc::new(Semaphore::new(MAX_COMPUTATIONS)))
+    }
+}
+
+impl Turns {
+    pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        let turn = timeout(COMPUTE_TIMEOUT, self.0.clone().acquire_owned()).await;
+        turn.ok().and_then(Result::ok).ok_or_else(out_of_time)
+    }
+}
+
+/// A question, who asks it, and the digests of the images that it names.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Question {
+    pub(super) topic: Topic,
+    pub(super) stamp: RequestStamp,
+    pub(super) images: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Topic {
+    Why { job: JobKey, index: Option<u32> },
+    Fit,
+    Diff { documents: Vec<Value>, owner: Option<String> },
+    WhatIf(WhatIfCall),
+}
+
+impl Question {
+    /// Blocks. `rows`: for `why`, the tasks of the job.
+    pub(super) fn answer(
+        &self,
+        cell: Forecast,
+        mut rows: Vec<TaskRow>,
+        seen: &Seen,
+        coverage: Coverage,
+    ) -> Result<Value, Refusal> {
+        let begun = Instant::now();
+        let has_time = &|| begun.elapsed() < COMPUTE_TIMEOUT;
+        match &self.topic {
+            Topic::Why { job, index } => {
+                rows.retain(|row| index.is_none_or(|index| index == row.key.index));
+                let asked = (rows.iter().map(|row| row.key.index), index.is_none());
+                let whys = why::why_each(&cell, job, asked, &self.stamp.principal.0, has_time);
+                let mut items = rows.iter().zip(&whys).map(|(row, why)| api::why(row, Some(why)));
+                match index {
+                    Some(index) => items
+                        .next()
+                        .map(|why| one(coverage, why))
+                        .ok_or_else(|| no_such_task(&seen.ledger, job, *index)),
+                    None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => Err(no_such_job(job)),
+                    None => Ok(list(seen, coverage, items.collect())),
+                }
+            }
+            Topic::Fit => {
+                let item = |why::Fit { band, priority, limit, node, evicts }| Fit {
+                    band: band.into(),
+                    priority,
+                    limit,
+                    node,
+                    evicts,
+                };
+                Ok(list(seen, coverage, why::fits(&cell.view).into_iter().map(item).collect()))
+            }
+            Topic::Diff { documents, owner } => {
+                let diff = |document| {
+                    let new = self.submission(&cell, document, owner.as_ref())?;
+                    has_time().then_some(()).ok_or_else(out_of_time)?;
+                    Ok(api::diff(&preview_job(&cell, &new.job, document, &new.images)?))
+                };
+                Ok(json!(Diff { jobs: documents.iter().map(diff).collect::<Result<_, Refusal>>()? }))
+            }
+            Topic::WhatIf(call) => Ok(one(coverage, self.whatif(call, cell, seen, has_time)?)),
+        }
+    }
+
+    fn whatif(
+        &self,
+        call: &WhatIfCall,
+        mut cell: Forecast,
+        seen: &Seen,
+        has_time: HasTime<'_>,
+    ) -> Result<Value, Refusal> {
+        let more = |cell, job: &JobKey| Ok(json!(whatif::more(cell, job, MAX_JOB_TASKS, has_time)?));
+        let scenario = match call {
+            WhatIfCall::Crash { nodes } => Scenario::Crash(select(&cell, nodes)?),
+            WhatIfCall::Drain { nodes } => Scenario::Drain(select(&cell, nodes)?),
+            WhatIfCall::Add { count, like, capacity, labels } => {
+                let like = like.as_ref().map(|name| member::find(&cell.ledger, name)).transpose()?;
+                Scenario::AddNodes { count: *count, like, capacity: capacity.clone(), labels: labels.clone() }
+            }
+            WhatIfCall::Run { documents, owner } => {
+                let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
+                Scenario::Commands(vec![self.submit(&cell, jobs.collect::<Result<_, _>>()?)?])
+            }
+            WhatIfCall::More { job } => return more(cell, &key(&self.stamp, job)),
+            WhatIfCall::MoreOf { document, owner } => {
+                let mut new = self.submission(&cell, document, owner.as_ref())?;
+                // A job of this name goes on beside it.
+                for number in 1.. {
+                    if !cell.ledger.jobs.contains_key(&new.job) {
+                        break;
+                    }
+                    new.job.name = format!("new-{number}");
+                }
+                new.document["name"] = json!(new.job.name);
+                set_count(&mut new.document, 0);
+                let job = new.job.clone();
+                cell.apply(self.submit(&cell, vec![new])?)?;
+                return more(cell, &job);
+            }
+        };
+        let loses_quorum = matches!(&scenario, Scenario::Crash(lost) if !has_majority(seen, lost));
+        Ok(json!(document(whatif::whatif(cell, &scenario, has_time)?, loses_quorum)))
+    }
+
+    /// Without digests in the question, the job keeps those that it has.
+    fn submission(
+        &self,
+        cell: &Forecast,
+        document: &Value,
+        owner: Option<&String>,
+    ) -> Result<Submission, Refusal> {
+        let Job { name, count, .. } = Job::from_document(document)?;
+        check_count(count)?;
+        let job = JobKey { owner: owner_of(&self.stamp, owner)?, name };
+        let images = self.images.as_ref().or_else(|| Some(&cell.ledger.jobs.get(&job)?.images));
+        let images = images.cloned().unwrap_or_default();
+        Ok(Submission { job, document: document.clone(), images, expect: Expect::Any, origin: None })
+    }
+
+    /// The command of `covey run`, if the asker may give it.
+    fn submit(&self, cell: &Forecast, jobs: Vec<Submission>) -> Result<Command, Refusal> {
+        let command = Command::SubmitAll { jobs, again: false, force: false };
+        cell.ledger.authorize(&self.stamp.principal, &command)?;
+        Ok(command)
+    }
+}
+
+fn has_majority(seen: &Seen, lost: &BTreeSet<NodeId>) -> bool {
+    2 * seen.voters.difference(lost).filter(|voter| seen.alive.contains(voter)).count() > seen.voters.len()
+}
+
+/// The nodes with these names, or with these labels.
+fn select(cell: &Forecast, texts: &[String]) -> Result<BTreeSet<NodeId>, Refusal> {
+    let mut all = BTreeSet::new();
+    for text in texts {
+        let Some((label, value)) = text.split_once('=') else {
+            all.insert(member::find(&cell.ledger, text)?);
+            continue;
+        };
+        let mut nodes =
+            cell.view.nodes.iter().filter(|(_, node)| node.label(label) == Some(value)).peekable();
+        if nodes.peek().is_none() {
+            let hint = "`covey nodes` lists the nodes with their labels";
+            return Err(Refusal::new("not_found", format_args!("no node has the label {text}"), Some(hint)));
+        }
+        all.extend(nodes.map(|(id, _)| *id));
+    }
+    Ok(all)
+}
+
+fn document(
+    Prediction { tasks, pending: (pending_before, pending) }: Prediction,
+    loses_quorum: bool,
+) -> WhatIf {
+    let item = |task: whatif::TaskOutcome| TaskOutcome {
+        job: task.job.name,
+        owner: task.job.owner,
+        index: task.index,
+        change: task.outcome.into(),
+        node: task.node,
+        to: task.to,
+        evicted_by: task.evicted_by.map(|(job, index)| format!("{job}/{index}")),
+        text: placement::ledger::truncate(task.text, MAX_TEXT_BYTES),
+    };
+    let omitted = tasks.len().saturating_sub(MAX_LISTED_TASKS);
+    let tasks = tasks.into_iter().take(MAX_LISTED_TASKS).map(item).collect();
+    WhatIf { tasks, omitted, pending_before, pending, loses_quorum }
+}

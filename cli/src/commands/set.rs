@@ -1,0 +1,76 @@
+//! `covey set`: reads a job's document from the cell, changes single values, and submits it by compare-and-set.
+
+use placement::{job::Job, ledger::Refusal};
+use wire::{
+    Call, ChangeCall, ReadCall,
+    documents::{
+        change::Submitted,
+        job::{JobDetails, JobState},
+    },
+};
+
+use super::{run::report, wait};
+use crate::{
+    args, document,
+    failure::Failure,
+    jobfile::{self, DocumentOverride, JobFile},
+    names::JobDisplay,
+    output::{self, Output},
+    session::Session,
+};
+
+pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let name = JobDisplay(&args.job).to_string();
+    // The answer has the values of variables: only what is printed hides them.
+    let there: JobDetails =
+        document::read(&session.ask(Call::Read(ReadCall::Job { job: args.job.clone() })).await?)?;
+    check(&there, &name, args.again)?;
+    let old = Job::from_document(&there.document).ok();
+    let JobFile { document, job } = jobfile::from_document(there.document, &name, &args.values)?;
+    if job.name != args.job.name {
+        let hint = "run a file with the new name, and stop this job";
+        return Err(Refusal::new("invalid", "the name of a job cannot change", Some(hint)).into());
+    }
+    // A tag may stand for another image by now.
+    let keep_images = !args.values.iter().any(DocumentOverride::is_image)
+        && old.is_some_and(|old| job.images().is_subset(&old.images()));
+    let owner = args.job.owner.clone();
+    if args.dry_run {
+        let call = ReadCall::Diff { documents: vec![document], owner, keep_images };
+        return out.print(&session.ask(Call::Read(call)).await?, output::diff);
+    }
+    let (read, again, force) = (there.read, args.again, args.force);
+    let call = ChangeCall::Run { document, owner, create: false, read, keep_images, again, force };
+    let done = session.ask(Call::Change(call)).await?;
+    if !(args.wait && out.is_json()) {
+        out.print(&done, |done| report(&name, done))?;
+    }
+    if args.wait {
+        let target = wait::Target::of(&job, args.job, document::read::<Submitted>(&done)?.version);
+        wait::until_settled(target, args.timeout, session, out).await?;
+    }
+    Ok(())
+}
+
+fn check(there: &JobDetails, name: &str, again: bool) -> Result<(), Refusal> {
+    if there.summary.is_some() {
+        let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
+        return Err(Refusal::new("conflict", message, Some("`covey run FILE` creates it again")));
+    }
+    if !there.document.is_object() {
+        let owner = &there.job.owner;
+        let hint = format!("an admin can grant it: covey grant USER jobs:{owner}");
+        return Err(Refusal::new(
+            "denied",
+            format_args!("you may not change the jobs of `{owner}`"),
+            Some(&hint),
+        ));
+    }
+    let has_ended =
+        matches!(there.job.state.known(), Some(JobState::Stopped | JobState::Succeeded | JobState::Failed));
+    if has_ended && !again {
+        let hint = "with --again it is created anew with these values, and all its tasks run again";
+        return Err(Refusal::new("conflict", format_args!("{name} has ended"), Some(hint)));
+    }
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! `covey whatif`.
+
+use placement::ledger::Refusal;
+use serde_json::Value;
+use wire::{Call, ReadCall, WhatIfCall};
+
+use crate::{
+    args::whatif::{FileOptions, Nodes, WhatIf},
+    configuration,
+    failure::Failure,
+    jobfile::DocumentOverride,
+    names::parse_job,
+    output::{self, Output},
+    session::Session,
+};
+
+pub(super) async fn whatif(args: WhatIf, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let call = match args {
+        WhatIf::Crash(Nodes { nodes }) => WhatIfCall::Crash { nodes },
+        WhatIf::Drain(Nodes { nodes }) => WhatIfCall::Drain { nodes },
+        WhatIf::Add { count, like, capacity, label } => {
+            let capacity = capacity.map(|capacity| capacity.0).unwrap_or_default();
+            let labels = label.into_iter().map(|label| (label.0, label.1)).collect();
+            WhatIfCall::Add { count, like, capacity, labels }
+        }
+        WhatIf::Run { files, count, options: FileOptions { mut set, owner } } => {
+            set.extend(count.map(DocumentOverride::count));
+            WhatIfCall::Run { documents: documents(&files, &set, session).await?, owner }
+        }
+        WhatIf::More { source, options } => {
+            let call = more(source, options, session).await?;
+            return out.print(&session.ask(Call::Read(ReadCall::WhatIf(call))).await?, output::more);
+        }
+    };
+    out.print(&session.ask(Call::Read(ReadCall::WhatIf(call))).await?, output::whatif)
+}
+
+async fn more(
+    source: String,
+    FileOptions { set, owner }: FileOptions,
+    session: &Session,
+) -> Result<WhatIfCall, Failure> {
+    let (message, hint) = match parse_job(&source) {
+        Ok(job) if set.is_empty() && owner.is_none() => return Ok(WhatIfCall::More { job }),
+        Ok(_) => ("--set and --owner need a file, and this is the name of a job", "write a file as ./NAME"),
+        Err(_) => match <[Value; 1]>::try_from(documents(&[source], &set, session).await?) {
+            Ok([document]) => return Ok(WhatIfCall::MoreOf { document, owner }),
+            Err(_) => ("the file must describe exactly one job", "`covey render FILE` prints its jobs"),
+        },
+    };
+    Err(Refusal::new("invalid", message, Some(hint)).into())
+}
+
+async fn documents(
+    files: &[String],
+    sets: &[DocumentOverride],
+    session: &Session,
+) -> Result<Vec<Value>, Failure> {
+    let jobs = configuration::read(files, sets, session).await?;
+    Ok(jobs.into_iter().map(|job| job.file.document).collect())
+}

@@ -1,0 +1,76 @@
+//! `why`, `whatif`, `set` and the deadline of a drain, with a real agent and real containers. Needs root.
+
+use serde_json::json;
+
+use crate::support::node::Node;
+
+fn job(name: &str, priority: u32) -> String {
+    format!(
+        "name = \"{name}\"\npriority = {priority}\n[task]\nimage = \"file:///bin/busybox\"\ncommand = [\"/busybox\", \"sleep\", \"999\"]\n\
+         grace = \"100ms\"\nsettle = \"100ms\"\nresources = {{ gpu = 2 }}\nenv = {{ PASSWORD = \"secret\" }}\n"
+    )
+}
+
+fn says(node: &Node, line: &str) -> String {
+    let done = node.covey(&line.split(' ').collect::<Vec<_>>());
+    String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
+}
+
+#[track_caller]
+fn assert_says(node: &Node, line: &str, wanted: &str) {
+    let said = says(node, line);
+    assert!(said.contains(wanted), "covey {line}:\n{said}");
+}
+
+#[test]
+fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
+    let node = Node::start("cpu=2,memory=1GiB,gpu=3");
+    node.run_job(&job("low", 110));
+    let pid = node.task("low/0")["pid"].clone();
+    let file = node.dir.path().join("web.toml").to_str().unwrap().to_owned();
+    std::fs::write(&file, job("web", 150)).unwrap();
+
+    assert_eq!(node.json(&["whatif", "run", &file, "--json"])["tasks"][0]["evicted_by"], "root/web/0");
+    assert_eq!(node.json(&["diff", &file, "--json"])["jobs"][0]["tasks"][0]["evicts"], json!(["root/low/0"]));
+    assert_says(&node, &format!("run {file} --dry-run"), "web/0 would evict low/0");
+    assert_says(&node, &format!("whatif more {file}"), "0 more tasks fit; 1 by evicting 1 of lower priority");
+    assert_says(&node, "whatif crash os=none", "no node has the label os=none");
+    assert_says(
+        &node,
+        &format!("whatif crash {}", node.task("low/0")["node"].as_str().unwrap()),
+        "majority of its voters",
+    );
+    assert_says(&node, "why --fit", "gpu=3");
+    assert_says(&node, "whatif more web", "there is no job");
+
+    assert_says(&node, &format!("run {file} --set priority=110"), "created");
+    assert_eq!(node.json(&["whatif", "add", "--json"])["tasks"][0]["to"], "new#1");
+    assert_says(&node, "set web priority=111 --dry-run", "web/0 would evict low/0");
+    assert_says(&node, "set web task.memory=lots", "task.memory=lots: ");
+    assert_says(&node, "set web name=other", "the name of a job cannot change");
+    assert_eq!(
+        node.json(&["why", "web/0", "--json"])["fixes"][0]["command"],
+        "covey set web task.resources.gpu=1"
+    );
+    assert_says(&node, "set web task.resources.gpu=1 --wait --timeout 60s", "changed web v1 → v2");
+    assert_says(&node, "exec web/0 -- /busybox env", "PASSWORD=secret\n");
+    assert_eq!(node.task("low/0")["pid"], pid);
+
+    node.stop_job("web");
+    assert_says(&node, "set web count=1", "web has ended");
+    assert_says(&node, "set web count=1 --again", "created web");
+}
+
+#[test]
+fn a_drain_says_what_blocks_it_and_ends_that_at_its_deadline() {
+    let node = Node::start("cpu=2,memory=1GiB,gpu=3");
+    node.run_job(&job("web", 150));
+    let name = node.task("web/0")["node"].as_str().unwrap().to_owned();
+    assert_says(&node, &format!("drain {name} --deadline 1h"), "web/0 cannot leave");
+    assert_says(&node, "nodes", "deadline");
+    assert_eq!(node.task("web/0")["state"], "running");
+    assert_says(&node, &format!("drain {name} --deadline 300ms"), "deadline");
+    node.until("web/0", |task| task["state"] == "pending");
+    assert_says(&node, &format!("undrain {name}"), "accepts tasks again");
+    node.until("web/0", |task| task["state"] == "running");
+}

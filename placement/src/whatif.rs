@@ -1,0 +1,213 @@
+//! What a change would do to the tasks of a cell: `covey whatif`. Two forecasts are compared, one without the change and one with it.
+
+mod more;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::more::{More, more};
+use crate::{
+    forecast::{Forecast, HasTime},
+    ids::{JobKey, NodeId, TaskKey},
+    intent::Verdict,
+    ledger::{Command, Refusal, level::LEVEL},
+    node::{Allocations, NodeInfo, PredictedUsage},
+    plan::Plan,
+    resources::Resources,
+    task::Report,
+    view::{NodeStatus, NodeView, View},
+    why::obstacles_of,
+};
+
+/// The most nodes that one question adds.
+pub const MAX_NEW_NODES: u32 = 1_000;
+
+/// A change that is not made.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Scenario {
+    Crash(BTreeSet<NodeId>),
+    Drain(BTreeSet<NodeId>),
+    /// Empty nodes join. They have the capacity and labels of the node `like`, as far as these are not given.
+    AddNodes {
+        count: u32,
+        like: Option<NodeId>,
+        capacity: Resources,
+        labels: BTreeMap<String, String>,
+    },
+    /// Entries of the ledger, such as the submission of jobs.
+    Commands(Vec<Command>),
+}
+
+/// What happens to a task. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// It has no place.
+    Pending,
+    /// It should move or be replaced, and stays as it is.
+    Blocked,
+    Stop,
+    Move,
+    /// It starts anew on its node.
+    Restart,
+    InPlace,
+    Start,
+}
+
+/// A task to which the change makes a difference.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskOutcome {
+    pub job: JobKey,
+    pub index: u32,
+    pub outcome: Outcome,
+    /// Names of the nodes on which it runs without the change, and with it.
+    pub node: Option<String>,
+    pub to: Option<String>,
+    /// The task for which it is evicted.
+    pub evicted_by: Option<(JobKey, u32)>,
+    /// Why it has no place, or a remark about its start.
+    pub text: String,
+}
+
+/// The effects of a scenario.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Prediction {
+    /// By outcome, job and index.
+    pub tasks: Vec<TaskOutcome>,
+    /// Number of tasks without a place, without the change and with it.
+    pub pending: (usize, usize),
+}
+
+/// # Errors
+/// The ledger would refuse the change, or the time was not enough.
+pub fn whatif(
+    mut before: Forecast,
+    scenario: &Scenario,
+    has_time: HasTime<'_>,
+) -> Result<Prediction, Refusal> {
+    let old_rest = before.settle(has_time, |_| ()).ok_or_else(out_of_time)?;
+    let mut after = before.clone();
+    make(&mut after, scenario)?;
+    let (mut evicted, mut remarks) = (BTreeMap::new(), BTreeMap::new());
+    let observe = |plan: &Plan| {
+        for offer in &plan.offers {
+            evicted.extend(
+                offer.victims.iter().map(|victim| (victim.key, (offer.spec.job.clone(), offer.key.index))),
+            );
+            remarks.extend(offer.remark.clone().map(|remark| (offer.key, remark)));
+        }
+    };
+    let rest = after.settle(has_time, observe).ok_or_else(out_of_time)?;
+
+    let (old, new) = (copies(&before.view), copies(&after.view));
+    let wanted =
+        after.intent.jobs.values().flat_map(|job| job.indexes().map(|index| (job.task(index), &job.key)));
+    let unwanted = old.iter().filter(|(key, _)| after.intent.verdict(**key) != Verdict::Wanted);
+    let mut tasks = Vec::new();
+    for (key, job) in wanted.chain(unwanted.map(|(key, (.., copy))| (*key, &copy.job))) {
+        let (old, new) = (old.get(&key), new.get(&key));
+        let is_asked = |id: &NodeId| matches!(scenario, Scenario::Drain(nodes) if nodes.contains(id));
+        let outcome = match (old, new) {
+            (_, None) if rest.pending.contains_key(&key) && !old_rest.pending.contains_key(&key) => {
+                Outcome::Pending
+            }
+            (None, None) => continue,
+            (Some(_), None) => Outcome::Stop,
+            (None, Some(_)) => Outcome::Start,
+            (Some((from, ..)), Some((to, ..))) if from != to => Outcome::Move,
+            (_, Some((id, ..)))
+                if rest.blocked.contains_key(&key)
+                    && (is_asked(id) || !old_rest.blocked.contains_key(&key)) =>
+            {
+                Outcome::Blocked
+            }
+            (Some((.., old)), Some((.., new))) if old.generation != new.generation => Outcome::Restart,
+            (Some((.., old)), Some((.., new))) if old.version != new.version => Outcome::InPlace,
+            (Some(_), Some(_)) => continue,
+        };
+        if !has_time() {
+            return Err(out_of_time());
+        }
+        let texts = obstacles_of(&rest, key).iter().map(ToString::to_string).chain(remarks.remove(&key));
+        let [node, to] = [old, new].map(|copy| copy.map(|(_, name, _)| name.to_string()));
+        let (evicted_by, text) = (evicted.remove(&key), texts.collect::<Vec<_>>().join("; "));
+        tasks.push(TaskOutcome { job: job.clone(), index: key.index, outcome, node, to, evicted_by, text });
+    }
+    tasks.sort_by(|a, b| (a.outcome, &a.job, a.index).cmp(&(b.outcome, &b.job, b.index)));
+    Ok(Prediction { tasks, pending: (old_rest.pending.len(), rest.pending.len()) })
+}
+
+/// The answer to a question that took too long.
+pub fn out_of_time() -> Refusal {
+    let hint = "try again when the placer's node is less busy, or ask about a smaller change";
+    Refusal::new("busy", "the answer could not be computed in time", Some(hint))
+}
+
+/// The tasks that run, with the id and the name of their node.
+fn copies(view: &View) -> BTreeMap<TaskKey, (NodeId, &str, &Report)> {
+    let nodes = view.nodes.iter().filter(|(_, node)| node.status != NodeStatus::Gone);
+    let all = nodes
+        .flat_map(|(id, node)| node.tasks.values().map(|copy| (copy.key, (*id, node.name.as_str(), copy))));
+    all.filter(|(_, (.., copy))| copy.state.holds_resources()).collect()
+}
+
+fn make(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusal> {
+    match scenario {
+        Scenario::Crash(nodes) => {
+            for (_, node) in cell.view.nodes.iter_mut().filter(|(id, _)| nodes.contains(id)) {
+                node.status = NodeStatus::Gone;
+                node.offers.clear();
+            }
+            Ok(())
+        }
+        Scenario::Drain(nodes) => nodes
+            .iter()
+            .try_for_each(|node| cell.apply(Command::Drain { node: *node, on: true, leaves: false })),
+        Scenario::Commands(commands) => commands.iter().try_for_each(|command| cell.apply(command.clone())),
+        Scenario::AddNodes { count, .. } if !(1..=MAX_NEW_NODES).contains(count) => {
+            let message = format_args!("the number of new nodes must be from 1 to {MAX_NEW_NODES}");
+            Err(Refusal::new("invalid", message, None))
+        }
+        Scenario::AddNodes { count, like, capacity, labels } => {
+            let mut new = empty_node(&cell.view, *like)?;
+            new.labels.extend(labels.clone());
+            new.info.iter_mut().for_each(|info| info.capacity.0.extend(capacity.0.clone()));
+            let last = cell.view.nodes.keys().next_back().map_or(0, |id| id.0);
+            for number in 1..=*count {
+                // No member can have this name.
+                let (id, name) = (NodeId(last.wrapping_add(number.into())), format!("new#{number}"));
+                let info = new.info.clone().map(|info| NodeInfo { id, name: name.clone(), ..info });
+                cell.view.nodes.entry(id).or_insert(NodeView { name, info, ..new.clone() });
+            }
+            Ok(())
+        }
+    }
+}
+
+/// A node without tasks, images and volumes. Without `like`, it has the most common capacity, and the labels that all nodes share.
+fn empty_node(view: &View, like: Option<NodeId>) -> Result<NodeView, Refusal> {
+    let nodes = view.nodes.iter().filter(|(id, _)| like.is_none_or(|like| like == **id));
+    let nodes: Vec<(&NodeView, &NodeInfo)> =
+        nodes.filter_map(|(_, node)| Some((node, node.info.as_ref()?))).collect();
+    let mut counts: BTreeMap<&Resources, usize> = BTreeMap::new();
+    nodes.iter().for_each(|(_, info)| *counts.entry(&info.capacity).or_default() += 1);
+    let Some((model, info)) = nodes.iter().max_by_key(|(_, info)| counts.get(&info.capacity)) else {
+        let hint = "name a node that is alive with --like";
+        return Err(Refusal::new("invalid", "the node to copy has not reported its capacity", Some(hint)));
+    };
+    let mut labels = model.all_labels();
+    labels.retain(|label, value| {
+        label != "node" && nodes.iter().all(|(node, _)| node.label(label) == Some(value))
+    });
+    let (images, volumes, failures) = Default::default();
+    let info = NodeInfo { labels, images, volumes, failures, ledger_level: LEVEL, ..(*info).clone() };
+    let kept = model.allocations.predicted.as_ref().map(|predicted| predicted.kept.clone());
+    let predicted = kept.map(|kept| PredictedUsage { kept, ..PredictedUsage::default() });
+    let allocations = Allocations { predicted, ..Allocations::default() };
+    Ok(NodeView { status: NodeStatus::Live, info: Some(info), allocations, ..NodeView::default() })
+}

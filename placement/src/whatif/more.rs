@@ -1,0 +1,78 @@
+//! How many more tasks of a job would be placed.
+
+use alloc::{
+    collections::BTreeSet,
+    string::{String, ToString},
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+
+use super::out_of_time;
+use crate::{
+    forecast::{Forecast, HasTime},
+    ids::{JobKey, TaskKey},
+    ledger::{Answer, Command, Entry, Expect, Refusal, Share},
+    plan::Plan,
+    why::{largest, obstacles_of},
+};
+
+/// The answer to `covey whatif more`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct More {
+    /// The job's count now.
+    pub count: u32,
+    /// How many more tasks fit while all others stay.
+    pub more: u32,
+    /// How many more fit if tasks of lower priority are evicted, and how many of those.
+    pub more_with_evictions: u32,
+    pub evicted: u32,
+    /// How many more the owner's quota and bounds allow. None: all that fit.
+    pub quota_allows: Option<u32>,
+    /// Why the next task has no place. Empty: the job has the highest count that a job can have.
+    pub obstacles: Vec<String>,
+}
+
+/// Scales the job to `max_count`, and counts the tasks that are placed.
+///
+/// # Errors
+/// The job does not exist or is stopped, or the time was not enough.
+pub fn more(
+    mut cell: Forecast,
+    job: &JobKey,
+    max_count: u32,
+    has_time: HasTime<'_>,
+) -> Result<More, Refusal> {
+    cell.settle(has_time, |_| ()).ok_or_else(out_of_time)?;
+    let before = cell.ledger.clone();
+    let record = before.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
+    let (uid, count) = (record.uid, record.count());
+    let scale = |count: u32| Command::Scale { job: job.clone(), count, expect: Expect::Any };
+    cell.ledger.quotas.clear();
+    cell.ledger
+        .bounds
+        .insert(job.owner.clone(), Share { jobs: u64::MAX, tasks: u64::MAX, ledger_bytes: u64::MAX });
+    cell.apply(scale(max_count.max(count)))?;
+
+    let mut answer = More { count, ..More::default() };
+    let (mut full, mut evicted) = (BTreeSet::new(), BTreeSet::new());
+    let observe = |plan: &Plan| {
+        for offer in plan.offers.iter().filter(|offer| offer.key.uid == uid && offer.key.index >= count) {
+            full.extend(offer.victims.first().map(|_| offer.node));
+            answer.more += u32::from(!full.contains(&offer.node));
+            answer.more_with_evictions += 1;
+            evicted.extend(offer.victims.iter().map(|victim| victim.key));
+        }
+    };
+    let rest = cell.settle(has_time, observe).ok_or_else(out_of_time)?;
+    answer.evicted = evicted.len() as u32;
+    let last = TaskKey { uid, index: max_count.saturating_sub(1) };
+    answer.obstacles = obstacles_of(&rest, last).iter().map(ToString::to_string).collect();
+
+    let allowed = largest(0..=answer.more_with_evictions.into(), |more| {
+        let entry = Entry::new(None, cell.view.wall_ms, scale(count + more as u32));
+        matches!(before.clone().apply(before.applied + 1, &entry), Answer::Done { .. })
+    });
+    answer.quota_allows = Some(allowed as u32).filter(|allowed| *allowed < answer.more_with_evictions);
+    Ok(answer)
+}

@@ -1,0 +1,122 @@
+//! Finds the cheapest reduction of a task's limits with which enough tasks fit.
+
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    obstacle::{format_amount, resource_name},
+    resources::{CPU, DISK, MEMORY, Resources},
+};
+
+/// The cost of a reduction rises in so many steps: each is 5 % of the limit.
+const STEPS: u64 = 20;
+/// Combinations of steps that are tried. Two resources have 441.
+const MAX_COMBINATIONS: usize = 2_000;
+
+/// A reduced limit.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Cut {
+    resource: String,
+    amount: u64,
+    was: u64,
+}
+
+impl Cut {
+    pub(super) fn cost(&self) -> u32 {
+        cost(((self.was - self.amount).saturating_mul(STEPS)).div_ceil(self.was.max(1)))
+    }
+
+    /// The key in `[task]`.
+    pub(super) fn key(&self) -> String {
+        match self.resource.as_str() {
+            CPU | MEMORY | DISK => resource_name(&self.resource).to_string(),
+            other => format!("resources.{other}"),
+        }
+    }
+
+    /// The new value, as in a job file.
+    pub(super) fn value(&self) -> Value {
+        match self.resource.as_str() {
+            CPU | MEMORY | DISK => json!(exact_amount(&self.resource, self.amount)),
+            _ => json!(self.amount),
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        let (new, old) = (exact_amount(&self.resource, self.amount), exact_amount(&self.resource, self.was));
+        format!("{new} of {} instead of {old}", resource_name(&self.resource))
+    }
+}
+
+fn cost(steps: u64) -> u32 {
+    if steps == 0 { 0 } else { 10 + 2 * steps as u32 }
+}
+
+/// Suggested amounts are multiples of this.
+pub(super) fn unit(resource: &str) -> u64 {
+    if matches!(resource, MEMORY | DISK) { 1 << 20 } else { 1 }
+}
+
+/// An amount as in a job file, exact to the MiB.
+pub fn exact_amount(resource: &str, amount: u64) -> String {
+    match resource {
+        MEMORY | DISK if amount > 0 && amount.is_multiple_of(1 << 30) => format!("{}GiB", amount >> 30),
+        MEMORY | DISK if amount >= 1 << 20 => format!("{}MiB", amount >> 20),
+        _ => format_amount(resource, amount),
+    }
+}
+
+/// The cheapest reductions of `limit` for which `fits` holds; it gets the amounts in the order of `limit`. Memory and disk stay above
+/// what is `used`. Empty if none is needed, None if none helps.
+pub(super) fn cuts(limit: &Resources, used: &Resources, fits: impl Fn(&[u64]) -> bool) -> Option<Vec<Cut>> {
+    let (names, was): (Vec<&str>, Vec<u64>) = limit.0.iter().map(|(name, was)| (name.as_str(), *was)).unzip();
+    if fits(&was) {
+        return Some(Vec::new());
+    }
+    let all = || 0..names.len();
+    // The lowest amount that costs no more than so many steps.
+    let amount = |at: usize, steps: u64| {
+        let least = match names[at] {
+            CPU => 1,
+            MEMORY | DISK => used.get(names[at]).saturating_add(1),
+            _ => 0,
+        };
+        let kept = was[at].saturating_mul(STEPS - steps).div_ceil(STEPS);
+        kept.max(least).min(was[at]).next_multiple_of(unit(names[at])).min(was[at])
+    };
+    let amounts = |steps: &[u64]| -> Vec<u64> { all().map(|at| amount(at, steps[at])).collect() };
+    // Each resource needs at least the steps that it needs while all others are at their lowest.
+    let needed = |at: usize| {
+        let alone =
+            |steps: u64| all().map(|other| if other == at { steps } else { STEPS }).collect::<Vec<_>>();
+        (0..=STEPS).find(|steps| fits(&amounts(&alone(*steps))))
+    };
+    let mut queue = BTreeSet::from([(0, all().map(needed).collect::<Option<Vec<u64>>>()?)]);
+    let mut new = (0..MAX_COMBINATIONS).find_map(|_| {
+        let (_, steps) = queue.pop_first()?;
+        for at in all().filter(|at| steps[*at] < STEPS) {
+            let mut more = steps.clone();
+            more[at] += 1;
+            queue.insert((more.iter().copied().map(cost).sum::<u32>(), more));
+        }
+        Some(amounts(&steps)).filter(|amounts| fits(amounts))
+    })?;
+    let mut cuts = Vec::new();
+    for at in all() {
+        if new[at] < was[at] {
+            let unit = unit(names[at]);
+            let units = super::largest(new[at] / unit..=was[at] / unit, |units| {
+                new[at] = units * unit;
+                fits(&new)
+            });
+            new[at] = units * unit;
+            cuts.push(Cut { resource: names[at].into(), amount: new[at], was: was[at] });
+        }
+    }
+    Some(cuts)
+}

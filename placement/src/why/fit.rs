@@ -1,0 +1,59 @@
+//! The largest tasks that would be placed now: `covey why --fit`.
+
+use alloc::{string::String, vec::Vec};
+
+use super::{cuts::unit, room::holders};
+use crate::{
+    job::Band,
+    preemption::{MIN_NODE_LEVEL, may_preempt},
+    resources::{CPU, MEMORY, Resources},
+    view::{NodeStatus, NodeView, View},
+};
+
+/// Limits that one more task without constraints can have, all at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fit {
+    pub band: Band,
+    /// The default of the band.
+    pub priority: u32,
+    pub limit: Resources,
+    /// The name of a node that has this much.
+    pub node: String,
+    /// Tasks of lower priority would end for it.
+    pub evicts: bool,
+}
+
+/// For each band the task with the most memory and the one with the most CPU: first without evictions, then with them if it is larger.
+pub fn fits(view: &View) -> Vec<Fit> {
+    let mut all: Vec<Fit> = Vec::new();
+    for (band, evicts) in Band::ALL.into_iter().rev().flat_map(|band| [(band, false), (band, true)]) {
+        let open = view.nodes.values().filter(|node| node.status == NodeStatus::Live && !node.draining);
+        let each: Vec<Fit> = open.rev().filter_map(|node| fit(node, band, evicts)).collect();
+        for order in [[MEMORY, CPU], [CPU, MEMORY]] {
+            let best = each.iter().max_by_key(|fit| order.map(|name| fit.limit.get(name)));
+            let is_new =
+                |best: &&Fit| !all.iter().any(|known| known.band == band && known.limit == best.limit);
+            let best = best.filter(is_new).cloned();
+            all.extend(best);
+        }
+    }
+    all
+}
+
+fn fit(node: &NodeView, band: Band, evicts: bool) -> Option<Fit> {
+    let priority = band.min_priority() + 50;
+    let mut free = node.free_capacity();
+    if evicts && node.info.as_ref()?.ledger_level >= MIN_NODE_LEVEL {
+        let victims = holders(node).filter(|copy| may_preempt(priority, copy.band, copy.priority));
+        victims.for_each(|copy| free.release(copy.band, &copy.limit, &copy.reservation));
+    }
+    let mut limit = free.all_available(band);
+    limit.0.iter_mut().for_each(|(name, amount)| *amount -= *amount % unit(name));
+    (limit.get(CPU) > 0 && limit.get(MEMORY) > 0).then(|| Fit {
+        band,
+        priority,
+        limit,
+        node: node.name.clone(),
+        evicts,
+    })
+}

@@ -1,0 +1,118 @@
+//! Estimates how many of a job's waiting tasks would fit after some changes. This only selects what is worth a forecast.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+use super::remedy::{Remedy, band_of};
+use crate::{
+    capacity::{FreeCapacity, is_reclaimable},
+    feasible::satisfies,
+    ids::{NodeId, TaskKey, Uid},
+    job::Job,
+    preemption::{MIN_NODE_LEVEL, may_preempt},
+    resources::Resources,
+    task::Report,
+    view::NodeView,
+};
+
+/// A connected node, as the waiting tasks see it.
+pub(super) struct Site<'a> {
+    pub(super) id: NodeId,
+    pub(super) node: &'a NodeView,
+    /// Positions of the unsatisfied constraints in `require`.
+    pub(super) unmet: Vec<usize>,
+    /// Tasks of the job that stay there, and would get the same new limits.
+    pub(super) own: Vec<&'a Report>,
+    /// A waiting task wants to leave it.
+    pub(super) is_left: bool,
+    /// That of the job.
+    uid: Option<Uid>,
+    /// Without `own` and the tasks that want to leave.
+    free: FreeCapacity,
+}
+
+/// What a node has for the job's tasks.
+pub(super) struct Room {
+    /// Number of tasks that stay.
+    own: u64,
+    /// For each resource of the limit: what is available without these tasks, and what they hold.
+    amounts: Vec<(u64, u64)>,
+}
+
+impl<'a> Site<'a> {
+    /// `is_alike`: whether a task has the specification of the waiting ones.
+    pub(super) fn new(
+        (id, node): (&NodeId, &'a NodeView),
+        job: &Job,
+        waiting: &BTreeSet<TaskKey>,
+        is_alike: impl Fn(TaskKey) -> bool,
+    ) -> Site<'a> {
+        let is_unmet = |at: &usize| !satisfies(&job.require[*at], node.label(&job.require[*at].label));
+        let unmet = (0..job.require.len()).filter(is_unmet).collect();
+        let mut site = Site {
+            id: *id,
+            node,
+            unmet,
+            own: Vec::new(),
+            is_left: false,
+            uid: waiting.first().map(|key| key.uid),
+            free: node.free_capacity(),
+        };
+        for copy in holders(node).filter(|copy| is_alike(copy.key)) {
+            site.free.release(copy.band, &copy.limit, &copy.reservation);
+            if waiting.contains(&copy.key) { site.is_left = true } else { site.own.push(copy) }
+        }
+        site
+    }
+
+    /// The changes of the node that it needs beyond `remedies` to accept the job's tasks.
+    pub(super) fn lacks(&self, remedies: &[Remedy]) -> impl Iterator<Item = Remedy> {
+        let unmet = self.unmet.iter().filter(|at| !remedies.contains(&Remedy::Drop(**at)));
+        let undrain = self.node.draining.then_some(Remedy::Undrain(self.id));
+        let needed = undrain.into_iter().chain(unmet.map(|at| Remedy::Label(self.id, *at)));
+        needed.filter(|remedy| !remedies.contains(remedy))
+    }
+
+    pub(super) fn room(&self, job: &Job, limit: &Resources, remedies: &[Remedy]) -> Room {
+        let raised = remedies.iter().find_map(|remedy| match remedy {
+            Remedy::Priority(new) => Some(*new),
+            _ => None,
+        });
+        let priority = raised.unwrap_or(job.priority);
+        let band = band_of(priority);
+        let is_stopped = |copy: &Report| {
+            remedies.iter().any(|remedy| matches!(remedy, Remedy::Stop(job, _) if *job == copy.job))
+        };
+        let can_preempt = self.node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);
+        let mut free = self.free.clone();
+        for copy in holders(self.node).filter(|copy| Some(copy.key.uid) != self.uid) {
+            if is_stopped(copy) || can_preempt && may_preempt(priority, copy.band, copy.priority) {
+                free.release(copy.band, &copy.limit, &copy.reservation);
+            }
+        }
+        let by_usage = !band.is_prod() && self.node.allocations.predicted.is_some();
+        let held = |copy: &Report, name: &str| {
+            if by_usage && is_reclaimable(name) { copy.reservation.get(name) } else { copy.limit.get(name) }
+        };
+        let available = free.all_available(band);
+        let of = |name: &str| {
+            (available.get(name), self.own.iter().map(|copy| held(copy, name)).fold(0, u64::saturating_add))
+        };
+        Room { own: self.own.len() as u64, amounts: limit.0.keys().map(|name| of(name)).collect() }
+    }
+}
+
+impl Room {
+    /// How many more tasks with these amounts fit, in thousandths of a task.
+    pub(super) fn permille(&self, wanted: &[u64]) -> u64 {
+        let of = |((available, held), wanted): (&(u64, u64), &u64)| {
+            let left = available.saturating_sub(self.own.saturating_mul(*wanted).min(*held));
+            left.saturating_mul(1000).checked_div(*wanted)
+        };
+        self.amounts.iter().zip(wanted).filter_map(of).fold(u64::from(u32::MAX), u64::min)
+    }
+}
+
+/// The copies that hold resources of a node.
+pub(super) fn holders(node: &NodeView) -> impl Iterator<Item = &Report> {
+    node.tasks.values().filter(|copy| copy.state.holds_resources())
+}

@@ -1,0 +1,165 @@
+//! Random actions are predicted by `covey whatif` and then done. Each task has to end up where the answer said.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use test_vms::lab::Result;
+
+use super::{Cell, items, wait};
+use crate::random::Random;
+use crate::report::show_at_least;
+
+const GOAL_PERCENT: f64 = 95.0;
+const MEMORY_BYTES: u64 = 1 << 30;
+/// Without overcommit: an answer is for the usage at the time of the question.
+const CONFIG: &str = "capacity = { cpu = 1, memory = \"512MiB\" }\nestimate = { preset = \"off\" }\n";
+/// The cell is at rest when no task has changed for this time.
+const QUIET_TIME: Duration = Duration::from_millis(1500);
+const MAX_HOSTS: usize = 8;
+/// Names of jobs. One that is used again changes its job.
+const JOBS: u64 = 9;
+
+/// The node and the generation of each running task, by `JOB/INDEX`.
+type Places = BTreeMap<String, (String, Value)>;
+
+enum Action {
+    Run(String),
+    Drain(String),
+    Crash(String),
+    Add(String),
+}
+
+#[derive(Default)]
+struct Tally {
+    actions: usize,
+    /// Tasks that were predicted to change or did change, and those of them that were predicted correctly.
+    tasks: usize,
+    right_tasks: usize,
+    evictions: usize,
+}
+
+pub(crate) fn run(count: usize) -> Result<bool> {
+    let cell = Cell::up_with(MEMORY_BYTES, CONFIG)?;
+    let (mut random, mut tally) = (Random(24), Tally::default());
+    let mut before = Places::new();
+    for round in 1..=count {
+        let mut hosts = cell.hosts()?;
+        let asked = hosts.swap_remove(random.below(hosts.len() as u64) as usize);
+        let other = hosts[random.below(hosts.len() as u64) as usize].clone();
+        let action = match random.below(10) {
+            0 | 1 if round > 3 => Action::Drain(other),
+            2 | 3 if round > 3 => Action::Crash(other),
+            4 if round > 15 && hosts.len() + 1 < MAX_HOSTS => Action::Add(format!("h{}", hosts.len() + 2)),
+            _ => Action::Run(random_job(&cell, &mut random)?),
+        };
+        let question = match &action {
+            Action::Run(file) => ["whatif", "run", file],
+            Action::Drain(host) => ["whatif", "drain", host],
+            Action::Crash(host) => ["whatif", "crash", host],
+            Action::Add(_) => ["whatif", "add", "1"],
+        };
+        let answer = cell.json(&asked, &question)?;
+        match &action {
+            Action::Run(_) | Action::Drain(_) => drop(cell.covey(&asked, &question[1..])?),
+            Action::Add(host) => cell.add(host)?,
+            Action::Crash(host) => cell.crash(host)?,
+        }
+        let gone = if let Action::Crash(host) = &action { host.as_str() } else { "" };
+        let after = at_rest(&cell, &asked, gone)?;
+        for wrong in tally.add(&answer, &before, &after, &action) {
+            println!("  action {round}, {}: {wrong}", question[1..].join(" "));
+        }
+        match &action {
+            Action::Drain(host) => drop(cell.covey(&asked, &["undrain", host])?),
+            Action::Crash(host) => cell.boot(host, None)?,
+            Action::Run(_) | Action::Add(_) => {}
+        }
+        cell.wait_voters_settled(&cell.hosts()?)?;
+        before = if matches!(action, Action::Run(_)) { after } else { at_rest(&cell, &asked, "")? };
+    }
+    let Tally { actions, tasks, right_tasks, evictions } = tally;
+    println!(
+        "  {actions} of {count} actions and {right_tasks} of {tasks} changed tasks as predicted; {evictions} evictions"
+    );
+    let show = |what, part: usize, all: usize| {
+        show_at_least(what, 100.0 * part as f64 / all.max(1) as f64, GOAL_PERCENT, "%")
+    };
+    Ok(show("actions with every task as predicted", actions, count)
+        & show("placements and evictions as predicted", right_tasks, tasks))
+}
+
+fn random_job(cell: &Cell, random: &mut Random) -> Result<String> {
+    let number = random.below(JOBS);
+    let priority = 20 + 25 * number;
+    let band = ["free", "batch", "production"][priority as usize / 100];
+    let (count, cpu, memory) = (1 + random.below(5), 100 + 50 * random.below(7), 32 * (1 + random.below(6)));
+    let text = format!(
+        "name = \"j{number}\"\nband = \"{band}\"\npriority = {priority}\ncount = {count}\n\
+         update = {{ watch = \"200ms\", deadline = \"2h\" }}\n[task]\nimage = \"hello:1\"\ncpu = \"{cpu}m\"\nmemory = \"{memory}MiB\"\n\
+         ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\nsettle = \"200ms\"\ngrace = \"1s\"\n"
+    );
+    Ok(cell.file(&format!("j{number}.toml"), &text)?.display().to_string())
+}
+
+fn name(task: &Value) -> String {
+    format!("{}/{}", task["job"].as_str().unwrap_or_default(), task["index"])
+}
+
+/// Waits until all nodes but `gone` are alive, and all tasks run or wait without a change.
+fn at_rest(cell: &Cell, asked: &str, gone: &str) -> Result<Places> {
+    let mut last = (Places::new(), Instant::now());
+    wait("the cell is at rest", || {
+        let nodes = cell.nodes(asked).map_err(|why| why.to_string())?;
+        let list = cell.json(asked, &["tasks"]).map_err(|why| why.to_string())?;
+        let is_known = list["stale"] == false
+            && nodes.iter().all(|node| node["state"] == if node["name"] == gone { "gone" } else { "alive" });
+        let tasks = items(list);
+        let moving = tasks
+            .iter()
+            .find(|task| matches!(task["state"].as_str(), Some("starting" | "stopping" | "unknown")));
+        let place = |task: &Value| {
+            Some((name(task), (task["node"].as_str()?.to_owned(), task["generation"].clone())))
+        };
+        let places: Places =
+            tasks.iter().filter(|task| task["state"] == "running").filter_map(place).collect();
+        if !is_known || moving.is_some() || places != last.0 {
+            last = (places.clone(), Instant::now());
+        }
+        (last.1.elapsed() >= QUIET_TIME)
+            .then_some(places)
+            .ok_or_else(|| format!("nodes known: {is_known}; {moving:?}"))
+    })
+}
+
+impl Tally {
+    /// Compares an answer with what has happened: each task's node, and whether it is still the same copy. Returns the differences.
+    fn add(&mut self, answer: &Value, before: &Places, after: &Places, action: &Action) -> Vec<String> {
+        let said: BTreeMap<String, &Value> =
+            answer["tasks"].as_array().into_iter().flatten().map(|task| (name(task), task)).collect();
+        let changed = before.keys().chain(after.keys()).filter(|task| before.get(*task) != after.get(*task));
+        let tasks: BTreeSet<&String> = changed.chain(said.keys()).collect();
+        let mut wrong = Vec::new();
+        for task in &tasks {
+            let (old, new, said) =
+                (before.get(*task), after.get(*task), said.get(*task).copied().unwrap_or(&Value::Null));
+            let to = match (said["to"].as_str(), action) {
+                (Some("new#1"), Action::Add(host)) => Some(host.as_str()),
+                (to, _) => to,
+            };
+            let stays = matches!(said["change"].as_str(), Some("blocked" | "in_place"));
+            let [from, node] = [old, new].map(|place| place.map(|(node, _)| node.as_str()));
+            if said.is_null() || to != node || stays != (new.is_some() && old == new) {
+                wrong.push(format!(
+                    "{task} went from {from:?} to {node:?}; predicted: {} to {to:?}",
+                    said["change"]
+                ));
+            }
+            self.evictions += usize::from(said["evicted_by"].is_string());
+        }
+        self.actions += usize::from(wrong.is_empty());
+        self.tasks += tasks.len();
+        self.right_tasks += tasks.len() - wrong.len();
+        wrong
+    }
+}
