@@ -59,6 +59,7 @@ pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
         Verb::Schema { markdown } => schema::schema(markdown, out),
         Verb::Login(args) => block_on(context::login(args, node, out))?,
         Verb::Simulate(args::simulate::Simulate::Overcommit(args)) => simulate::overcommit(&args, out),
+        Verb::Simulate(args::simulate::Simulate::Placement(args)) => simulate::placement(&args, out),
         Verb::Context(args::cell::Context::Ls) => context::list(out),
         Verb::Context(args::cell::Context::Use { name }) => context::select(&name, out),
         verb => {
@@ -257,6 +258,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Context(args::cell::Context::Ls) => "list contexts".into(),
         Verb::Context(args::cell::Context::Use { name }) => format!("select context {name}"),
         Verb::Simulate(args::simulate::Simulate::Overcommit(_)) => "simulate overcommit".into(),
+        Verb::Simulate(args::simulate::Simulate::Placement(_)) => "simulate placement".into(),
         Verb::Image(args) => image::describe(args),
         Verb::Volume(args::Volume::Ls) => "list volumes".into(),
         Verb::Volume(args::Volume::Rm { volume, .. }) => format!("delete {volume}"),

@@ -11,7 +11,10 @@ use placement::ledger::Refusal;
 use serde_json::{Value, json};
 
 use crate::{
-    commands::{agent::ConfigError, simulate::trace::TraceFileError},
+    commands::{
+        agent::ConfigError,
+        simulate::{cell_files::CellFileError, trace::TraceFileError},
+    },
     context::ContextError,
     jobfile::JobFileError,
     output::printable,
@@ -33,6 +36,8 @@ pub(crate) enum Failure {
     Config(#[from] Box<ConfigError>),
     #[error(transparent)]
     Trace(#[from] TraceFileError),
+    #[error(transparent)]
+    CellFile(#[from] CellFileError),
     #[error(transparent)]
     Agent(#[from] Box<AgentError>),
     /// No agent was reached on the socket.
@@ -152,7 +157,8 @@ impl Failure {
             Failure::InvalidAnswer { .. } => "protocol",
             Failure::Refused(refusal) => &refusal.code,
             Failure::Trace(TraceFileError::Read { .. } | TraceFileError::Write { .. }) => "io",
-            Failure::Trace(_) => "invalid",
+            Failure::CellFile(CellFileError::Io { .. }) => "io",
+            Failure::Trace(_) | Failure::CellFile(_) => "invalid",
             Failure::Output(_) | Failure::System { .. } => "io",
             Failure::Copy(_) | Failure::Listen { .. } => "io",
             Failure::CommandExited(_) => "ended",
@@ -187,7 +193,8 @@ impl Failure {
             Failure::LocalOnly(_) => {
                 Some("run the command on the node itself, after `covey context use local`".into())
             }
-            Failure::Trace(TraceFileError::Write { .. }) => None,
+            Failure::Trace(TraceFileError::Write { .. }) | Failure::CellFile(CellFileError::Io { .. }) => None,
+            Failure::CellFile(_) => Some("`covey simulate placement --help` describes the CSV files".into()),
             Failure::Trace(_) => {
                 Some("`covey simulate overcommit --help` describes the CSV file of a trace".into())
             }

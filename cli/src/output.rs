@@ -13,6 +13,7 @@ mod image;
 mod job;
 mod node;
 mod overcommit;
+mod packing;
 mod table;
 mod task;
 mod top;
@@ -47,6 +48,7 @@ pub(crate) use self::{
     job::{environment, job, jobs, version},
     node::{drain_notes, nodes},
     overcommit::{PolicyScore, overcommit},
+    packing::{Packing, packing},
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,

@@ -102,7 +102,7 @@ impl fmt::Display for JobKey {
 }
 
 /// Identifies one creation of a job (PROTOCOL 1). A later job of the same name has another uid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Uid {
     /// The cell generation in which it was created.
     pub cell: u64,

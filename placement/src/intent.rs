@@ -121,10 +121,8 @@ impl Intent {
         self.jobs.insert(job.key.clone(), job);
     }
 
-    pub fn remove(&mut self, job: &JobKey) {
-        if let Some(old) = self.jobs.remove(job) {
-            self.by_uid.remove(&old.uid());
-        }
+    pub fn remove(&mut self, job: &JobKey) -> Option<Arc<DesiredJob>> {
+        self.jobs.remove(job).inspect(|old| _ = self.by_uid.remove(&old.uid()))
     }
 
     /// The job with this uid. None if the ledger has only an older or newer job of that name, or none.
@@ -166,6 +164,14 @@ impl DesiredJob {
             passed: false,
         };
         unread.with(record)
+    }
+
+    /// For simulations. The digest of its image is the image's name.
+    pub(crate) fn without_document(key: JobKey, uid: Uid, job: Job) -> DesiredJob {
+        let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
+        let record = JobRecord { uid, images, ..JobRecord::default() };
+        let (changes, newest) = Default::default();
+        DesiredJob { key, record, job: Ok(job), changes, settled: None, newest, passed: true }
     }
 
     /// Whether the record has the same documents and earlier versions.

@@ -71,6 +71,11 @@ impl Band {
         }
     }
 
+    /// The middle of the band.
+    pub fn default_priority(self) -> u32 {
+        self.min_priority() + 50
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Band::Free => "free",
@@ -199,6 +204,27 @@ pub struct UnresolvedImage {
 }
 
 impl Template {
+    /// With the defaults of a job file.
+    fn new(image: String) -> Template {
+        Template {
+            image,
+            command: None,
+            env: BTreeMap::new(),
+            limit: Resources::new(100, 128 << 20),
+            ports: Vec::new(),
+            service_ports: BTreeMap::new(),
+            grace_ms: 10_000,
+            settle_ms: DEFAULT_SETTLE_MS,
+            health: None,
+            ready: None,
+            startup: None,
+            container: Container::default(),
+            estimate: true,
+            provides: Vec::new(),
+            needs: Vec::new(),
+        }
+    }
+
     /// Whether it has any health check.
     pub fn is_checked(&self) -> bool {
         self.health.is_some() || self.ready.is_some() || self.startup.is_some()
@@ -206,6 +232,26 @@ impl Template {
 }
 
 impl Job {
+    /// A service of one task without an image, for simulations.
+    pub fn new(name: String, band: Band, limit: Resources) -> Job {
+        Job {
+            name,
+            kind: Kind::Service,
+            band,
+            priority: band.default_priority(),
+            count: 1,
+            retries: 0,
+            require: Vec::new(),
+            prefer: Vec::new(),
+            spread: Vec::new(),
+            task: Template { limit, ..Template::new(String::new()) },
+            max_unavailable: None,
+            update: UpdatePolicy::default(),
+            after: Vec::new(),
+            overrides: BTreeMap::new(),
+        }
+    }
+
     /// How many of its tasks covey may take down at a time, whatever for.
     pub fn disruption_limit(&self) -> u32 {
         self.max_unavailable.unwrap_or(DEFAULT_MAX_UNAVAILABLE).of(self.count)

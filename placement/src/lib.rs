@@ -23,6 +23,7 @@ pub mod preemption;
 pub mod resources;
 mod score;
 mod search;
+pub mod simulate;
 mod table;
 pub mod task;
 pub mod time;

@@ -11,17 +11,24 @@ use crate::table::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, 
 /// The cost of a node without the image, as a part of the task's size.
 const MISSING_IMAGE_COST: f32 = 0.1;
 
+/// What is stranded depends on what counts as free: that of either side, or this, the less of both. It is what prod can get without
+/// reclaiming.
+const UNRECLAIMED: usize = 2;
+
 /// Computes what is stranded on a row. Infinite for resources that the node does not have: they never become its scarcest.
 pub(crate) fn measure_stranded(columns: &mut [Column], row: usize) {
     let resources = &mut columns[PORTS + 1..];
-    for side in [NON_PROD, PROD] {
+    for (side, counted) in [(NON_PROD, [NON_PROD; 2]), (PROD, [PROD; 2]), (UNRECLAIMED, [NON_PROD, PROD])] {
         let share = |column: &Column| match column.capacity[row] {
             0 => f64::INFINITY,
-            _ => column.free[side][row].max(0) as f64 * column.weight,
+            _ => column.free[counted[0]][row].min(column.free[counted[1]][row]).max(0) as f64 * column.weight,
         };
         let scarcest = resources.iter().map(share).fold(f64::MAX, f64::min);
         for column in &mut *resources {
-            column.stranded[side][row] = (share(column) - scarcest) as f32;
+            let stranded = (share(column) - scarcest) as f32;
+            let before = core::mem::replace(&mut column.stranded[side][row], stranded);
+            column.scarcest_on[side] += usize::from(stranded == 0.0);
+            column.scarcest_on[side] -= usize::from(before == 0.0);
         }
     }
 }
@@ -42,18 +49,28 @@ impl Scorer {
         let resources = demand.asked().filter(|(at, _)| *at != PORTS);
         let shares: Vec<(usize, f32)> =
             resources.map(|(at, amount)| (at, (amount as f64 * table.columns[at].weight) as f32)).collect();
-        let image_cost = shares.iter().fold(0.0, |sum, (_, share)| sum + share) * MISSING_IMAGE_COST;
+        let size = shares.iter().fold(0.0, |sum, (_, share)| sum + share);
+        let image_cost = image.map_or(0.0, |_| size * MISSING_IMAGE_COST);
         Scorer { side: demand.side, shares, image, image_cost }
     }
 
+    /// No row costs less: the scarcest share of each falls at least by what the task takes of it.
+    pub(crate) fn least_cost(&self, table: &Table) -> f32 {
+        let sides = if self.side == PROD { [PROD, UNRECLAIMED] } else { [NON_PROD; 2] };
+        let is_scarce = |at: &usize| sides.iter().any(|side| table.columns[*at].scarcest_on[*side] > 0);
+        let share =
+            |at| self.shares.iter().find(|(column, _)| *column == at).map_or(0.0, |(_, share)| *share);
+        let least = (PORTS + 1..table.columns.len()).filter(is_scarce).map(share).reduce(f32::min);
+        least.unwrap_or(0.0) * table.fewest_dimensions
+    }
+
     /// The cheapest of some rows of a block; of equal ones the first.
-    pub(crate) fn cheapest(&self, table: &Table, block: usize, rows: u64) -> Scored {
+    pub(crate) fn cheapest(&self, table: &Table, block: usize, rows: u64, reclaims: bool) -> Scored {
+        let side = if self.side == PROD && !reclaims { UNRECLAIMED } else { self.side };
         let range = &table.blocks[block].rows;
         let mut falls = [0.0; MAX_BLOCK_ROWS];
         for (at, share) in &self.shares {
-            for (fall, stranded) in
-                falls.iter_mut().zip(&table.columns[*at].stranded[self.side][range.clone()])
-            {
+            for (fall, stranded) in falls.iter_mut().zip(&table.columns[*at].stranded[side][range.clone()]) {
                 // Not `f32::max`, whose handling of NaN needs more instructions.
                 *fall = if share - stranded > *fall { share - stranded } else { *fall };
             }

@@ -154,12 +154,17 @@ impl Search {
     fn best(&mut self, table: &Table, class: &mut Class, spread: &Spread, mode: Mode) -> Option<usize> {
         let mut best = Rank { tier: Tier::NONE, crowd: Crowd::MAX, scored: Scored::default() };
         let least = spread.least_crowd()?;
+        let least_cost = if mode == Mode::Room { class.scorer.least_cost(table) } else { 0.0 };
         // The least crowded blocks come first: mostly one of them wins, and then no other is looked at.
         for is_least in [true, false] {
             for (block, crowd) in spread.blocks().filter(|(_, crowd)| (*crowd == least) == is_least) {
-                let first = Scored::new(0.0, table.blocks[block].rows.start);
+                let first = Scored::new(least_cost, table.blocks[block].rows.start);
                 let may_win = |tier, scored| Rank { tier, crowd, scored } < best;
-                if may_win(Tier::BEST, first)
+                let is_decided = !may_win(Tier::BEST, first);
+                if is_decided && is_least {
+                    break;
+                }
+                if !is_decided
                     && class.bound(table, block, mode).is_some_and(|tier| may_win(tier, first))
                     && let Some(top) = class.top(table, block, mode)
                     && may_win(top.tier, top.scored)
@@ -198,7 +203,7 @@ impl Search {
             };
             let start = table.blocks[block].rows.start;
             let (crowd, rows) = least(rows, |offset| Some(spread.within_block(start + offset)))?;
-            Some(Rank { tier, crowd, scored: class.cheapest(table, block, rows, mode) })
+            Some(Rank { tier, crowd, scored: class.cheapest(table, block, (tier, rows), mode) })
         };
         match mode == Mode::Room && spread.changes_with_blocks() {
             true => Cached::get(&mut self.own, table, block, find),

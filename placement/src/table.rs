@@ -68,6 +68,8 @@ pub(crate) struct Table {
     pub(crate) columns: Vec<Column>,
     /// For each row the number of resources that its node has.
     pub(crate) dimensions: Vec<f32>,
+    /// The least of those, of nodes that have any.
+    pub(crate) fewest_dimensions: f32,
     /// For each row the lowest priority of its prod tasks.
     pub(crate) lowest_prod: Vec<u32>,
     /// For each level and row the lowest rank of its possible victims.
@@ -120,8 +122,12 @@ pub(crate) struct Column {
     pub(crate) capacity: Vec<i64>,
     /// By side. Below 0 where more is allocated than there is.
     pub(crate) free: [Vec<i64>; 2],
-    /// By side (`score`).
-    pub(crate) stranded: [Vec<f32>; 2],
+    /// By side and block: the greatest of `free`, and its row.
+    pub(crate) most_free: [Vec<(i64, usize)>; 2],
+    /// See `score`.
+    pub(crate) stranded: [Vec<f32>; 3],
+    /// The numbers of rows on which nothing of it is stranded.
+    pub(crate) scarcest_on: [usize; 3],
     /// What the possible victims up to each level hold.
     evictable: [Vec<i64>; LEVELS],
 }
@@ -167,7 +173,7 @@ impl Block {
 }
 
 impl Column {
-    fn new(name: &str, capacity: Vec<i64>) -> Column {
+    fn new(name: &str, blocks: &[Block], capacity: Vec<i64>) -> Column {
         let rows = capacity.len();
         Column {
             name: name.into(),
@@ -175,7 +181,9 @@ impl Column {
             weight: 1.0 / capacity.iter().map(|amount| *amount as f64).sum::<f64>(),
             capacity,
             free: core::array::from_fn(|_| vec![0; rows]),
+            most_free: core::array::from_fn(|_| blocks.iter().map(|block| (0, block.rows.start)).collect()),
             stranded: core::array::from_fn(|_| vec![0.0; rows]),
+            scarcest_on: [rows; 3],
             evictable: core::array::from_fn(|_| vec![0; rows]),
         }
     }
@@ -204,13 +212,17 @@ impl Table {
         let resources = || rows.iter().map(|row| row.capacity.0.iter().filter(|(_, amount)| **amount > 0));
         let mut names = BTreeSet::new();
         names.extend(resources().flatten().map(|(name, _)| name));
-        table.columns.push(Column::new("", vec![i64::from(MAX_PORTS_PER_NODE); rows.len()]));
+        table.columns.push(Column::new("", &table.blocks, vec![i64::from(MAX_PORTS_PER_NODE); rows.len()]));
         for name in names {
-            table
-                .columns
-                .push(Column::new(name, rows.iter().map(|row| amount(row.capacity.get(name))).collect()));
+            table.columns.push(Column::new(
+                name,
+                &table.blocks,
+                rows.iter().map(|row| amount(row.capacity.get(name))).collect(),
+            ));
         }
         table.dimensions = resources().map(|resources| resources.count() as f32).collect();
+        table.fewest_dimensions =
+            table.dimensions.iter().copied().filter(|n| *n > 0.0).reduce(f32::min).unwrap_or(0.0);
         table.lowest_prod = vec![0; rows.len()];
         table.lowest_rank = core::array::from_fn(|_| vec![0; rows.len()]);
         table.positions = rows.iter().enumerate().map(|(at, row)| (row.id, at)).collect();
@@ -281,8 +293,21 @@ impl Table {
 
     fn changed(&mut self, row: usize) {
         crate::score::measure_stranded(&mut self.columns, row);
+        let block = self.rows[row].block;
         self.version += 1;
-        self.blocks[self.rows[row].block].version = self.version;
+        self.blocks[block].version = self.version;
+        for (free, most) in
+            self.columns.iter_mut().flat_map(|column| column.free.iter().zip(&mut column.most_free))
+        {
+            most[block] = match most[block] {
+                (amount, at) if at == row && free[row] < amount => self.blocks[block]
+                    .rows
+                    .clone()
+                    .map(|row| (free[row], row))
+                    .fold((i64::MIN, row), Ord::max),
+                other => other.max((free[row], row)),
+            };
+        }
     }
 
     pub(crate) fn row_of(&self, id: NodeId) -> Option<usize> {
@@ -310,6 +335,9 @@ impl Table {
 
     /// Those of `rows` in a block that have the amounts free on this side.
     pub(crate) fn fitting(&self, block: usize, mut rows: u64, demand: &Demand, side: Side) -> u64 {
+        if demand.asked().any(|(at, wanted)| self.columns[at].most_free[side][block].0 < wanted) {
+            return 0;
+        }
         let range = &self.blocks[block].rows;
         for (at, wanted) in demand.asked() {
             if rows != 0 {

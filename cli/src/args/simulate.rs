@@ -10,6 +10,40 @@ use crate::times::DurationArg;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Simulate {
     Overcommit(Overcommit),
+    Placement(Placement),
+}
+
+/// Place a list of tasks on a list of nodes, with covey's planner or a baseline
+///
+/// Submits the tasks one by one, in the order of the file. No task ends by itself, and each uses its whole limit. Only the policy
+/// covey preempts. "stranded" is the share of each resource that is free on nodes where another one is too short for any task.
+///
+/// Both files are CSV with a header, and have the columns name, cpu_milli and memory_mib. A column res:NAME is a countable
+/// resource, such as res:gpu. Tasks also have band and priority. Other columns of nodes are labels.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey simulate placement --nodes nodes.csv --tasks tasks.csv\n  covey simulate placement --nodes \
+                        nodes.csv --tasks tasks.csv --policy best-fit --compact"
+)]
+pub(crate) struct Placement {
+    /// File of the nodes (CSV)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) nodes: PathBuf,
+    /// File of the tasks (CSV)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tasks: PathBuf,
+    /// covey, first-fit, best-fit or worst-fit
+    #[arg(long, value_name = "NAME", default_value = "covey")]
+    pub(crate) policy: placement::simulate::Policy,
+    /// Also find the fewest nodes on which 99.8 % of the tasks fit; clones the cell if it is too small
+    #[arg(long)]
+    pub(crate) compact: bool,
+    /// Chooses the order in which --compact removes nodes
+    #[arg(long, value_name = "N", default_value = "1", requires = "compact")]
+    pub(crate) seed: u64,
+    /// Write a line TASK,NODE for each placed task to this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) plan: Option<PathBuf>,
 }
 
 /// Compare overcommit policies on a trace of recorded usage

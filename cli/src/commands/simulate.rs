@@ -1,6 +1,19 @@
 //! `covey simulate`: offline simulations.
 
+pub(crate) mod cell_files;
 mod overcommit;
+mod placement;
 pub(crate) mod trace;
 
-pub(super) use self::overcommit::overcommit;
+use indicatif::{ProgressBar, ProgressStyle};
+
+pub(super) use self::{overcommit::overcommit, placement::placement};
+
+/// A progress bar. It is only drawn on a terminal.
+fn bar(doing: &'static str, shape: &str) -> ProgressBar {
+    let bar = ProgressBar::new(0).with_message(doing);
+    if let Ok(style) = ProgressStyle::with_template(shape) {
+        bar.set_style(style);
+    }
+    bar
+}

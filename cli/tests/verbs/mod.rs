@@ -9,4 +9,5 @@ mod render;
 mod run;
 mod show;
 mod simulate;
+mod simulate_placement;
 mod wait;

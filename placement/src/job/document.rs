@@ -78,8 +78,7 @@ impl Job {
                 .parse()
                 .map_err(|_| f.error("must be free, batch, production or monitoring", None))
         })?;
-        let lowest = band.min_priority();
-        let priority = table.get("priority").map_or(Ok(lowest + 50), |f| priority(&f, band))?;
+        let priority = table.get("priority").map_or(Ok(band.default_priority()), |f| priority(&f, band))?;
         let count = table.get("count").map_or(Ok(1), |f| f.integer_u32(0..=MAX_COUNT))?;
         let retries = table.get("retries").map_or(Ok(default_retries(kind)), |f| retries(&f, kind))?;
         let require = constraints(&table, "require")?;

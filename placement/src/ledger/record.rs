@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A job, as the ledger stores it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct JobRecord {
     pub uid: Uid,
     pub version: Version,

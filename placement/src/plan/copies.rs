@@ -90,7 +90,7 @@ impl<'a> Cell<'a> {
     /// Everything of an index, including that of older jobs of the name. Nodes that are gone are ignored.
     pub(super) fn copies(self, locations: &Locations, index: u32) -> Vec<(TaskKey, KeyCopies<'a>)> {
         let mut all: Vec<(TaskKey, KeyCopies<'a>)> = Vec::new();
-        let from = locations.range((index, Uid { cell: 0, index: 0, part: 0 }, NodeId(0))..);
+        let from = locations.range((index, Uid::default(), NodeId(0))..);
         for (&(_, uid, id), _) in from.take_while(|((other, ..), _)| *other == index) {
             let key = TaskKey { uid, index };
             if all.last().is_none_or(|(last, _)| *last != key) {

@@ -26,7 +26,7 @@ pub(super) struct Class {
     /// The rows that satisfy `require`, and those that satisfy each constraint of `prefer`.
     pub(super) allowed: RowSet,
     preferred: Vec<Arc<RowSet>>,
-    scorer: Scorer,
+    pub(super) scorer: Scorer,
     /// By mode and block.
     tops: [Vec<Cached<Option<Top>>>; 2],
     eviction_bounds: Vec<Cached<Option<Tier>>>,
@@ -80,7 +80,9 @@ impl<T: Copy + Default> Cached<T> {
     }
 
     fn set(all: &mut Vec<Self>, table: &Table, block: usize, value: T) -> T {
-        all.resize(table.blocks.len(), Cached::default());
+        if all.is_empty() {
+            all.resize(table.blocks.len(), Cached::default());
+        }
         all[block] = Cached { version: table.blocks[block].version, value };
         value
     }
@@ -98,6 +100,10 @@ impl Tier {
                 | unmet_preferences << 1
                 | u32::from(reclaims),
         )
+    }
+
+    fn reclaims(self) -> bool {
+        self.0 & 1 == 1
     }
 
     pub(super) fn avoided(self) -> Tier {
@@ -162,8 +168,11 @@ impl Class {
     pub(super) fn top(&mut self, table: &Table, block: usize, mode: Mode) -> Option<Top> {
         Cached::valid(&self.tops[mode as usize], table, block).unwrap_or_else(|| {
             let best = self.best_tier(table, block, u64::MAX, mode);
-            let top =
-                best.map(|(tier, rows)| Top { tier, rows, scored: self.cheapest(table, block, rows, mode) });
+            let top = best.map(|(tier, rows)| Top {
+                tier,
+                rows,
+                scored: self.cheapest(table, block, (tier, rows), mode),
+            });
             Cached::set(&mut self.tops[mode as usize], table, block, top)
         })
     }
@@ -200,9 +209,15 @@ impl Class {
     }
 
     /// The row with the best score. Rows without room have none, so the first is taken.
-    pub(super) fn cheapest(&self, table: &Table, block: usize, rows: u64, mode: Mode) -> Scored {
+    pub(super) fn cheapest(
+        &self,
+        table: &Table,
+        block: usize,
+        (tier, rows): (Tier, u64),
+        mode: Mode,
+    ) -> Scored {
         match mode {
-            Mode::Room => self.scorer.cheapest(table, block, rows),
+            Mode::Room => self.scorer.cheapest(table, block, rows, tier.reclaims()),
             Mode::Preempt => {
                 Scored::new(0.0, table.blocks[block].rows.start + rows.trailing_zeros() as usize)
             }

@@ -21,16 +21,8 @@ const MAX_SHOWN_VALUES: usize = 3;
 pub(super) struct KnownObstacles {
     /// For all rows, in this version of the table.
     all: Option<(u64, Arc<Vec<Obstacle>>)>,
-    /// By column and block.
-    shortages: Vec<Vec<Cached<Shortage>>>,
-}
-
-/// The rows of a block that have too little of a resource, and the one that is nearest to enough.
-#[derive(Debug, Clone, Copy, Default)]
-struct Shortage {
-    rows: u64,
-    /// What is free there, less a constant if its capacity is too small; and the row.
-    nearest: (i64, usize),
+    /// By column and block: the rows that have too little.
+    shortages: Vec<Vec<Cached<u64>>>,
 }
 
 impl Nodes {
@@ -108,12 +100,20 @@ impl Class {
     fn shortage(&mut self, table: &Table, at: usize, rows: &RowSet) -> Option<Obstacle> {
         let (demand, known) = (&self.shape.demand, &mut self.obstacles.shortages);
         known.resize(table.columns.len(), Vec::new());
-        let (mut short, mut nearest) = (rows.clone(), NO_ROW);
-        for (block, rows) in short.0.iter_mut().enumerate().filter(|(_, rows)| **rows != 0) {
-            let find = || Shortage::new(table, (block, *rows), at, demand);
-            let is_whole = *rows == table.blocks[block].known;
-            let found = if is_whole { Cached::get(&mut known[at], table, block, find) } else { find() };
-            (*rows, nearest) = (found.rows, nearer(nearest, found.nearest));
+        let (column, wanted) = (&table.columns[at], demand.amounts[at]);
+        // The obstacle speaks of the row with the most free, if possible of one whose capacity is enough.
+        let nearness = |row: usize| {
+            column.free[demand.side][row].max(0) - wanted * i64::from(column.capacity[row] < wanted)
+        };
+        let (mut short, mut nearest) = (rows.clone(), (i64::MIN, 0));
+        for (block, rows) in short.0.iter_mut().enumerate() {
+            *rows &= Cached::get(&mut known[at], table, block, || too_little(table, block, at, demand));
+            if column.most_free[demand.side][block].0.max(0) > nearest.0 {
+                let each = bits(*rows)
+                    .map(|offset| table.blocks[block].rows.start + offset)
+                    .map(|row| (nearness(row), row));
+                nearest = each.fold(nearest, |best, next| if next.0 > best.0 { next } else { best });
+            }
         }
         table.obstacle(table.insufficient(at, nearest.1, demand), &short)
     }
@@ -129,31 +129,15 @@ impl Class {
     }
 }
 
-const NO_ROW: (i64, usize) = (i64::MIN, 0);
-
-fn nearer(first: (i64, usize), second: (i64, usize)) -> (i64, usize) {
-    if second.0 > first.0 { second } else { first }
-}
-
-impl Shortage {
-    fn new(table: &Table, (block, rows): (usize, u64), at: usize, demand: &Demand) -> Shortage {
-        let (column, wanted, block) = (&table.columns[at], demand.amounts[at], &table.blocks[block]);
-        let (free, capacity) =
-            (&column.free[demand.side][block.rows.clone()], &column.capacity[block.rows.clone()]);
-        let mut rows = rows & mask_of(free.iter().map(|free| *free < wanted));
-        for offset in bits(rows & !block.open[demand.side]) {
-            // Another obstacle names this resource already.
-            if let Some(Infeasible::ReservedForProd { resource, .. }) =
-                &table.rows[block.rows.start + offset].unavailable[demand.side]
-                && *resource == column.name
-            {
-                rows &= !(1 << offset);
-            }
-        }
-        let nearness =
-            |offset: usize| free[offset].max(0) - if capacity[offset] < wanted { wanted } else { 0 };
-        let nearest =
-            bits(rows).map(|offset| (nearness(offset), block.rows.start + offset)).fold(NO_ROW, nearer);
-        Shortage { rows, nearest }
-    }
+/// The rows of a block that have too little in a column, unless another obstacle names that resource already.
+fn too_little(table: &Table, block: usize, at: usize, demand: &Demand) -> u64 {
+    let (column, wanted, side) = (&table.columns[at], demand.amounts[at], demand.side);
+    let (most, block) = (column.most_free[side][block].0, &table.blocks[block]);
+    let free = column.free[side][block.rows.clone()].iter();
+    let rows = if most < wanted { block.all() } else { mask_of(free.map(|free| *free < wanted)) };
+    let is_reserved = |offset: &usize| match &table.rows[block.rows.start + offset].unavailable[side] {
+        Some(Infeasible::ReservedForProd { resource, .. }) => *resource == column.name,
+        _ => false,
+    };
+    bits(rows & !block.open[side]).filter(is_reserved).fold(rows, |rows, offset| rows & !(1 << offset))
 }

@@ -132,7 +132,7 @@ impl Table {
         rows: u64,
         (demand, priority): (&Demand, u32),
     ) -> Option<(EvictionCost, u64)> {
-        let mut level = level_below(priority);
+        let mut level = (priority > 0).then(|| level_below(priority))?;
         let possible = self.fitting_without(block, rows, demand, level);
         let possible = possible & !self.fitting(block, possible, demand, demand.side);
         let mut cheapest = possible;

@@ -2,12 +2,16 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod change;
+mod contention;
 mod document;
 mod forecast;
 mod formats;
 mod gate;
+#[path = "../generated/mod.rs"]
+mod generated;
 #[path = "../golden/mod.rs"]
 mod golden;
+mod kept_state;
 mod ledger;
 mod ledger_bounds;
 mod ledger_properties;

@@ -21,6 +21,7 @@ mod names;
 mod oom;
 mod paired_samples;
 mod peers;
+mod placement;
 mod random;
 mod render;
 mod report;
@@ -43,7 +44,7 @@ use test_vms::lab::Result;
 /// The benchmark's name, what it measures, its default count, and its function, which returns whether the goal was met.
 type Bench = (&'static str, &'static str, usize, fn(usize) -> Result<bool>);
 
-const BENCHES: [Bench; 30] = [
+const BENCHES: &[Bench] = &[
     ("start", "agent start to first task running", 20, |count| Ok(start::run(count)?)),
     ("submit", "submit to running, one task, image present", 50, |count| Ok(submit::run(count)?)),
     ("agent-kills", "kills and restarts of the agent under 20 running tasks", 1000, |count| {
@@ -105,6 +106,9 @@ const BENCHES: [Bench; 30] = [
         membership::failure_detection,
     ),
     ("swim", "network traffic of membership for each node", 1, membership::traffic),
+    ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {
+        Ok(placement::run(count)?)
+    }),
 ];
 
 fn main() -> ExitCode {
@@ -130,7 +134,7 @@ fn main() -> ExitCode {
         return code;
     }
     let mut missed = Vec::new();
-    for (name, what, usual, run) in BENCHES {
+    for &(name, what, usual, run) in BENCHES {
         if !names.is_empty() && !names.iter().any(|wanted| wanted == name) {
             continue;
         }

@@ -41,13 +41,7 @@ pub(crate) fn traffic(_: usize) -> Result<bool> {
 
 /// Runs gossip's program in its own network namespace and returns the numbers that it prints, one a line.
 fn figures(args: &[&str]) -> Result<Vec<f64>> {
-    let beside = std::env::current_exe().ok().and_then(|me| Some(me.parent()?.join("examples/figures")));
-    let program = beside.filter(|path| path.exists()).ok_or_else(|| {
-        Error::Missing(
-            "gossip's example `figures` is not built: run cargo build --release -p gossip --example figures"
-                .to_owned(),
-        )
-    })?;
+    let program = crate::peers::example("figures")?;
     let script = r#"ip link set lo up && exec "$@""#;
     let mut command = Command::new("unshare");
     command.args(["--net", "/bin/sh", "-c", script, "sh"]).arg(program).args(args);

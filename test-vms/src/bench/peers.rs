@@ -10,9 +10,17 @@ pub(crate) use runtime::Runtime;
 pub(crate) use starter::ContainerStarter;
 pub(crate) use swarm::{LAB_PREFIX, Swarm};
 
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use test_vms::{Error, Result};
+
+/// The path of an example program of one of covey's crates.
+pub(crate) fn example(name: &str) -> Result<PathBuf> {
+    let beside = std::env::current_exe().ok().and_then(|me| Some(me.parent()?.join("examples").join(name)));
+    let missing = || Error::Missing(format!("the example `{name}` is not built: run `make bench`"));
+    beside.filter(|path| path.exists()).ok_or_else(missing)
+}
 
 /// Runs a command that leaves a container running. Its output is discarded: a container that inherited a pipe would
 /// keep it open, and this function would wait for the container.

@@ -7,10 +7,12 @@ use std::{
 };
 
 use estimate::{CPU, Policy, Replay, replay};
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::trace::{TraceFileError, read};
+use super::{
+    bar,
+    trace::{TraceFileError, read},
+};
 use crate::{
     args::simulate::Overcommit,
     failure::Failure,
@@ -63,13 +65,4 @@ fn write(replay: &Replay<'_>, file: File) -> std::io::Result<()> {
         writeln!(to, "{},{node},{policy},{milli}", time_ms as f64 / 1000.0)?;
     }
     to.flush()
-}
-
-/// A progress bar. It is only drawn on a terminal.
-fn bar(doing: &'static str, shape: &str) -> ProgressBar {
-    let bar = ProgressBar::new(0).with_message(doing);
-    if let Ok(style) = ProgressStyle::with_template(shape) {
-        bar.set_style(style);
-    }
-    bar
 }

@@ -9,9 +9,7 @@ use alloc::{
 
 use super::{
     super::{
-        DEFAULT_SETTLE_MS, Template,
-        container::Container,
-        expand,
+        Template, expand,
         field::{DocumentError, Field, Table},
         name, quantity,
     },
@@ -34,23 +32,7 @@ const MAX_COUNTABLE: u64 = 1 << 32;
 pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Template, DocumentError> {
     let mut task = match base {
         Some(base) => base.clone(),
-        None => Template {
-            image: image(&table.required("image", "say what to run: image = \"hello:1\"")?)?,
-            command: None,
-            env: BTreeMap::new(),
-            limit: Resources::new(100, 128 << 20),
-            ports: Vec::new(),
-            service_ports: BTreeMap::new(),
-            grace_ms: 10_000,
-            settle_ms: DEFAULT_SETTLE_MS,
-            health: None,
-            ready: None,
-            startup: None,
-            container: Container::default(),
-            estimate: true,
-            provides: Vec::new(),
-            needs: Vec::new(),
-        },
+        None => Template::new(image(&table.required("image", "say what to run: image = \"hello:1\"")?)?),
     };
     if let Some(f) = table.get("image") {
         task.image = image(&f)?;

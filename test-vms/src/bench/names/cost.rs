@@ -92,11 +92,7 @@ fn responder(cell: &Cell, host: &str) -> Result<bool> {
 
 /// A change of one service among 5,000, measured by an example program of the crate `oci` in its own network namespace.
 pub(super) fn change() -> Result<bool> {
-    let beside = std::env::current_exe().ok().and_then(|me| Some(me.parent()?.join("examples/services")));
-    let program = beside.filter(|path| path.exists()).ok_or_else(|| {
-        let build = "cargo build --release -p oci --example services";
-        Error::Missing(format!("oci's example `services` is not built: run {build}"))
-    })?;
+    let program = crate::peers::example("services")?;
     let script = r#"ip link set lo up && exec "$0" 5000"#;
     let mut command = Command::new("unshare");
     let text = crate::peers::output(command.args(["--net", "/bin/sh", "-c", script]).arg(program))?;

@@ -27,13 +27,7 @@ pub(crate) struct ContainerStarter {
 impl ContainerStarter {
     /// The helper for covey's runtime. It also creates the bundles in `DIR/peer`, which the peers use.
     pub(crate) fn covey(dir: &Path) -> Result<Self> {
-        let beside = std::env::current_exe().ok().and_then(|me| Some(me.parent()?.join("examples/cycles")));
-        let program = beside.filter(|path| path.exists()).ok_or_else(|| {
-            Error::Missing(
-                "oci's example `cycles` is not built: run cargo build --release -p oci --example cycles"
-                    .to_owned(),
-            )
-        })?;
+        let program = super::example("cycles")?;
         let mut command = Command::new(program);
         command.arg(binary::covey()?).arg(dir);
         Self::start("covey".to_owned(), command)

@@ -1,0 +1,60 @@
+//! `covey simulate placement`: submits a list of tasks to a list of nodes.
+
+use std::{path::Path, time::Instant};
+
+use placement::simulate::{compact, place};
+use serde_json::json;
+
+use super::{
+    bar,
+    cell_files::{self, CellFileError},
+};
+use crate::{
+    args::simulate::Placement,
+    failure::Failure,
+    output::{self, Output, Packing},
+};
+
+pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Result<(), Failure> {
+    let (nodes, tasks) = (cell_files::nodes(&args.nodes)?, cell_files::tasks(&args.tasks)?);
+    let progress = bar("places", "{bar:30} {pos}/{len} {msg}");
+    progress.set_length(tasks.len() as u64);
+    let start = Instant::now();
+    let outcome = place(&nodes, &tasks, args.policy, &mut || progress.inc(1));
+    let seconds = start.elapsed().as_secs_f64();
+    progress.finish_and_clear();
+    if let Some(path) = &args.plan {
+        let placed = tasks.iter().zip(&outcome.nodes).filter_map(|(task, at)| Some((task, &nodes[(*at)?])));
+        write(path, placed.map(|(task, node)| format!("{},{}\n", task.name, node.name)).collect())?;
+    }
+    let compaction = args.compact.then(|| {
+        let progress = bar("compacts", "{spinner} {msg}: {human_pos} tasks submitted");
+        let found = compact(&nodes, &tasks, (args.policy, args.seed), &mut || progress.inc(1));
+        progress.finish_and_clear();
+        let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell".into();
+        found.ok_or(CellFileError::Invalid { path: args.tasks.clone(), why })
+    });
+    let compaction = compaction.transpose()?;
+    let result = Packing {
+        policy: args.policy.as_str().into(),
+        placed: outcome.placed(),
+        pending: outcome.pending(),
+        preempted: outcome.preempted,
+        seconds,
+        placements_per_second: outcome.placed() as f64 / seconds.max(1e-9),
+        nodes: nodes.len(),
+        nodes_used: outcome.nodes_used(),
+        stranded: outcome.stranded(&nodes, &tasks),
+        nodes_needed: compaction.map(|found| found.nodes_needed),
+        lower_bound: compaction.map(|found| found.lower_bound),
+    };
+    out.print(&json!(result), output::packing)
+}
+
+fn write(path: &Path, text: String) -> Result<(), CellFileError> {
+    std::fs::write(path, text).map_err(|source| CellFileError::Io {
+        verb: "write",
+        path: path.to_owned(),
+        source,
+    })
+}

@@ -1,0 +1,45 @@
+//! The result of `covey simulate placement`.
+
+use std::collections::BTreeMap;
+
+use placement::obstacle::resource_name;
+use serde::{Deserialize, Serialize};
+
+use super::text;
+
+/// Its JSON document.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Packing {
+    pub(crate) policy: String,
+    pub(crate) placed: usize,
+    pub(crate) pending: usize,
+    pub(crate) preempted: usize,
+    pub(crate) seconds: f64,
+    pub(crate) placements_per_second: f64,
+    pub(crate) nodes: usize,
+    pub(crate) nodes_used: usize,
+    /// Shares of the cell's capacity, by resource.
+    pub(crate) stranded: BTreeMap<String, f64>,
+    /// With `--compact`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nodes_needed: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lower_bound: Option<usize>,
+}
+
+pub(crate) fn packing(result: &Packing) -> String {
+    let Packing { policy, placed, pending, preempted, seconds, nodes, nodes_used, .. } = result;
+    let share =
+        |(name, share): (&String, &f64)| format!("{} {:.1} %", text(resource_name(name)), share * 100.0);
+    let mut lines = vec![
+        format!("policy     {policy}"),
+        format!("tasks      {placed} placed, {pending} pending, {preempted} preempted"),
+        format!("nodes      {nodes_used} of {nodes} used"),
+        format!("stranded   {}", result.stranded.iter().map(share).collect::<Vec<_>>().join(", ")),
+        format!("time       {seconds:.2} s, {:.0} placements a second", result.placements_per_second),
+    ];
+    if let Some((needed, bound)) = result.nodes_needed.zip(result.lower_bound) {
+        lines.push(format!("compacted  nodes needed: {needed}; by the sum of the limits at least {bound}"));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,149 @@
+//! Offline placement (`covey simulate placement`): tasks are submitted one by one to a cell that exists only in memory. None ends by
+//! itself, and each uses its whole limit.
+
+mod baseline;
+mod cell;
+mod compact;
+
+use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
+use core::str::FromStr;
+
+pub use self::{
+    cell::Cell,
+    compact::{Compaction, compact},
+};
+use crate::{
+    ids::BadId,
+    job::{Band, Job},
+    resources::Resources,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Node {
+    pub name: String,
+    pub capacity: Resources,
+    pub labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Task {
+    pub name: String,
+    pub limit: Resources,
+    pub band: Band,
+    pub priority: u32,
+}
+
+/// Who chooses the nodes. Only covey's planner preempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Policy {
+    Covey,
+    /// The first node with room.
+    FirstFit,
+    /// The node of which the least is left: the mean share of its resources.
+    BestFit,
+    /// The node of which the most is left.
+    WorstFit,
+}
+
+/// Where the tasks are in the end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    /// For each task the position of its node. None: it is pending.
+    pub nodes: Vec<Option<usize>>,
+    /// How often a task had to leave its node for another task.
+    pub preempted: usize,
+}
+
+impl Policy {
+    pub const ALL: [Policy; 4] = [Policy::Covey, Policy::FirstFit, Policy::BestFit, Policy::WorstFit];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Policy::Covey => "covey",
+            Policy::FirstFit => "first-fit",
+            Policy::BestFit => "best-fit",
+            Policy::WorstFit => "worst-fit",
+        }
+    }
+}
+
+impl FromStr for Policy {
+    type Err = BadId;
+    fn from_str(text: &str) -> Result<Policy, BadId> {
+        let unknown =
+            || BadId { text: text.into(), wanted: "a policy: covey, first-fit, best-fit or worst-fit" };
+        Policy::ALL.into_iter().find(|policy| policy.as_str() == text).ok_or_else(unknown)
+    }
+}
+
+/// Submits the tasks in their order. Calls `progress` after each.
+pub fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn FnMut()) -> Outcome {
+    if policy != Policy::Covey {
+        return baseline::place(nodes, tasks, policy, progress);
+    }
+    let mut cell = Cell::new(nodes);
+    let mut waiting = Vec::new();
+    for (at, task) in tasks.iter().enumerate() {
+        let mut job = Job::new(format!("{at:09}"), task.band, task.limit.clone());
+        job.priority = task.priority;
+        cell.submit("", job);
+        // Only a preemption can leave room for them. They try again at the end, instead of in each plan.
+        let pending = cell.settle().pending;
+        waiting.extend(pending.keys().filter_map(|key| cell.withdraw(key.uid)));
+        progress();
+    }
+    waiting.into_iter().for_each(|job| cell.insert(job));
+    cell.settle();
+    let mut placed = vec![None; tasks.len()];
+    for (at, node) in cell.view.nodes.values().enumerate() {
+        node.tasks.keys().for_each(|key| placed[key.uid.index as usize - 1] = Some(at));
+    }
+    Outcome { nodes: placed, preempted: cell.preempted }
+}
+
+impl Outcome {
+    pub fn placed(&self) -> usize {
+        self.nodes.iter().flatten().count()
+    }
+
+    pub fn pending(&self) -> usize {
+        self.nodes.len() - self.placed()
+    }
+
+    pub fn nodes_used(&self) -> usize {
+        self.nodes.iter().flatten().collect::<alloc::collections::BTreeSet<_>>().len()
+    }
+
+    /// For each resource the share of the cell's capacity that is free on nodes where another one is exhausted. Exhausted: less is left
+    /// than the least that any task asks of it.
+    pub fn stranded(&self, nodes: &[Node], tasks: &[Task]) -> BTreeMap<String, f64> {
+        let mut free: Vec<Resources> = nodes.iter().map(|node| node.capacity.clone()).collect();
+        let mut least: BTreeMap<&str, u64> = BTreeMap::new();
+        for (task, node) in tasks.iter().zip(&self.nodes) {
+            node.iter().for_each(|at| free[*at].sub(&task.limit));
+            for (name, amount) in task.limit.0.iter().filter(|(_, amount)| **amount > 0) {
+                least.entry(name).and_modify(|least| *least = (*least).min(*amount)).or_insert(*amount);
+            }
+        }
+        let stranded = |name: &str| -> f64 {
+            let lacks_other = |(node, free): &(&Node, &Resources)| {
+                let mut others =
+                    least.iter().filter(|(other, _)| **other != name && node.capacity.get(other) > 0);
+                others.any(|(other, least)| free.get(other) < *least)
+            };
+            nodes
+                .iter()
+                .zip(&free)
+                .filter(lacks_other)
+                .fold(0.0, |sum, (_, free)| sum + free.get(name) as f64)
+        };
+        let capacity = sum(nodes.iter().map(|node| &node.capacity));
+        capacity.0.iter().map(|(name, all)| (name.clone(), stranded(name) / (*all).max(1) as f64)).collect()
+    }
+}
+
+fn sum<'a>(all: impl Iterator<Item = &'a Resources>) -> Resources {
+    let mut sum = Resources::default();
+    all.for_each(|one| sum.add(one));
+    sum
+}

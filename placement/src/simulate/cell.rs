@@ -1,0 +1,126 @@
+//! A cell without a ledger, whose nodes carry out each order at once.
+
+use alloc::{string::String, sync::Arc, vec::Vec};
+use core::cmp::Reverse;
+
+use super::Node;
+use crate::{
+    forecast::carry_out,
+    ids::{Generation, JobKey, NodeId, Uid},
+    intent::{DesiredJob, Intent},
+    job::Job,
+    ledger::level::LEVEL,
+    node::NodeInfo,
+    plan::{Plan, PlannedStop, Planner},
+    view::{NodeStatus, NodeView, View},
+};
+
+/// Whoever changes `view` tells `planner`.
+#[derive(Debug, Clone, Default)]
+pub struct Cell {
+    pub intent: Intent,
+    pub view: View,
+    pub planner: Planner,
+    /// How many tasks were preempted, or evicted for prod.
+    pub preempted: usize,
+    next: Generation,
+}
+
+impl Node {
+    /// What it would report.
+    pub fn info(&self, id: NodeId) -> NodeInfo {
+        NodeInfo {
+            id,
+            name: self.name.clone(),
+            addr: String::new(),
+            version: String::new(),
+            ledger_level: LEVEL,
+            labels: self.labels.clone(),
+            capacity: self.capacity.clone(),
+            images: Default::default(),
+            volumes: Default::default(),
+            failures: Vec::new(),
+        }
+    }
+}
+
+impl Cell {
+    /// The id of a node is its position.
+    pub fn new(nodes: &[Node]) -> Cell {
+        let live = |(id, node): (NodeId, &Node)| {
+            let (name, info) = (node.name.clone(), Some(node.info(id)));
+            (id, NodeView { name, info, status: NodeStatus::Live, ..NodeView::default() })
+        };
+        let nodes = (0..).map(NodeId).zip(nodes).map(live).collect();
+        Cell { view: View { nodes, ..View::default() }, ..Cell::default() }
+    }
+
+    /// Creates a job. The indexes of uids count from 1.
+    pub fn submit(&mut self, owner: &str, job: Job) -> Uid {
+        self.intent.applied += 1;
+        let uid = Uid { cell: 0, index: self.intent.applied, part: 0 };
+        let key = JobKey { owner: owner.into(), name: job.name.clone() };
+        self.insert(Arc::new(DesiredJob::without_document(key, uid, job)));
+        uid
+    }
+
+    pub fn insert(&mut self, job: Arc<DesiredJob>) {
+        self.planner.job_changed(&job.key);
+        self.intent.insert(job);
+    }
+
+    /// Deletes a job.
+    pub fn withdraw(&mut self, uid: Uid) -> Option<Arc<DesiredJob>> {
+        let key = self.intent.by_uid(uid)?.key.clone();
+        self.planner.job_changed(&key);
+        self.intent.remove(&key)
+    }
+
+    pub fn plan(&mut self) -> Plan {
+        self.planner.plan(&self.intent, &self.view)
+    }
+
+    /// Carries out plans until one is empty, and returns that one.
+    pub fn settle(&mut self) -> Plan {
+        loop {
+            let plan = self.plan();
+            if plan.is_empty() {
+                return plan;
+            }
+            self.carry_out(&plan);
+        }
+    }
+
+    /// Carries out a plan. Prod then reclaims all that its limits say.
+    pub fn carry_out(&mut self, plan: &Plan) {
+        let victims = plan.offers.iter().flat_map(|offer| &offer.victims).map(|victim| victim.key);
+        self.preempted += victims.collect::<alloc::collections::BTreeSet<_>>().len();
+        for id in carry_out(&mut self.view, plan, &mut self.next) {
+            self.planner.node_changed(id);
+            while let Some(stop) = self.reclaim(id) {
+                self.preempted += 1;
+                carry_out(
+                    &mut self.view,
+                    &Plan { stops: Vec::from([stop]), ..Plan::default() },
+                    &mut self.next,
+                );
+            }
+        }
+    }
+
+    /// The next task that a node above its capacity evicts: the lowest priority, and of those the largest.
+    fn reclaim(&self, id: NodeId) -> Option<PlannedStop> {
+        let node = self.view.nodes.get(&id)?;
+        let limits = node.allocations.limits();
+        let (short, ..) = node.info.as_ref()?.capacity.first_shortage(&limits)?;
+        let holders = node.tasks.values().filter(|copy| !copy.band.is_prod() && copy.limit.get(short) > 0);
+        let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.limit.get(short))))?;
+        Some(PlannedStop {
+            node: id,
+            key: victim.key,
+            generation: victim.generation,
+            reason: String::new(),
+            if_down: false,
+        })
+    }
+}

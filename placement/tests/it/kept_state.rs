@@ -1,0 +1,180 @@
+//! A planner that keeps its state makes the plans of a new one, and chooses as if it looked at every node.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use placement::{
+    feasible::{CandidateNode, candidates, satisfies},
+    ids::NodeId,
+    job::{Band, Job, update::Share},
+    node::PredictedUsage,
+    plan::plan,
+    resources::{CPU, MEMORY, Resources},
+    simulate::Cell,
+    view::{NodeStatus, NodeView},
+};
+use proptest::prelude::*;
+
+use crate::generated::{self, CONSTRAINTS, Random};
+
+const CASES: u32 = if cfg!(debug_assertions) { 6 } else { 60 };
+
+/// Up to 100 small nodes: in several racks, or in more than one block of a single rack.
+fn cell(random: &mut Random) -> Cell {
+    let (mut nodes, racks) =
+        (generated::nodes(1 + random.below(100) as usize, random), random.pick(&[1, 3, 7]));
+    for node in &mut nodes {
+        let rack = random.below(racks);
+        node.labels
+            .extend([("rack".into(), format!("r{rack}")), ("zone".into(), format!("z{}", rack % 2 + 1))]);
+        node.capacity.0.values_mut().for_each(|amount| *amount /= 4);
+    }
+    Cell::new(&nodes)
+}
+
+fn job(cell: &Cell, random: &mut Random) -> (String, Job) {
+    // Few shapes, so that classes are used again.
+    let (_, mut job) = generated::job(format!("j{}", cell.intent.applied), &mut Random(random.below(12)));
+    job.count = 1 + random.below(40) as u32;
+    job.spread =
+        random.pick(&[&[][..], &[], &["kind", "node"], &["rack"]]).iter().map(|l| l.to_string()).collect();
+    job.prefer = CONSTRAINTS[..random.pick(&[0, 0, 2])].iter().map(|text| text.parse().unwrap()).collect();
+    job.max_unavailable = random.pick(&[None, Some(Share::Tasks(1))]);
+    (random.pick(&["a", "b"]).into(), job)
+}
+
+fn change_node(node: &mut NodeView, random: &mut Random) {
+    match random.below(7) {
+        0 => node.draining ^= true,
+        1 => node.status = random.pick(&[NodeStatus::Live, NodeStatus::Disconnected, NodeStatus::Gone]),
+        2 => drop(node.labels.insert("disk".into(), "hdd".into())),
+        3 => drop(node.info.as_mut().unwrap().images.insert(String::new())),
+        4 => node.tasks.values_mut().for_each(|copy| copy.healthy = Some(random.below(2) == 0)),
+        5 => node.info.as_mut().unwrap().capacity.increase(CPU, 1000),
+        _ => {
+            let peak = Resources::new(random.below(4000), random.below(16 << 30));
+            node.allocations.predicted = Some(PredictedUsage { peak, ..Default::default() });
+        }
+    }
+}
+
+fn change(cell: &mut Cell, random: &mut Random) {
+    let jobs: Vec<_> = cell.intent.jobs.values().cloned().collect();
+    let id = NodeId(random.below(cell.view.nodes.len() as u64 + 1));
+    match random.below(12) {
+        0 if !jobs.is_empty() => drop(cell.withdraw(random.pick(&jobs).uid())),
+        1 if !jobs.is_empty() => {
+            let mut scaled = Arc::unwrap_or_clone(random.pick(&jobs));
+            scaled.job.as_mut().unwrap().count = random.below(40) as u32;
+            cell.insert(Arc::new(scaled));
+        }
+        2 => {
+            cell.view.nodes.remove(&id);
+            cell.planner.node_changed(id);
+        }
+        3..8 => {
+            cell.view.nodes.entry(id).and_modify(|node| change_node(node, random));
+            cell.planner.node_changed(id);
+        }
+        _ => {
+            let (owner, job) = job(cell, random);
+            cell.submit(&owner, job);
+        }
+    }
+}
+
+/// What is stranded on a node, by the definition in docs/placement.md.
+fn stranded(node: &CandidateNode<'_>, band: Band, all: &Resources) -> f64 {
+    let [cpu, memory] =
+        [CPU, MEMORY].map(|name| node.free.available(band, name) as f64 / all.get(name) as f64);
+    cpu + memory - 2.0 * cpu.min(memory)
+}
+
+/// Checks each offer of a new job against all nodes, up to the first that has victims.
+fn check_choices(cell: &mut Cell, job: &Job) {
+    let offers = cell.plan().offers;
+    let (mut nodes, mut all, mut chosen) =
+        (candidates(&cell.view), Resources::default(), Vec::<usize>::new());
+    nodes.iter().for_each(|node| all.add(node.free.capacity()));
+    let mut labels = if job.spread.is_empty() {
+        ["zone", "rack", "node"].map(String::from).into()
+    } else {
+        job.spread.clone()
+    };
+    labels.sort_by_key(|label| nodes.iter().map(|node| node.label(label)).collect::<BTreeSet<_>>().len());
+    for index in 0..job.count {
+        let rank = |node: &CandidateNode<'_>| {
+            let unmet = job.prefer.iter().filter(|c| !satisfies(c, node.label(&c.label))).count();
+            let beside = |label: &String| {
+                chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count()
+            };
+            let mut after = node.clone();
+            after.allocate(job.band, &job.task);
+            let order = (
+                unmet,
+                node.free.needs_eviction(&job.task.limit),
+                labels.iter().map(beside).collect::<Vec<_>>(),
+            );
+            let band = if order.1 { job.band } else { Band::Free };
+            (order, stranded(&after, band, &all) - stranded(node, band, &all))
+        };
+        let fits = |node: &&CandidateNode<'_>| node.is_open(job) && node.fits(job.band, &job.task);
+        let best = nodes.iter().filter(fits).map(rank).min_by(|a, b| a.partial_cmp(b).unwrap());
+        let offer = offers.get(index as usize).filter(|offer| offer.victims.is_empty());
+        assert_eq!(best.is_some(), offer.is_some());
+        let Some((best, offer)) = best.zip(offer) else { return };
+        let at = offer.node.0 as usize;
+        let taken = rank(&nodes[at]);
+        assert!(fits(&&nodes[at]) && taken.0 == best.0 && taken.1 - best.1 < 1e-6, "{taken:?}, not {best:?}");
+        nodes[at].allocate(job.band, &job.task);
+        chosen.push(at);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: CASES, max_shrink_iters: 0, ..ProptestConfig::default() })]
+
+    #[test]
+    fn kept_state_gives_the_plan_from_scratch(seed: u64) {
+        let random = &mut Random(seed);
+        let mut cell = cell(random);
+        for _ in 0..80 {
+            change(&mut cell, random);
+            let kept = cell.plan();
+            prop_assert_eq!(&kept, &plan(&cell.intent, &cell.view));
+            if random.below(4) > 0 {
+                cell.carry_out(&kept);
+            }
+        }
+    }
+
+    #[test]
+    fn each_choice_is_the_best_of_all_nodes(seed: u64) {
+        let random = &mut Random(seed);
+        let mut cell = cell(random);
+        for _ in 0..15 {
+            let (owner, job) = job(&cell, random);
+            cell.submit(&owner, job.clone());
+            check_choices(&mut cell, &job);
+            while let Some(key) = { cell.settle().pending }.keys().next() {
+                cell.withdraw(key.uid);
+            }
+        }
+    }
+}
+
+#[test]
+fn two_million_pending_tasks_are_twenty_entries_that_name_few_nodes() {
+    let mut cell = Cell::new(&generated::nodes(100, &mut Random(1)));
+    for at in 0..20 {
+        let job = Job::new(format!("j{at}"), Band::Batch, Resources::new(100_000, 1 << 20));
+        cell.submit("me", Job { count: 100_000, ..job });
+    }
+    let pending = cell.plan().pending;
+    assert_eq!((pending.len(), pending.ranges().count()), (2_000_000, 20));
+    let obstacle = &pending.ranges().next().unwrap().2.obstacles[0];
+    assert_eq!((obstacle.nodes.len(), obstacle.more), (20, 80));
+    assert_eq!(
+        obstacle.text(),
+        "cpu: needs 100 cores, at most 64 of 64 cores free on n0, n1, n2 and 97 more"
+    );
+}
