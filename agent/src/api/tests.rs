@@ -91,6 +91,7 @@ fn task_rows() -> [TaskRow; 2] {
         image: report.image.clone(),
         digest: report.digest.clone(),
         report: Some(report),
+        unlisted: 0,
     };
     let bare = TaskRow {
         state: State::Pending,

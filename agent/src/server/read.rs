@@ -136,12 +136,13 @@ impl Read {
                 update: core.update_status(job),
             })),
             Read::Tasks(None) => What::Tasks(core.tasks()),
-            Read::Tasks(Some(job)) | Read::Task(job, _) => What::Tasks(core.job_tasks(job)),
+            Read::Tasks(Some(job)) => What::Tasks(core.job_tasks(job)),
+            Read::Task(job, index) => What::Tasks(Vec::from_iter(core.task(job, *index))),
             Read::Computed(question) => {
-                let rows = if let Topic::Why { job, .. } = &question.topic {
-                    core.job_tasks(job)
-                } else {
-                    Vec::new()
+                let rows = match &question.topic {
+                    Topic::Why { job, index: None } => core.job_tasks(job),
+                    Topic::Why { job, index: Some(index) } => Vec::from_iter(core.task(job, *index)),
+                    _ => Vec::new(),
                 };
                 What::State(core.forecast().map(Box::new), rows)
             }

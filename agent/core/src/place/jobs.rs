@@ -67,7 +67,7 @@ impl Active {
             kind: job.map_or(Kind::Service, |j| j.kind),
             count: wanted.record.last_count(),
             running: own().filter(|r| r.state == State::Running).count() as u32,
-            pending: own().filter(waits).filter(desired).count() as u32,
+            pending: own().filter(waits).filter(desired).map(|row| 1 + row.unlisted).sum(),
             state,
             reason,
             created_ms: wanted.record.created_ms,

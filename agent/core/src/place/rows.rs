@@ -16,6 +16,9 @@ use placement::{
 use super::{Active, PlacerCore};
 use crate::usage_summary::Allocatable;
 
+/// A list has so many rows for tasks that wait for a node. Beyond that, those that wait for the same share one row.
+const MAX_PENDING_ROWS: u32 = 5_000;
+
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskRow {
@@ -36,6 +39,8 @@ pub struct TaskRow {
     pub digest: String,
     /// The last report of the copy, also if it has ended or its node is disconnected.
     pub report: Option<Report>,
+    /// The number of further pending tasks that this row stands for.
+    pub unlisted: u32,
 }
 
 impl TaskRow {
@@ -91,6 +96,20 @@ impl PlacerCore {
         self.active.as_ref().map(|a| a.task_rows(Some(job))).unwrap_or_default()
     }
 
+    /// One task, also if the list of its job leaves it out.
+    pub fn task(&self, job: &JobKey, index: u32) -> Option<TaskRow> {
+        let listed = self.job_tasks(job).into_iter().find(|row| row.key.index == index && row.unlisted == 0);
+        listed.or_else(|| {
+            let active = self.active.as_ref()?;
+            let wanted = active.intent.jobs.get(job)?;
+            active
+                .plan
+                .pending
+                .contains_key(&wanted.task(index))
+                .then(|| active.row_of_index(wanted, index, None))
+        })
+    }
+
     /// All nodes, by name.
     pub fn nodes(&self) -> Vec<NodeRow> {
         let Some(active) = &self.active else { return Vec::new() };
@@ -141,13 +160,34 @@ impl Active {
         for (name, seen) in &newest {
             rows.insert((name.0.clone(), name.1), self.row_of_copy(*seen));
         }
+        let mut pending_rows = MAX_PENDING_ROWS;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
             let listed = if wanted.record.stopped { 0 } else { wanted.record.count() };
             let ended = wanted.record.finished.keys().copied().filter(|i| *i >= listed);
-            for index in (0..listed).chain(ended) {
+            // Ranges of indexes, and how many tasks after each are left out.
+            let (mut parts, mut start) = (Vec::new(), 0);
+            for (indexes, _) in self.plan.pending.ranges_of(wanted.uid()) {
+                let end = indexes.end.min(indexes.start + pending_rows.max(1));
+                pending_rows = pending_rows.saturating_sub(end - indexes.start);
+                if end < indexes.end {
+                    let lost = newest.range((&wanted.key, end)..(&wanted.key, indexes.end)).count() as u32;
+                    parts.push((start..end, indexes.end - end - lost));
+                    start = indexes.end;
+                }
+            }
+            for index in
+                parts.iter().flat_map(|(indexes, _)| indexes.clone()).chain(start..listed).chain(ended)
+            {
                 let copy = newest.get(&(&wanted.key, index)).filter(|s| s.report.key.uid == wanted.uid());
                 let row = self.row_of_index(wanted, index, copy.copied());
                 rows.insert((wanted.key.clone(), index), row);
+            }
+            for (indexes, unlisted) in parts.into_iter().filter(|(_, unlisted)| *unlisted > 0) {
+                rows.entry((wanted.key.clone(), indexes.end - 1)).and_modify(|row| {
+                    let why = row.reason.take().unwrap_or_default();
+                    (row.unlisted, row.reason) =
+                        (unlisted, Some(format!("and {unlisted} more, not listed: {why}")));
+                });
             }
         }
         rows.into_values().collect()
@@ -192,6 +232,7 @@ impl Active {
             image: report.image.clone(),
             digest: report.digest.clone(),
             report: Some(report.clone()),
+            unlisted: 0,
         }
     }
 
@@ -282,6 +323,7 @@ impl Active {
             digest: wanted.record.images.get(&image).cloned().unwrap_or_default(),
             image,
             report: report.cloned(),
+            unlisted: 0,
         }
     }
 }

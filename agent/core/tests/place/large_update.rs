@@ -94,6 +94,10 @@ impl Cell {
     fn submit(&mut self, args: &str) {
         let task = json!({"image": "hello:1", "command": ["/hello", args], "cpu": "100m", "memory": "64MiB"});
         let document = json!({"name": "web", "count": TASKS, "max_unavailable": "10%", "task": task});
+        self.submit_document(document);
+    }
+
+    fn submit_document(&mut self, document: serde_json::Value) {
         let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
         let (job, expect) = (web(), Expect::Any);
         self.entry(Command::Submit { job, document, images, expect, again: false, force: false });
@@ -230,4 +234,15 @@ fn an_update_of_a_thousand_tasks_never_waits_without_a_reason() {
         longest.1,
     );
     assert_eq!(longest.0, 0, "{}", longest.1);
+}
+
+#[test]
+fn lists_count_pending_tasks_that_they_leave_out() {
+    let mut cell = Cell::new();
+    cell.submit_document(json!({"name": "web", "count": 100_000, "task": {"image": "hello:1", "cpu": 100}}));
+    let rows = cell.core.tasks();
+    assert_eq!((rows.len(), cell.core.jobs()[0].pending), (5_000, 100_000));
+    assert!(rows[4_999].reason.as_ref().unwrap().starts_with("and 95000 more, not listed: cpu"));
+    assert_eq!(cell.core.task(&web(), 99_999).unwrap().reason, rows[0].reason);
+    assert_eq!(cell.core.task(&web(), 100_000), None);
 }
