@@ -3,6 +3,7 @@
 
 mod bounds;
 mod load;
+mod owners;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -11,7 +12,7 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
         mpsc,
     },
@@ -29,6 +30,8 @@ use tokio::sync::oneshot;
 use wire::EventRecord;
 
 pub(crate) use self::bounds::bounded;
+use self::owners::KnownOwners;
+pub use self::owners::MAX_OWNERS;
 use self::{
     load::{load, open, truncate_long_events},
     writer::{Job, Writer},
@@ -98,8 +101,7 @@ pub struct StoredState {
 #[derive(Clone)]
 pub struct Store {
     jobs: mpsc::Sender<Job>,
-    /// Known id ranges, so that most starts of tasks need not wait for the disk.
-    owners: Arc<Mutex<BTreeMap<String, u32>>>,
+    owners: KnownOwners,
     /// The number of events that wait for the disk.
     pending_events: Arc<AtomicUsize>,
 }
@@ -136,11 +138,12 @@ impl Store {
         let pending_events = Arc::<AtomicUsize>::default();
         let path = path.to_path_buf();
         let mut writer = Writer::new(db, path.clone(), durable, stored, pending_events.clone());
+        let owners = writer.owners.clone();
         thread::Builder::new()
             .name("store".into())
             .spawn(move || writer.run(&inbox))
             .map_err(|source| StoreError::Thread { path, source })?;
-        Ok((Store { jobs, owners: Arc::default(), pending_events }, state))
+        Ok((Store { jobs, owners, pending_events }, state))
     }
 
     /// Writes the changes. The result goes to [`OnStored`].
@@ -176,14 +179,12 @@ impl Store {
         self.request(Job::Flush).await
     }
 
-    /// The number of the owner's range of user ids on this node. The first call assigns it permanently.
+    /// The number of the owner's range of user ids on this node. It keeps it while it has a task here.
     pub async fn owner_id_range(&self, owner: String) -> Result<u32, String> {
-        if let Some(number) = self.known_owners().get(&owner) {
-            return Ok(*number);
+        match self.owners.get(&owner) {
+            Some(number) => Ok(number),
+            None => self.request(|reply| Job::Owner(owner, reply)).await,
         }
-        let number = self.request(|reply| Job::Owner(owner.clone(), reply)).await?;
-        self.known_owners().insert(owner, number);
-        Ok(number)
     }
 
     async fn request<T>(
@@ -193,9 +194,5 @@ impl Store {
         let (reply, result) = oneshot::channel();
         let _ = self.jobs.send(job(reply));
         result.await.unwrap_or_else(|_| Err("the store has ended".to_string()))
-    }
-
-    fn known_owners(&self) -> MutexGuard<'_, BTreeMap<String, u32>> {
-        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

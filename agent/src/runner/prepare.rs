@@ -34,7 +34,7 @@ use super::{
     devices,
     network::Wired,
 };
-use crate::{logs, machine::cgroup_band};
+use crate::{logs, machine::cgroup_band, store::MAX_OWNERS};
 
 /// The reason why a run was not started.
 pub(super) struct Failure {
@@ -46,7 +46,6 @@ pub(super) struct Failure {
 const FIRST_UID: u32 = 0x7000_0000;
 /// Number of user IDs per owner.
 const UIDS_PER_OWNER: u32 = 0x1_0000;
-const MAX_OWNERS: u32 = 0x0fff;
 /// Default maximum size of each log stream of a run, in bytes.
 const DEFAULT_MAX_LOG_BYTES: u64 = 64 << 20;
 /// The annotation of the OCI spec that contains the image's stop signal.
@@ -117,10 +116,6 @@ pub(super) async fn spawn(
 
 async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {
     let number = containers.store.owner_id_range(owner.to_string()).await.map_err(transient)?;
-    if number >= MAX_OWNERS {
-        let why = format!("this node has no range of user ids left for {owner} (it has {MAX_OWNERS})");
-        return Err(Failure { why, fault: Fault::Task });
-    }
     // Agents that share a machine begin at different ranges, most likely: the kernel counts some resources by user id.
     let first = (containers.cell.me().0 % u64::from(MAX_OWNERS)) as u32;
     Ok(IdMap { host: FIRST_UID + (first + number) % MAX_OWNERS * UIDS_PER_OWNER, size: UIDS_PER_OWNER })

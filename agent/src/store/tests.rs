@@ -143,7 +143,7 @@ fn a_full_disk_refuses_and_the_store_goes_on_when_there_is_room() {
     // The file has some free pages. It grows with the number of owners.
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let refused =
-        (0..100_000).find_map(|n| runtime.block_on(store.owner_id_range(format!("owner-{n}"))).err());
+        (0..100_000).find_map(|n| runtime.block_on(store.owner_id_range(format!("owner-{n:01000}"))).err());
     assert!(refused.as_ref().is_some_and(|why| why.contains("the disk is full")), "{refused:?}");
 
     fs::remove_file(&hog).unwrap();

@@ -14,11 +14,15 @@ use std::{
 
 use agent_core::event::{StoreChange, Ticket};
 use estimate::SavedState;
-use redb::{Database, Durability, ReadableTable, ReadableTableMetadata, WriteTransaction};
+use redb::{Database, Durability, ReadableTableMetadata, WriteTransaction};
 use tokio::sync::oneshot;
 use wire::EventRecord;
 
-use super::{EVENTS, HISTORY, MAX_STORED_EVENTS, META, OWNERS, OnStored, StoreError, TASKS, load::open};
+use super::{
+    EVENTS, HISTORY, MAX_STORED_EVENTS, META, OnStored, StoreError, TASKS,
+    load::open,
+    owners::{self, KnownOwners, MAX_OWNERS},
+};
 
 /// After this time without another change, events are forced to disk.
 const EVENT_FLUSH_INTERVAL: Duration = Duration::from_millis(200);
@@ -42,6 +46,7 @@ pub(super) struct Writer {
     stored: OnStored,
     /// Whether the last write was not durable. It contained only events.
     is_unflushed: bool,
+    pub(super) owners: KnownOwners,
     pending_events: Arc<AtomicUsize>,
 }
 
@@ -53,7 +58,15 @@ impl Writer {
         stored: OnStored,
         pending_events: Arc<AtomicUsize>,
     ) -> Writer {
-        Writer { db: Some(db), path, durable, stored, is_unflushed: false, pending_events }
+        Writer {
+            db: Some(db),
+            path,
+            durable,
+            stored,
+            is_unflushed: false,
+            owners: KnownOwners::default(),
+            pending_events,
+        }
     }
 
     /// Runs until all handles are dropped and everything is written.
@@ -89,7 +102,9 @@ impl Writer {
             }
             Job::Owner(owner, reply) => {
                 let number = |numbers: &BTreeMap<String, u32>| {
-                    numbers.get(&owner).copied().ok_or_else(|| format!("no range of user ids for {owner}"))
+                    numbers.get(&owner).copied().ok_or_else(|| {
+                        format!("no user ids are left for {owner}: {MAX_OWNERS} owners have tasks here")
+                    })
                 };
                 let _ = reply.send(result.as_ref().map_err(Clone::clone).and_then(number));
             }
@@ -117,11 +132,14 @@ impl Writer {
                     write.open_table(META)?.insert("learned", json(learned)?.as_slice())?;
                 }
                 Job::Owner(owner, _) => {
-                    numbers.insert(owner.clone(), owner_number(&write, owner)?);
+                    numbers.extend(
+                        owners::assign(&write, owner, MAX_OWNERS)?.map(|number| (owner.clone(), number)),
+                    );
                 }
             }
         }
         write.commit()?;
+        numbers.iter().for_each(|(owner, number)| self.owners.set(owner, *number));
         self.db = Some(db);
         Ok(numbers)
     }
@@ -169,17 +187,6 @@ fn write_history(
         history.insert(job.as_str(), bytes.as_slice())?;
     }
     Ok(())
-}
-
-/// The owner's number. A new owner gets the next one.
-fn owner_number(write: &WriteTransaction, owner: &str) -> Result<u32, redb::Error> {
-    let mut owners = write.open_table(OWNERS)?;
-    if let Some(number) = owners.get(owner)?.map(|number| number.value()) {
-        return Ok(number);
-    }
-    let next = u32::try_from(owners.len()?).unwrap_or(u32::MAX);
-    owners.insert(owner, next)?;
-    Ok(next)
 }
 
 fn write_error(path: PathBuf, source: redb::Error) -> StoreError {

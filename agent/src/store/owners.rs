@@ -1,0 +1,81 @@
+//! Each owner has a range of user ids on this node. Files on disk do not depend on it, since they are mounted with an ID map.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use redb::{ReadableTable, ReadableTableMetadata, WriteTransaction};
+use serde_json::Value;
+
+use super::{OWNERS, TASKS};
+
+/// The number of ranges.
+pub const MAX_OWNERS: u32 = 0x0fff;
+
+/// Ranges that are on disk, so that most starts of tasks need not wait for it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct KnownOwners(Arc<Mutex<BTreeMap<String, u32>>>);
+
+impl KnownOwners {
+    pub(super) fn get(&self, owner: &str) -> Option<u32> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(owner).copied()
+    }
+
+    /// Forgets who had the number before.
+    pub(super) fn set(&self, owner: &str, number: u32) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, other| *other != number);
+        known.insert(owner.to_owned(), number);
+    }
+}
+
+/// The number of the owner's range, below `ranges`. A new owner gets the next one, and when all are given, that of an owner without
+/// a task on this node. None: all have one.
+pub(super) fn assign(write: &WriteTransaction, owner: &str, ranges: u32) -> Result<Option<u32>, redb::Error> {
+    let mut owners = write.open_table(OWNERS)?;
+    if let Some(number) = owners.get(owner)?.map(|number| number.value()).filter(|number| *number < ranges) {
+        return Ok(Some(number));
+    }
+    let mut free = u32::try_from(owners.len()?).ok().filter(|next| *next < ranges);
+    if free.is_none() {
+        let mut busy = BTreeSet::new();
+        for task in write.open_table(TASKS)?.iter()? {
+            let record: Value = serde_json::from_slice(task?.1.value()).unwrap_or_default();
+            busy.extend(record["spec"]["job"]["owner"].as_str().map(String::from));
+        }
+        let mut idle = owners.extract_if(|other, number| number < ranges && !busy.contains(other))?;
+        free = idle.next().transpose()?.map(|(_, number)| number.value());
+    }
+    if let Some(number) = free {
+        owners.insert(owner, number)?;
+    }
+    Ok(free)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn only_the_range_of_an_owner_without_tasks_is_used_again() {
+        let db =
+            redb::Database::builder().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
+        let write = db.begin_write().unwrap();
+        let runs = |owner: &str| {
+            let mut record: agent_core::record::TaskRecord =
+                serde_json::from_str(include_str!("../../core/tests/node/record.json")).unwrap();
+            record.spec.job.owner = owner.into();
+            write
+                .open_table(TASKS)
+                .unwrap()
+                .insert(owner, serde_json::to_vec(&record).unwrap().as_slice())
+                .unwrap();
+            assign(&write, owner, 3).unwrap()
+        };
+        assert_eq!(["ann", "bob", "cy", "dee"].map(runs), [Some(0), Some(1), Some(2), None]);
+        ["bob", "cy"].iter().for_each(|owner| _ = write.open_table(TASKS).unwrap().remove(owner));
+        assert_eq!(["dee", "ann", "cy", "bob"].map(runs), [Some(1), Some(0), Some(2), None]);
+    }
+}
