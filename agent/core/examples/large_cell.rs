@@ -2,7 +2,7 @@
 //!
 //! The placer is a process of its own, with the agent's `PlacerCore` and the ledger's state machine, but without Raft. The messages
 //! of all sessions go through one pipe, as JSON. The nodes accept each offer, and then report that the task runs.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[path = "../../../placement/tests/generated/mod.rs"]
 mod generated;
