@@ -136,12 +136,10 @@ impl Read {
                 update: core.update_status(job),
             })),
             Read::Tasks(None) => What::Tasks(core.tasks()),
-            Read::Tasks(Some(job)) => What::Tasks(core.job_tasks(job)),
-            Read::Task(job, index) => What::Tasks(Vec::from_iter(core.task(job, *index))),
+            Read::Tasks(Some(job)) | Read::Task(job, _) => What::Tasks(core.job_tasks(job)),
             Read::Computed(question) => {
                 let rows = match &question.topic {
-                    Topic::Why { job, index: None } => core.job_tasks(job),
-                    Topic::Why { job, index: Some(index) } => Vec::from_iter(core.task(job, *index)),
+                    Topic::Why { job, .. } => core.job_tasks(job),
                     _ => Vec::new(),
                 };
                 What::State(core.forecast().map(Box::new), rows)

@@ -16,8 +16,9 @@ use placement::{
 use super::{Active, PlacerCore};
 use crate::usage_summary::Allocatable;
 
-/// A list has so many rows for tasks that wait for a node. Beyond that, those that wait for the same share one row.
-const MAX_PENDING_ROWS: u32 = 5_000;
+/// A list has so many rows for tasks that wait for a node, which is all of one job. Beyond that,
+/// those that wait for the same share one row.
+const MAX_PENDING_ROWS: u32 = 10_000;
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]
@@ -94,20 +95,6 @@ impl PlacerCore {
     /// The tasks of one job.
     pub fn job_tasks(&self, job: &JobKey) -> Vec<TaskRow> {
         self.active.as_ref().map(|a| a.task_rows(Some(job))).unwrap_or_default()
-    }
-
-    /// One task, also if the list of its job leaves it out.
-    pub fn task(&self, job: &JobKey, index: u32) -> Option<TaskRow> {
-        let listed = self.job_tasks(job).into_iter().find(|row| row.key.index == index && row.unlisted == 0);
-        listed.or_else(|| {
-            let active = self.active.as_ref()?;
-            let wanted = active.intent.jobs.get(job)?;
-            active
-                .plan
-                .pending
-                .contains_key(&wanted.task(index))
-                .then(|| active.row_of_index(wanted, index, None))
-        })
     }
 
     /// All nodes, by name.
