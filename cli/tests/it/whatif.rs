@@ -56,7 +56,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, "exec web/0 -- /busybox env", "PASSWORD=secret\n");
     assert_eq!(node.task("low/0")["pid"], pid);
 
-    node.stop_job("web");
+    assert_says(&node, "stop web", "stopping");
     assert_says(&node, "set web count=1", "web has ended");
     assert_says(&node, "set web count=1 --again", "created web");
 }

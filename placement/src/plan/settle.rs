@@ -43,7 +43,7 @@ pub(super) struct JobProgress<'a> {
     pub(super) failing: Vec<Copy<'a>>,
     /// Are being stopped, and their successors have no place yet.
     pub(super) stopping: Vec<Copy<'a>>,
-    /// Have ended, and start again once their nodes have forgotten them.
+    /// Have ended or are ending on a drained node, and start again once their nodes have forgotten them.
     pub(super) ended: Vec<u32>,
     /// Wait on their node for victims to end.
     pub(super) preempting: Vec<Copy<'a>>,
@@ -291,7 +291,8 @@ fn settle_copy<'a>(
     }
     if copy.has_ended() || copy.is_stopping() {
         now.down.add(key.index, DownCause::Ordered);
-        match copy.has_ended() {
+        // What leaves a drained node keeps its turn, so that a task that ends sooner does not take its place.
+        match copy.has_ended() || copy.node.draining {
             true => now.ended.push(key.index),
             // A victim has no claim to a place.
             false if copy.report.preempted_by.is_some() => {}

@@ -319,3 +319,13 @@ fn a_thousand_tasks_on_a_hundred_nodes() {
     println!("planned {} in {:?}", plan.offers.len(), start.elapsed());
     assert_eq!(plan.offers.len(), 1_000);
 }
+
+#[test]
+fn a_task_that_is_ending_for_a_drain_keeps_its_place() {
+    let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4)]);
+    world.submit("me", "web", json!({"task.memory": "3GiB"})).run(1, "me", "web", 0);
+    world.node(1).draining = true;
+    let stop = world.plan().stops.remove(0);
+    world.node(1).stops.insert(stop.key, stop.generation);
+    assert_eq!(world.submit("me", "new", json!({"task.memory": "3GiB"})).plan().offers, []);
+}
