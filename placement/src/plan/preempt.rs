@@ -38,15 +38,16 @@ pub(super) fn end_victims<'a>(jobs: &mut [JobProgress<'a>], cell: Cell<'a>, plan
             if victim
                 .is_some_and(|copy| !copy.state.is_final() && !node.is_leaving(copy) && !node.is_named(copy))
                 && !plan.stops.iter().any(|stop| (stop.node, stop.key) == (id, key))
-                && budgets.spend(key, waited_ms)
+                && budgets.spend(key, Some(waited_ms))
             {
                 let reason = format!("preempted by {}/{}", report.job, report.key.index);
-                plan.stops.push(PlannedStop { node: id, key, generation, reason, if_down: false });
+                let if_down = victim.is_some_and(|copy| !copy.ready);
+                plan.stops.push(PlannedStop { node: id, key, generation, reason, if_down });
             }
         }
     }
     for victim in plan.offers.iter_mut().flat_map(|offer| &mut offer.victims) {
-        victim.deferred = !budgets.spend(victim.key, 0);
+        victim.deferred = !budgets.spend(victim.key, None);
     }
     if let Some(in_ms) = budgets.wake_in_ms {
         plan.wake_at(cell.view.wall_ms.saturating_add(in_ms));
@@ -54,8 +55,9 @@ pub(super) fn end_victims<'a>(jobs: &mut [JobProgress<'a>], cell: Cell<'a>, plan
 }
 
 impl Budgets<'_, '_> {
-    /// Counts the task as down, if its job allows that. `waited_ms`: how long its preemptor has been waiting.
-    fn spend(&mut self, key: TaskKey, waited_ms: u64) -> bool {
+    /// Counts the task as down, if its job allows that. `waited_ms`: how long its preemptor has been waiting; None: it is
+    /// being offered.
+    fn spend(&mut self, key: TaskKey, waited_ms: Option<u64>) -> bool {
         let wanted =
             self.cell.intent.by_uid(key.uid).filter(|wanted| wanted.verdict(key.index) == Verdict::Wanted);
         let Some(wanted) = wanted else { return true };
@@ -65,8 +67,12 @@ impl Budgets<'_, '_> {
             Err(_) => self.others.entry(key.uid).or_default(),
         };
         if let Some(job) = wanted.job.as_ref().ok().filter(|job| job.max_unavailable.is_some()) {
+            // It may be ready again when the order arrives. Only a stop can say that it must stay then (PROTOCOL 72).
+            if waited_ms.is_none() && down.contains(key.index) {
+                return false;
+            }
             // Tasks that are ill by themselves protect their job for one deadline only.
-            let left_ms = job.update.deadline_ms.saturating_sub(waited_ms);
+            let left_ms = job.update.deadline_ms.saturating_sub(waited_ms.unwrap_or(0));
             let purpose = Purpose::Preemption { counts_ill: left_ms > 0 };
             if !self.cell.knows_copies(wanted)
                 || down.blocker(key.index, purpose, job.disruption_limit()).is_some()

@@ -187,9 +187,7 @@ impl NodeCore {
 
     /// Takes the next step for each task that waits for victims. Called after every event.
     pub(crate) fn advance_preemptions(&mut self) {
-        let waits =
-            |task: &Task| !task.victims().is_empty() && !matches!(task.writing, Some((_, Writing::Accept)));
-        let waiting = self.tasks.iter().filter(|(_, task)| waits(task));
+        let waiting = self.tasks.iter().filter(|(_, task)| !task.victims().is_empty());
         let mut waiting: Vec<_> = waiting.map(|(copy, task)| (task.record.spec.priority, *copy)).collect();
         // The highest first: lower ones may count on its victims, or be among them.
         waiting.sort_unstable();
@@ -202,6 +200,13 @@ impl NodeCore {
         self.update_task_list();
         let Some(task) = self.tasks.get(&copy).filter(|task| !task.victims().is_empty()) else { return };
         let (spec, mut victims) = (task.record.spec.clone(), self.remaining_victims(task));
+        // Until its record is on disk, victims may be spared, but none ends.
+        if matches!(task.writing, Some((_, Writing::Accept))) {
+            if task.victims() != victims {
+                self.set_victims(copy, victims);
+            }
+            return;
+        }
         let is_safe = |other: &&Task| {
             !other.is_leaving() && !other.yields_to(&spec) && self.preemptor_of(other).is_none()
         };
@@ -297,8 +302,8 @@ impl NodeCore {
         }
     }
 
-    /// After the agent's start. The placer may have disrupted other tasks of the victims' jobs meanwhile, or placed the
-    /// waiting task elsewhere, so victims that are not ending yet wait for its stop.
+    /// After the agent's start, and in a new session. The placer may disrupt other tasks of the victims' jobs meanwhile, or have
+    /// placed the waiting task elsewhere, so victims that are not ending yet wait for its stop.
     pub(crate) fn defer_victims(&mut self) {
         let waiting = self.tasks.values_mut().filter_map(|task| task.record.preemption.as_mut());
         waiting.flat_map(|preemption| &mut preemption.victims).for_each(|victim| victim.deferred = true);

@@ -139,6 +139,7 @@ impl NodeCore {
         });
         // This report also answers the open offers of the previous session.
         self.tasks.values_mut().for_each(|t| t.accepting = None);
+        self.defer_victims();
         let tasks = self.reports();
         self.dirty.clear();
         self.gone.clear();

@@ -266,6 +266,7 @@ impl Active {
         let preempted = row.reason.clone().filter(|_| row.preempted_by().is_some());
         row.exit = row.exit.filter(|_| preempted.is_some());
         (row.node, row.node_name) = (None, None);
+        row.report.iter_mut().for_each(|last| last.ports.clear());
         row.version = wanted.version(index);
         match pending {
             Some(pending) => {

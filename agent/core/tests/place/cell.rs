@@ -216,7 +216,7 @@ impl Cell {
                     assert_eq!(node.session, Some(order.session), "an order on no session of its");
                     match (&mut self.contention, self.place.view()) {
                         (Some(contention), Some((_, view))) => {
-                            node.orders.extend(contention.sent(order, id, view, &self.ledger))
+                            node.orders.extend(contention.sent(order, view, &self.ledger))
                         }
                         _ => node.orders.push_back(order),
                     }

@@ -8,7 +8,6 @@ use placement::{
     ledger::Ledger,
     resources::{CPU, Resources},
     task::{Report, State},
-    view::NodeView,
 };
 use wire::PlacerCommand;
 
@@ -48,7 +47,7 @@ pub(crate) struct Checks {
     preemptors: BTreeMap<String, (Generation, bool)>,
     /// Which job has evicted which.
     evictions: BTreeSet<(String, String)>,
-    /// Victims that were ready for the placer when it last ordered their end.
+    /// Victims that were ready when they were told to end.
     were_ready: BTreeSet<Generation>,
     /// Copies for which a stop was sent, and whether that was for a preemptor.
     sent_stops: BTreeMap<Generation, bool>,
@@ -100,19 +99,10 @@ impl Checks {
         evicted
     }
 
-    /// The placer sends an order to a node, which it sees like this.
-    pub(super) fn sent(&mut self, order: &PlacerCommand, node: &NodeView) {
-        let mut note = |key: &TaskKey, generation: Generation| match node
-            .tasks
-            .get(key)
-            .is_some_and(|task| task.ready)
-        {
-            true => self.were_ready.insert(generation),
-            false => self.were_ready.remove(&generation),
-        };
+    /// The placer sends an order.
+    pub(super) fn sent(&mut self, order: &PlacerCommand) {
         match order {
             PlacerCommand::Offer(offer) => {
-                offer.victims.iter().for_each(|victim| _ = note(&victim.key, victim.generation));
                 let name = format!("{}/{}", offer.spec.job, offer.key.index);
                 let before = self.preemptors.insert(name.clone(), (offer.generation, false));
                 let again = before.is_some_and(|(_, evicted)| evicted) && !offer.victims.is_empty();
@@ -122,8 +112,7 @@ impl Checks {
                     format_args!("{name} needs victims again, after {before:?}"),
                 );
             }
-            PlacerCommand::Stop { key, generation, reason, .. } => {
-                note(key, *generation);
+            PlacerCommand::Stop { generation, reason, .. } => {
                 let preempts = reason.starts_with(PREEMPTED_BY);
                 *self.sent_stops.entry(*generation).or_insert(true) &= preempts;
                 let given_back = self.close(*generation);
@@ -166,13 +155,18 @@ impl Checks {
         self.reach("for production", priority >= 200);
 
         // A stop is never taken back, even if room appears while it is on its way (PROTOCOL 16).
-        let is_late = victim.preempted_by.is_none() && self.sent_stops.contains_key(&victim.generation);
+        // One for another reason ends it anyway.
+        let is_late = self
+            .sent_stops
+            .get(&victim.generation)
+            .is_some_and(|preempts| !preempts || victim.preempted_by.is_none());
         let staying =
             before.iter().filter(|task| task.state != State::Stopping || !self.yields(&task.job, priority));
         let needless = !is_late && fits(node, staying.map(|task| &task.reservation));
         self.never(Accident::Needless, needless, format_args!("{what}"));
-        self.reach("late stop", is_late);
 
+        self.were_ready
+            .extend(before.iter().filter(|was| was.key == victim.key && was.ready).map(|was| was.generation));
         let counts = |task: &&Report| {
             let for_others =
                 preemptor(task).is_some() && self.sent_stops.get(&task.generation) != Some(&false);

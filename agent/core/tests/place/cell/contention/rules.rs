@@ -2,7 +2,7 @@
 
 use agent_core::event::Event;
 use placement::{
-    ids::{Generation, JobKey, NodeId, TaskKey},
+    ids::{Generation, JobKey, TaskKey},
     job::Band,
     ledger::Ledger,
     preemption::Victim,
@@ -85,14 +85,8 @@ impl Contention {
     }
 
     /// An order leaves the placer. None: it is not sent.
-    pub(crate) fn sent(
-        &mut self,
-        mut order: ToAgent,
-        to: NodeId,
-        view: &View,
-        ledger: &Ledger,
-    ) -> Option<ToAgent> {
-        self.checks.sent(&order.command, &view.nodes[&to]);
+    pub(crate) fn sent(&mut self, mut order: ToAgent, view: &View, ledger: &Ledger) -> Option<ToAgent> {
+        self.checks.sent(&order.command);
         let spent_by_unplaced = |key: TaskKey| {
             ledger.job_by_uid(key.uid).is_some_and(|(job, record)| {
                 let unplaced = record.desired_indexes().count().saturating_sub(siblings(view, key).count());
