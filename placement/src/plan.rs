@@ -48,6 +48,8 @@ pub struct Plan {
     /// In the order in which they were chosen: by priority, then round-robin over owners.
     pub offers: Vec<PlannedOffer>,
     pub stops: Vec<PlannedStop>,
+    /// For the stops of drains: where each task goes.
+    pub destinations: Vec<(TaskKey, NodeId)>,
     pub keeps: Vec<PlannedKeep>,
     pub restarts: Vec<PlannedRestart>,
     /// Successors that must not take over any more.

@@ -39,6 +39,9 @@ pub struct View {
     /// Tasks that were stopped so that a successor can start, with the node that they left, until they run again. If no other
     /// node can take one any more, since several nodes are drained at once, it returns there.
     pub moving: BTreeMap<TaskKey, NodeId>,
+    /// For those that leave a drained node: where they had a place when they were stopped, until they are offered. If they chose
+    /// anew, in the order in which they end, one might take the only place of another.
+    pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
     pub sent_steps: BTreeMap<Uid, SentStep>,
 }

@@ -25,6 +25,7 @@ pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSe
         on(stop.node, &|node| end(node, stop.key));
         view.moving.insert(stop.key, stop.node);
     }
+    view.destinations.extend(plan.destinations.iter().copied());
     for (id, key) in &plan.forgets {
         on(*id, &|node| end(node, *key));
     }
@@ -50,6 +51,7 @@ pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSe
         }
         on(offer.node, &|node| start(node, running(offer.key, *next, offer.version, &offer.spec)));
         view.moving.remove(&offer.key);
+        view.destinations.remove(&offer.key);
         next.seq += 1;
     }
     changed

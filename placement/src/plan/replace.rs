@@ -83,7 +83,8 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
         None => reserve_for_successor(now, copy, Target::HereFirst, nodes),
     };
     match stuck {
-        Ok(_) => {
+        Ok(place) => {
+            plan.destinations.extend(copy.node.draining.then(|| (key, nodes.table.rows[place.row].id)));
             now.down.add(key.index, DownCause::Ordered);
             let reason = match copy.node.draining {
                 true => format!("{} is being drained: it moves to another node", copy.node.name),

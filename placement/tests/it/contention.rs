@@ -159,3 +159,18 @@ fn an_older_agent_gets_no_victims() {
     cell.submit("me", job("new", 150, 1, amounts(1, 0, 0)));
     assert!(cell.plan().is_empty());
 }
+
+#[test]
+fn tasks_that_are_stopped_for_drains_keep_the_places_that_were_found_for_them() {
+    let mut cell = cell([2, 4, 4, 2].map(|cores| amounts(cores, 0, 0)));
+    // The small one chooses first, and would take the only node that is left for the large one.
+    cell.submit("me", job("large", 200, 1, amounts(4, 0, 0)));
+    cell.submit("me", job("small", 210, 1, amounts(2, 0, 0)));
+    let tasks = |cell: &Cell| cell.view.nodes.values().map(|node| node.tasks.len()).collect::<Vec<_>>();
+    cell.settle();
+    assert_eq!(tasks(&cell), [1, 1, 0, 0]);
+    cell.view.nodes.values_mut().take(2).for_each(|node| node.draining = true);
+    cell.planner = Default::default();
+    cell.settle();
+    assert_eq!(tasks(&cell), [0, 0, 1, 1]);
+}

@@ -48,6 +48,7 @@ impl Active {
             let PlannedStop { node, key, generation, reason, if_down } = stop;
             self.send(node, PlacerCommand::Stop { key, generation, reason, if_down }, actions);
         }
+        self.view.destinations.extend(said.destinations);
         for (id, key) in said.forgets {
             self.update_view(id, |node| {
                 node.sent_forgets.insert(key);
@@ -122,6 +123,7 @@ impl Active {
     fn send_offer(&mut self, planned: PlannedOffer, now: Now, actions: &mut Vec<PlacerAction>) {
         let generation = self.next_generation();
         let open = planned.open(generation);
+        self.view.destinations.remove(&planned.key);
         self.update_view(planned.node, |node| {
             node.offers.insert(planned.key, open);
         });
