@@ -130,6 +130,7 @@ fn whole_cell() {
             "step",
             "drain",
             "evicted",
+            "preempted",
             "restarts_elsewhere",
             "node_avoided",
             "volume_reused",

@@ -122,7 +122,12 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
             usize::from(lacks_capacity(agent, key) || runs.is_empty() && plan.blocked.contains_key(&key));
         let mine = runs.iter().filter(|(_, run)| run.key == key).count();
         if let Some(job) = desired_job(agent, key) {
-            updates_end::has_ended(job)?;
+            // An update without a place waits for its deadline, and the default one is longer than a run.
+            let no_place = |key| plan.blocked.contains_key(&key) || lacks_capacity(agent, key);
+            let names_deadline = ledger.jobs[&job.key].document.get("update").is_some();
+            if names_deadline || !job.indexes().any(|index| no_place(job.task(index))) {
+                updates_end::has_ended(job)?;
+            }
             // The old copy stays if there is no place for the new version, or if that is never ready.
             if !plan.blocked.contains_key(&key) && defect(agent, key).is_none() {
                 going_back::has_its_versions(job, &runs, &world.agents)?;

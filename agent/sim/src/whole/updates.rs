@@ -34,6 +34,12 @@ impl World {
         }
         let placer = &self.agents[&id].placer;
         let Some(((intent, view), plan)) = placer.core.view().zip(placer.core.plan()) else { return };
+        // The limit for victims is another one (PROTOCOL 82). `agent/core/tests/place/cell/contention.rs` checks it.
+        let mut awaited =
+            view.nodes.values().flat_map(|seen| seen.tasks.values()).flat_map(|copy| &copy.waits_for);
+        if awaited.any(|victim| (victim.key, victim.generation) == (key, generation)) {
+            return;
+        }
         let Some(report) = self.agents.get(&node).and_then(|agent| agent.core.report(key)) else { return };
         let serves = report.ready && report.settling_ms.is_none() && report.generation <= generation;
         let record = placer.known.job_by_uid(key.uid).map(|(_, record)| record);
