@@ -108,6 +108,7 @@ impl Cell {
             false => Command::Stop { job, index: None },
         };
         self.entry(command);
+        self.contention.as_mut().unwrap().checks.demand_changed(&self.ledger);
     }
 }
 

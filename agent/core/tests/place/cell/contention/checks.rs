@@ -123,6 +123,13 @@ impl Checks {
         }
     }
 
+    /// Copies that are not wanted any more count as stopped. No stop is sent for one that is ending already.
+    pub(super) fn demand_changed(&mut self, ledger: &Ledger) {
+        let wanted: BTreeSet<TaskKey> = ledger.desired_tasks().map(|(key, ..)| key).collect();
+        let unwanted = self.tasks.values().flatten().filter(|task| !wanted.contains(&task.key));
+        self.sent_stops.extend(unwanted.map(|task| (task.generation, false)));
+    }
+
     /// After an event of a node.
     pub(crate) fn observe(&mut self, id: NodeId, node: &Node, started: &[RunId]) {
         let now = node.core.reports();
