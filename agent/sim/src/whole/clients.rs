@@ -121,6 +121,18 @@ fn submission(job: JobKey, kind: &str, count: u32, staged: bool, defective: bool
     Submission { job, document, images, expect, origin: None }
 }
 
+/// Gives some jobs large tasks and another priority, so that they preempt or are preempted.
+fn contending(mut command: Command) -> Command {
+    if let Command::Submit { document, .. } = &mut command
+        && document["band"] == "batch"
+        && chance(300)
+    {
+        document["priority"] = json!([100, 151, 199][random_in(0..3) as usize]);
+        document["task"]["cpu"] = json!(format!("{}m", 300 * random_in(2..5)));
+    }
+    command
+}
+
 /// Two services, of which one starts after the other.
 fn submit_several(defective: bool) -> Command {
     let first = usize::from(chance(500));
@@ -152,7 +164,9 @@ pub(super) fn spawn_request(shared: &SharedWorld, submits: bool) {
         let staged = world.agents.values().any(|agent| agent.placer.view.ledger().level >= NEWER);
         let mut command = match world.history.submitted_again() {
             Some(again) if staged && !submits && chance(100) => again,
-            _ => random_command(submits, staged, &nodes),
+            // The accidents without a rule are rare, and rarer still while tasks wait for room.
+            _ if world.disabled_rule.is_some() => random_command(submits, staged, &nodes),
+            _ => contending(random_command(submits, staged, &nodes)),
         };
         if let Command::Submit { job, document, .. } = &mut command
             && staged
