@@ -40,7 +40,7 @@ pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT,
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
-pub use quota::{NewQuota, Quota};
+pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
 pub use refusal::truncate;
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};

@@ -117,6 +117,10 @@ impl Question {
             Topic::Diff { documents, owner } => {
                 let diff = |document| {
                     let new = self.submission(&cell, document, owner.as_ref())?;
+                    // Who may only read the job can still compare it with a file.
+                    if cell.ledger.may_change(&self.stamp.principal, &new.job.owner) {
+                        self.submit(&cell, vec![new.clone()])?;
+                    }
                     has_time().then_some(()).ok_or_else(out_of_time)?;
                     Ok(api::diff(&preview_job(&cell, &new.job, document, &new.images)?))
                 };

@@ -190,7 +190,7 @@ impl Ledger {
     }
 }
 
-/// The jobs that may ask for more after this command. An update that goes back is never refused.
+/// The jobs that may ask for more after this command. Rollbacks have a rule of their own.
 fn growing_jobs(command: &Command) -> Vec<&JobKey> {
     match command {
         Command::Submit { job, .. } | Command::Scale { job, .. } | Command::Restart { job, .. } => {

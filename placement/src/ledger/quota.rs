@@ -21,9 +21,11 @@ use crate::{
     ids::{JobKey, Principal},
     job::{Band, Job, name},
     obstacle::{format_amount, resource_name},
-    resources::Resources,
+    resources::{CPU, DISK, MEMORY, Resources},
 };
 
+/// The ledger level from which rollbacks are judged, and the names of resources are checked.
+const ROLLBACK_LEVEL: u32 = 3;
 /// Most quotas of a cell.
 const MAX_QUOTAS: usize = 10_000;
 /// Most resources that a quota names.
@@ -42,12 +44,36 @@ pub struct Quota {
     pub set_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
+    /// None: it has replaced no quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<EarlierQuotas>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
 }
 
+/// The quotas that one has replaced. Rollbacks are judged by them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierQuotas {
+    /// When the first was set, in milliseconds since 1970.
+    pub since_ms: u64,
+    pub highest: Resources,
+}
+
 impl Quota {
+    /// This one together with the earlier ones.
+    fn so_far(&self) -> EarlierQuotas {
+        let first = || EarlierQuotas { since_ms: self.set_ms, highest: Resources::default() };
+        let mut all = self.earlier.clone().unwrap_or_else(first);
+        all.highest = self
+            .limits
+            .0
+            .iter()
+            .map(|(name, limit)| (name.as_str(), all.highest.get(name).max(*limit)))
+            .collect();
+        all
+    }
+
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.until_ms.is_some_and(|until| until <= now_ms)
     }
@@ -139,7 +165,7 @@ impl Ledger {
         for (owner, was, asked) in before {
             let checked = self
                 .check_bounds(owner, was)
-                .and_then(|()| self.check_quota(owner, &asked, &demand(self, owner)));
+                .and_then(|()| self.check_quota(owner, &asked, &demand(self, owner), None));
             if let Err(refusal) = checked {
                 for (job, record) in records {
                     match record {
@@ -153,19 +179,41 @@ impl Ledger {
         Ok(answer)
     }
 
+    /// Checks the record that a job has after a rollback. A quota that was set, has shrunk or has expired since the version was
+    /// submitted does not prevent it. But an owner cannot give room back, use it for another job, and take it again.
+    pub(super) fn check_rollback(&self, job: &JobKey, next: &JobRecord) -> Result<(), Refusal> {
+        if self.level < ROLLBACK_LEVEL || !self.quotas.contains_key(&job.owner) {
+            return Ok(());
+        }
+        let before = self.demand(&job.owner);
+        let mut after = before.clone();
+        let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand());
+        present.for_each(|(band, demand)| after.entry(band).or_default().sub(&demand));
+        next.demand().into_iter().for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
+        let version = next.versions.iter().find(|known| known.version == next.version);
+        self.check_quota(&job.owner, &before, &after, version.map(|known| known.at_ms))
+    }
+
+    /// `back_to_ms`: for a rollback, when its version was submitted.
     fn check_quota(
         &self,
         owner: &str,
         before: &BTreeMap<Band, Resources>,
         after: &BTreeMap<Band, Resources>,
+        back_to_ms: Option<u64>,
     ) -> Result<(), Refusal> {
         let none = Resources::default();
         for (band, quota) in self.quotas.get(owner).into_iter().flatten() {
             let (before, after) = (before.get(band).unwrap_or(&none), after.get(band).unwrap_or(&none));
-            let expired = quota.has_expired(self.clock_ms);
+            let (expired, so_far) = (quota.has_expired(self.clock_ms), quota.so_far());
             for (name, limit) in &quota.limits.0 {
                 let (was, wants) = (before.get(name), after.get(name));
-                let most = if expired { 0 } else { *limit };
+                let most = match back_to_ms {
+                    Some(ms) if ms < so_far.since_ms => u64::MAX,
+                    Some(_) => so_far.highest.get(name),
+                    None if expired => 0,
+                    None => *limit,
+                };
                 if wants <= was || wants <= most {
                     continue;
                 }
@@ -214,6 +262,14 @@ impl Ledger {
         if self.quotas.len() >= MAX_QUOTAS && !self.quotas.contains_key(owner) {
             return Err(Refusal::invalid(format_args!("a cell has at most {MAX_QUOTAS} owners with quota")));
         }
+        let is_unknown =
+            |name: &&String| ![CPU, MEMORY, DISK].contains(&name.as_str()) && new.capacity.get(name) == 0;
+        if let Some(name) =
+            new.limits.0.keys().find(is_unknown).filter(|_| !new.force && at.level >= ROLLBACK_LEVEL)
+        {
+            let message = format_args!("no node has the resource `{}`", name.escape_debug());
+            return Err(Refusal::new("invalid", message, Some("write cpu, memory or disk; or add --force")));
+        }
         let short = band.is_prod().then(|| self.promised_without(owner, band)).and_then(|mut promised| {
             promised.add(&new.limits);
             let named =
@@ -231,7 +287,8 @@ impl Ledger {
             let hint = "a smaller quota, or --force: then jobs within their quota may have to wait";
             return Err(Refusal::conflict(message, hint));
         }
-        let quota = Quota {
+        let mut quota = Quota {
+            earlier: None,
             limits: new.limits.clone(),
             until_ms: new.until_ms,
             forced: short.is_some(),
@@ -240,11 +297,13 @@ impl Ledger {
             unknown_fields: UnknownFields::new(),
         };
         let bands = self.quotas.entry(owner.into()).or_default();
-        let same =
-            bands.get(&band).is_some_and(|known| Quota { set_ms: known.set_ms, ..quota.clone() } == *known);
+        let same = bands.get(&band).is_some_and(|known| {
+            Quota { set_ms: known.set_ms, earlier: known.earlier.clone(), ..quota.clone() } == *known
+        });
         if same {
             return Ok(UNCHANGED);
         }
+        quota.earlier = bands.get(&band).filter(|_| at.level >= ROLLBACK_LEVEL).map(Quota::so_far);
         bands.insert(band, quota);
         Ok(CHANGED)
     }

@@ -8,13 +8,13 @@ use alloc::{
 use serde_json::Value;
 
 use super::{
-    Command, Ledger, Refusal,
+    Command, Ledger, Refusal, UpdateVerb,
     access::{ROOT, Role},
     grants,
 };
 use crate::{
     ids::{JobKey, Principal},
-    job::Job,
+    job::{Band, Job},
 };
 
 impl Ledger {
@@ -37,23 +37,20 @@ impl Ledger {
                 may(principal, role, command, may_change)?;
                 match command {
                     Command::Submit { job, document, .. } if role != Role::Admin => {
-                        self.authorize_document(principal, &job.owner, document)
+                        self.authorize_submission(principal, job, document)
                     }
                     Command::SubmitAll { jobs, .. } if role != Role::Admin => {
                         jobs.iter().try_for_each(|new| {
                             if !may_change(&new.job) {
                                 return Err(not_owner(&principal.0, &new.job));
                             }
-                            self.authorize_document(principal, &new.job.owner, &new.document)
+                            self.authorize_submission(principal, &new.job, &new.document)
                         })
                     }
-                    // More tasks need what a new job needs: the quota or the right may have been taken away.
-                    Command::Scale { job, count, .. } => match self.jobs.get(job) {
-                        Some(record) if *count > record.count() => {
-                            self.authorize_document(principal, &job.owner, &record.document)
-                        }
-                        _ => Ok(()),
-                    },
+                    Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
+                    Command::ControlUpdate { job, verb: UpdateVerb::Rollback { to } } => {
+                        self.authorize_rollback(principal, job, *to)
+                    }
                     _ => Ok(()),
                 }
             }
@@ -87,17 +84,49 @@ impl Ledger {
         Some(teams.chain([principal.0.as_str()]).map(ToString::to_string).collect())
     }
 
-    fn authorize_document(
+    fn authorize_submission(
         &self,
         principal: &Principal,
-        owner: &str,
+        key: &JobKey,
         document: &Value,
     ) -> Result<(), Refusal> {
-        match Job::from_document(document) {
-            Ok(job) => self.authorize_job(principal, owner, &job),
-            // An unreadable document is refused later, with a better message.
-            Err(_) => Ok(()),
-        }
+        // An unreadable document is refused later, with a better message.
+        let Ok(job) = Job::from_document(document) else { return Ok(()) };
+        self.authorize_job(principal, &key.owner, &job)?;
+        self.authorize_growth(principal, key, job.count)
+    }
+
+    /// More tasks need what a new job needs, in each version that they may get: a right may have been taken away.
+    fn authorize_growth(&self, principal: &Principal, key: &JobKey, count: u32) -> Result<(), Refusal> {
+        let record = self.jobs.get(key).filter(|record| count > record.count() && !record.stopped);
+        let Some(record) = record else { return Ok(()) };
+        let from = record.open_update().map(|update| update.from);
+        let old =
+            record.versions.iter().filter(|known| Some(known.version) == from).map(|known| &known.document);
+        let mut jobs = old.chain([&record.document]).filter_map(|document| Job::from_document(document).ok());
+        jobs.try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
+    }
+
+    /// A version that does not run any more needs its rights again.
+    fn authorize_rollback(
+        &self,
+        principal: &Principal,
+        key: &JobKey,
+        to: Option<u64>,
+    ) -> Result<(), Refusal> {
+        let target = || {
+            let record =
+                self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
+            let version = record.version_that_ran(key, to).ok()?;
+            let known = record.versions.iter().find(|known| known.version == version)?;
+            let mut job = Job::from_document(&known.document).ok()?;
+            // The quota decides about the band, also one that has expired.
+            if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {
+                job.band = Band::Batch;
+            }
+            Some(job)
+        };
+        target().map_or(Ok(()), |job| self.authorize_job(principal, &key.owner, &job))
     }
 }
 

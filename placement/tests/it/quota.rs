@@ -251,3 +251,37 @@ fn a_login_ends_alone() {
     end(&mut world, &old).unwrap();
     assert!(!world.ledger.has_login(&ann, &old) && world.ledger.has_login(&ann, &key));
 }
+
+/// A cell in which ann's job `web` ran with `old`, and runs with `new` now. She has 4 cores of quota.
+fn updated(old: Value, new: Value) -> (World, Command) {
+    let mut world = cell();
+    world.entry(Command::RaiseLevel { level: 3 });
+    set(&mut world, "ann", Band::Production, quota(4)).unwrap();
+    for keys in [old, new] {
+        submit(&mut world, 2_000, "web", keys).unwrap();
+        world.settle();
+    }
+    assert!(world.ledger.jobs[&job("ann", "web")].open_update().is_none());
+    (world, Command::ControlUpdate { job: job("ann", "web"), verb: UpdateVerb::Rollback { to: None } })
+}
+
+#[test]
+fn a_rollback_passes_a_quota_that_has_shrunk_but_does_not_use_room_twice() {
+    let (mut world, rollback) = updated(json!({"task.cpu": 3}), json!({}));
+    let mut shrunk = world.clone();
+    set(&mut shrunk, "ann", Band::Production, NewQuota { until_ms: Some(2_500), ..quota(1) }).unwrap();
+    assert_eq!(apply(&mut shrunk, 3_000, rollback.clone()), Ok(true));
+    submit(&mut world, 2_000, "other", json!({"task.cpu": 3})).unwrap();
+    let before = world.ledger.jobs.clone();
+    assert_eq!(apply(&mut world, 3_000, rollback).unwrap_err().code, "over_quota");
+    assert_eq!(world.ledger.jobs, before);
+}
+
+#[test]
+fn a_rollback_needs_the_rights_of_its_version() {
+    for (estimate, is_allowed) in [(true, true), (false, false)] {
+        let (mut world, rollback) = updated(json!({"task.cpu": 2, "task.estimate": estimate}), json!({}));
+        let ann = user(&mut world, "ann");
+        assert_eq!(world.ledger.authorize(&ann, &rollback).is_ok(), is_allowed);
+    }
+}

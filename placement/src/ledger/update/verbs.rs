@@ -47,7 +47,8 @@ impl Ledger {
         verb: UpdateVerb,
     ) -> Result<Answer, Refusal> {
         let group = self.open_group(key);
-        let record = self.jobs.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::no_job(key))?;
+        // A copy, so that a refusal changes nothing.
+        let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?);
         if record.is_ended() {
             let hint = "`covey run FILE` starts it again";
             return Err(Refusal::conflict(format_args!("job {key} has ended"), hint));
@@ -60,11 +61,8 @@ impl Ledger {
                 true
             }
             (UpdateVerb::Rollback { to: Some(to) }, Some(_)) => {
-                // A wrong number changes nothing.
-                let mut next = record.clone();
-                next.go_back(at.ms, &format!("{by} aborted the update"));
-                next.roll_back(at, key, Some(to), &by)?;
-                *record = next;
+                record.go_back(at.ms, &format!("{by} aborted the update"));
+                record.roll_back(at, key, Some(to), &by)?;
                 true
             }
             (_, None) => {
@@ -76,8 +74,10 @@ impl Ledger {
         if changed {
             record.changed(at.ms);
         }
-        let answer = record.answer(changed);
-        if changed && record.open_update().is_none() {
+        self.check_rollback(key, &record)?;
+        let (answer, is_open) = (record.answer(changed), record.open_update().is_some());
+        self.jobs.insert(key.clone(), Arc::new(record));
+        if changed && !is_open {
             self.go_back_together(group, at.ms, &key.name);
         }
         Ok(answer)
@@ -86,7 +86,11 @@ impl Ledger {
 
 impl JobRecord {
     /// The version with this number, or the last one before the present one. Only one of which a task was ready.
-    fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Refusal> {
+    pub(in crate::ledger) fn version_that_ran(
+        &self,
+        key: &JobKey,
+        to: Option<u64>,
+    ) -> Result<Version, Refusal> {
         let mut newest_first = self.versions.iter().rev();
         let found = match to {
             Some(number) => newest_first.find(|record| record.version.number == number),
