@@ -40,6 +40,8 @@ use crate::{
 
 /// If many indexes are asked about: the number of distinct sets of obstacles for which fixes are computed.
 const MAX_TRIED: usize = 4;
+/// When the explanations have so much text, the remaining tasks that wait get none.
+const MAX_TEXT_BYTES: usize = 1 << 20;
 
 /// The answer to `covey why`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -84,7 +86,7 @@ pub fn why_each(
         return indexes.into_iter().map(|_| Why::default()).collect();
     };
     let mut tried: Vec<Why> = Vec::new();
-    let mut each = |index: u32| {
+    let mut explain = |index: u32| {
         let (obstacles, stuck) = case.obstacles(index..index.saturating_add(1));
         if let Some(same) = tried.iter().find(|why| why.obstacles == obstacles) {
             let mut why = same.clone();
@@ -97,6 +99,23 @@ pub fn why_each(
         }
         let why = case.explain(obstacles, stuck, whole);
         tried.push(why.clone());
+        why
+    };
+    let mut bytes = 0;
+    let mut each = |index: u32| {
+        let key = case.wanted.task(index);
+        if bytes > MAX_TEXT_BYTES
+            && (case.now.pending.contains_key(&key) || case.now.blocked.contains_key(&key))
+        {
+            let text = format!("the answer is too long; ask with `covey why {}/INDEX`", case.name);
+            return Why {
+                obstacles: Vec::from([Obstacle::everywhere(Infeasible::Job(text))]),
+                ..Why::default()
+            };
+        }
+        let why = explain(index);
+        bytes += why.obstacles.iter().map(|one| one.text().len() + one.nodes.concat().len()).sum::<usize>();
+        bytes += why.fixes.iter().map(|fix| fix.command.len() + fix.text.len()).sum::<usize>();
         why
     };
     // Fixes for pending tasks are found first: those of a task that fails are mostly none.

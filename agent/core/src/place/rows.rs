@@ -6,6 +6,7 @@ use placement::{
     change::Change,
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     intent::{DesiredJob, Verdict},
+    ledger::truncate,
     node::{FailureRecord, NodeInfo, PredictedUsage},
     plan::is_current,
     resources::Resources,
@@ -19,6 +20,9 @@ use crate::usage_summary::Allocatable;
 /// A list has so many rows for tasks that wait for a node, which is all of one job. Beyond that,
 /// those that wait for the same share one row.
 const MAX_PENDING_ROWS: u32 = 10_000;
+/// Bounds of the reason of each, so that they fit in one answer. `covey why` has all obstacles.
+const MAX_REASON_OBSTACLES: usize = 6;
+const MAX_REASON_BYTES: usize = 240;
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]
@@ -271,9 +275,9 @@ impl Active {
         match pending {
             Some(pending) => {
                 row.state = if pending.unknown { State::Unknown } else { State::Pending };
-                let obstacles = pending.obstacles.iter().map(|o| o.text());
+                let obstacles = pending.obstacles.iter().take(MAX_REASON_OBSTACLES).map(|o| o.text());
                 let texts: Vec<String> = preempted.into_iter().chain(obstacles).collect();
-                row.reason = Some(texts.join("; "));
+                row.reason = Some(truncate(texts.join("; "), MAX_REASON_BYTES));
             }
             None => {
                 row.state = State::Pending;
