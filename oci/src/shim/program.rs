@@ -70,9 +70,13 @@ impl Executor for Program {
 
 /// Execute the program in the calling process, or return the precise reason why not.
 pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible, Failure> {
+    // All users see the reason of a failure, and a command that was written as one string may contain a password.
+    let whole = args.first().map_or("nothing", |a| a);
+    let shown =
+        whole.split_once(char::is_whitespace).map_or(whole.to_string(), |(first, _)| format!("{first} …"));
     let fail = |why: String, hint: &str| Failure {
-        what: format!("run {}", args.first().map_or("nothing", |a| a)),
-        why,
+        what: format!("run {shown}"),
+        why: why.replace(whole, &shown),
         hint: hint.into(),
     };
     let name = args.first().filter(|name| !name.is_empty());
