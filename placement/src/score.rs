@@ -50,7 +50,7 @@ impl Scorer {
         let shares: Vec<(usize, f32)> =
             resources.map(|(at, amount)| (at, (amount as f64 * table.columns[at].weight) as f32)).collect();
         let size = shares.iter().fold(0.0, |sum, (_, share)| sum + share);
-        let image_cost = image.map_or(0.0, |_| size * MISSING_IMAGE_COST);
+        let image_cost = size * MISSING_IMAGE_COST;
         Scorer { side: demand.side, shares, image, image_cost }
     }
 
@@ -62,6 +62,7 @@ impl Scorer {
             |at| self.shares.iter().find(|(column, _)| *column == at).map_or(0.0, |(_, share)| *share);
         let least = (PORTS + 1..table.columns.len()).filter(is_scarce).map(share).reduce(f32::min);
         least.unwrap_or(0.0) * table.fewest_dimensions
+            + if self.image.is_none() { self.image_cost } else { 0.0 }
     }
 
     /// The cheapest of some rows of a block; of equal ones the first.
