@@ -39,6 +39,8 @@ pub struct View {
     /// Tasks that were stopped so that a successor can start, with the node that they left, until they run again. If no other
     /// node can take one any more, since several nodes are drained at once, it returns there.
     pub moving: BTreeMap<TaskKey, NodeId>,
+    /// Those of them that were preempted. They do not return to a node that is being drained.
+    pub preempted: BTreeSet<TaskKey>,
     /// For those that leave a drained node: where they had a place when they were stopped, until they are offered. If they chose
     /// anew, in the order in which they end, one might take the only place of another.
     pub destinations: BTreeMap<TaskKey, NodeId>,

@@ -325,6 +325,7 @@ impl Active {
         self.last.retain(|key, _| counts(key));
         self.view.moving.retain(|key, _| intent.verdict(*key) == Verdict::Wanted);
         self.view.destinations.retain(|key, _| self.view.moving.contains_key(key));
+        self.view.preempted.retain(|key| self.view.moving.contains_key(key));
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
             match wanted.record.open_update() {

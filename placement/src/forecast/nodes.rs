@@ -48,10 +48,12 @@ pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSe
         for victim in &offer.victims {
             on(offer.node, &|node| end(node, victim.key));
             view.moving.insert(victim.key, offer.node);
+            view.preempted.insert(victim.key);
         }
         on(offer.node, &|node| start(node, running(offer.key, *next, offer.version, &offer.spec)));
         view.moving.remove(&offer.key);
         view.destinations.remove(&offer.key);
+        view.preempted.remove(&offer.key);
         next.seq += 1;
     }
     changed

@@ -86,7 +86,8 @@ fn place_first<'a>(
     let destination = view.destinations.get(&key).and_then(|id| nodes.table.row_of(*id));
     let reserved = destination.and_then(|row| request.on_row(row, None, nodes));
     let place = reserved.or_else(|| request.best(now, nodes)).or_else(|| {
-        let (left, node) = view.nodes.get_key_value(view.moving.get(&key)?)?;
+        let (left, node) =
+            view.nodes.get_key_value(view.moving.get(&key).filter(|_| !view.preempted.contains(&key))?)?;
         let left = nodes.table.row_of(*left).filter(|_| !node.is_overdue(view.wall_ms))?;
         request.on_row(left, Some(Infeasible::Draining), nodes)
     });

@@ -174,3 +174,14 @@ fn tasks_that_are_stopped_for_drains_keep_the_places_that_were_found_for_them() 
     cell.settle();
     assert_eq!(tasks(&cell), [0, 0, 1, 1]);
 }
+
+#[test]
+fn a_victim_does_not_return_to_a_node_that_is_being_drained() {
+    let mut cell = full(&[(100, 1, 8)]);
+    let high = cell.submit("me", job("new", 150, 1, amounts(8, 0, 0)));
+    cell.settle();
+    cell.view.nodes.values_mut().for_each(|node| node.draining = true);
+    cell.planner = Default::default();
+    cell.withdraw(high);
+    assert_eq!(cell.settle().pending.len(), 1);
+}

@@ -161,8 +161,10 @@ impl Active {
             let key = report.key;
             if report.state != State::Stopping && !node.is_stopping(key, report.generation) {
                 self.view.moving.remove(&key);
+                self.view.preempted.remove(&key);
             } else if self.intent.verdict(key) == Verdict::Wanted {
                 self.view.moving.insert(key, id);
+                self.view.preempted.extend(report.preempted_by.is_some().then_some(key));
             }
         }
     }
