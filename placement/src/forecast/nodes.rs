@@ -127,7 +127,10 @@ fn change(node: &mut NodeView, key: TaskKey, change: impl FnOnce(&mut Report)) {
 fn start(node: &mut NodeView, copy: Report) {
     end(node, copy.key);
     node.sent_keeps.insert(copy.key, copy.generation);
-    node.info.iter_mut().for_each(|info| info.images.extend([copy.digest.clone()]));
+    // Simulated tasks have no image.
+    if let Some(info) = node.info.as_mut().filter(|_| !copy.digest.is_empty()) {
+        info.images.insert(copy.digest.clone());
+    }
     insert(node, copy);
 }
 
