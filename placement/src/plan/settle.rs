@@ -294,13 +294,13 @@ fn settle_copy<'a>(
         // What leaves a drained node keeps its turn, so that a task that ends sooner does not take its place.
         match copy.has_ended() || copy.node.draining {
             true => now.ended.push(key.index),
-            // A victim has no claim to a place.
-            false if copy.report.preempted_by.is_some() => {}
             false => now.stopping.push(*copy),
         }
         return Some(Obstacle::on(Infeasible::StoppingCopy { generation: newest }, &copy.node.name));
     }
     if copy.node.is_named(copy.report) {
+        // No drain may count on the place that it will take.
+        now.stopping.push(*copy);
         now.down.add(key.index, DownCause::Ordered);
     } else {
         settle_staying(now, here, copy, (change, is_kept), plan);
