@@ -10,7 +10,6 @@ use super::{Cell, items, wait};
 use crate::random::Random;
 use crate::report::show_at_least;
 
-/// Of the placements and evictions. The number of actions without any difference is printed, too.
 const GOAL_PERCENT: f64 = 95.0;
 const MEMORY_BYTES: u64 = 1 << 30;
 /// Without overcommit: an answer is for the usage at the time of the question.
@@ -83,8 +82,11 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     println!(
         "  {actions} of {count} actions and {right_tasks} of {tasks} changed tasks as predicted; {evictions} evictions"
     );
-    let percent = 100.0 * right_tasks as f64 / tasks.max(1) as f64;
-    Ok(show_at_least("placements and evictions as predicted", percent, GOAL_PERCENT, "%"))
+    let show = |what, part: usize, all: usize| {
+        show_at_least(what, 100.0 * part as f64 / all.max(1) as f64, GOAL_PERCENT, "%")
+    };
+    Ok(show("actions with every task as predicted", actions, count)
+        & show("placements and evictions as predicted", right_tasks, tasks))
 }
 
 fn random_job(cell: &Cell, random: &mut Random) -> Result<String> {
