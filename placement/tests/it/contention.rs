@@ -48,14 +48,14 @@ fn check(cell: &Cell, plan: &Plan, seed: u64) -> usize {
     let cheapest = |job| cell.view.nodes.values().filter_map(|node| oracle(node, job)).min();
     assert!(plan.offers.is_sorted_by(|a, b| a.spec.priority >= b.spec.priority), "seed {seed}");
     for (at, offer) in plan.offers.iter().enumerate() {
-        let victims = || offer.victims.iter().map(|victim| job_of(victim.key.uid));
+        let victims = || offer.victims.iter().map(|victim| &cell.view.nodes[&offer.node].tasks[&victim.key]);
         assert!(
-            victims().all(|job| !job.band.is_prod() && job.priority < offer.spec.priority),
+            victims().all(|copy| !copy.band.is_prod() && copy.priority < offer.spec.priority),
             "seed {seed}"
         );
         if at == 0 {
             assert_eq!(
-                Some(victims().map(|job| job.priority).max()),
+                Some(victims().map(|copy| copy.priority).max()),
                 cheapest(job_of(offer.key.uid)),
                 "seed {seed}"
             );
