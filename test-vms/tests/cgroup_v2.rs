@@ -91,7 +91,8 @@ section host; covey task limited/0 --json; echo
 
 covey stop limited >/dev/null || give_up "does not stop"
 tries=0
-until find /sys/fs/cgroup -type d | sort | cmp -s - /tmp/before; do
+# A directory may disappear while find reads it.
+until find /sys/fs/cgroup -type d 2>/dev/null | sort | cmp -s - /tmp/before; do
   tries=$((tries + 1)); [ $tries -lt 300 ] || { find /sys/fs/cgroup -type d | sort | diff /tmp/before -; give_up "left over"; }
   sleep 0.1
 done
