@@ -29,8 +29,8 @@ fn main() {
     }
     let mut cell = from_empty("shapes", TASKS / 12, random);
     at_rest(&mut cell, random);
-    nothing_fits(&mut cell, random);
     one_preemptor(&mut cell, random);
+    nothing_fits(&mut cell, random);
     from_empty("distinct", 1, random);
 }
 
@@ -97,6 +97,16 @@ fn at_rest(cell: &mut Cell, random: &mut Random) {
 
 /// 200 jobs of 50 tasks. They would fit on an empty node of the largest kind.
 fn nothing_fits(cell: &mut Cell, random: &mut Random) {
+    // First such tasks take the few nodes that a preemption can empty.
+    loop {
+        let job =
+            Job::new(format!("j{}", cell.intent.applied), Band::Batch, Resources::new(63_700, 255 << 30));
+        let uid = cell.submit("first", job);
+        settle_without_pending(cell);
+        if cell.intent.by_uid(uid).is_none() {
+            break;
+        }
+    }
     for (name, band, priority) in [("pending", Band::Free, 0), ("preemptors", Band::Batch, 149)] {
         let run = |_| {
             let submit = |at| {
