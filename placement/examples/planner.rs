@@ -126,16 +126,19 @@ fn nothing_fits(cell: &mut Cell, random: &mut Random) {
     }
 }
 
-/// 300 tasks of new shapes that need victims.
+/// 300 tasks of new shapes that need victims. Those that find room stay, so the cell may get fuller than 95 %.
 fn one_preemptor(cell: &mut Cell, random: &mut Random) {
     let mut run = || {
         let request = || {
-            let (owner, mut job) = generated::job("urgent".into(), random);
+            let (owner, mut job) = generated::job(format!("urgent{}", cell.intent.applied), random);
             job.task.limit.add(&random.limit());
             let uid = cell
                 .submit(&owner, Job { band: Band::Batch, priority: 100 + random.below(100) as u32, ..job });
             let (plan, ms) = timed(cell);
-            cell.withdraw(uid);
+            match plan.offers.first() {
+                Some(offer) if offer.victims.is_empty() => drop(cell.settle()),
+                _ => drop(cell.withdraw(uid)),
+            }
             plan.offers.iter().any(|offer| !offer.victims.is_empty()).then_some(ms)
         };
         let times: Vec<f64> = std::iter::repeat_with(request).take(100_000).flatten().take(300).collect();
