@@ -188,11 +188,7 @@ impl Class {
         let (demand, rows) = (&self.shape.demand, rows & self.usable(table, block));
         let (cost, rows) = match mode {
             Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand, demand.side)),
-            Mode::Preempt => {
-                let (start, preemptor) = (table.blocks[block].rows.start, self.shape.preemptor());
-                let (_, rows) = table.eviction_bound(block, rows, preemptor)?;
-                least(rows, |offset| Some(table.victims(start + offset, preemptor)?.0))?
-            }
+            Mode::Preempt => table.least_eviction(block, rows, self.shape.preemptor())?,
         };
         let preferred = || self.preferred.iter().map(|preferred| preferred.0[block]);
         let (unmet, rows) = match preferred().fold(rows, |rows, preferred| rows & preferred) {

@@ -3,7 +3,7 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::cmp::Reverse;
 
-use super::{Column, Demand, NON_PROD, Table, bits, mask_of};
+use super::{Column, Demand, NON_PROD, Table, bits, least, mask_of};
 use crate::{
     job::Band,
     preemption::{MAX_VICTIMS, MIN_NODE_LEVEL, Victim, may_preempt},
@@ -126,12 +126,13 @@ impl Table {
     }
 
     /// Those of `rows` in a block where victims may make room, and a cost that none of them is below. Rows that have room are left out.
+    /// The first set has only those of the lowest level.
     pub(crate) fn eviction_bound(
         &self,
         block: usize,
         rows: u64,
         (demand, priority): (&Demand, u32),
-    ) -> Option<(EvictionCost, u64)> {
+    ) -> Option<(EvictionCost, [u64; 2])> {
         let mut level = (priority > 0).then(|| level_below(priority))?;
         let possible = self.fitting_without(block, rows, demand, level);
         let possible = possible & !self.fitting(block, possible, demand, demand.side);
@@ -145,7 +146,25 @@ impl Table {
         let start = self.blocks[block].rows.start;
         let rank = bits(cheapest).map(|offset| self.lowest_rank[level][start + offset]).min()?;
         (u32::from(rank) <= priority)
-            .then_some((EvictionCost { rank, victims: rank.min(1).into() }, possible))
+            .then_some((EvictionCost { rank, victims: rank.min(1).into() }, [cheapest, possible]))
+    }
+
+    /// The least cost of a preemption on some rows of a block, and the rows that have it.
+    pub(crate) fn least_eviction(
+        &self,
+        block: usize,
+        rows: u64,
+        preemptor: (&Demand, u32),
+    ) -> Option<(EvictionCost, u64)> {
+        let (bound, [cheapest, possible]) = self.eviction_bound(block, rows, preemptor)?;
+        let start = self.blocks[block].rows.start;
+        let among = |rows| least(rows, |offset| Some(self.victims(start + offset, preemptor)?.0));
+        // The other rows need victims of a higher level.
+        let is_best = |cost: EvictionCost| level_below(cost.rank.into()) == level_below(bound.rank.into());
+        match among(cheapest) {
+            best if cheapest == possible || best.is_some_and(|(cost, _)| is_best(cost)) => best,
+            _ => among(possible),
+        }
     }
 
     /// The victims on a row, in the order in which they should end. None: all that may be preempted there is not enough.
