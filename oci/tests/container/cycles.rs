@@ -30,9 +30,18 @@ fn snapshot(world: &World) -> (String, Vec<String>, BTreeSet<String>, usize, Vec
     (mounts, runs, children, fds, files)
 }
 
+/// A new fork server has a child for a moment, which compiles the seccomp filter. It is gone when a container has run.
+fn world_at_rest() -> World {
+    let world = World::new();
+    let running = world.run("first", "true").start();
+    running.wait();
+    container::remove(&running.bundle).unwrap();
+    world
+}
+
 #[test]
 fn two_hundred_cycles_leave_nothing() {
-    let world = World::new();
+    let world = world_at_rest();
     let before = snapshot(&world);
     for i in 0..200 {
         let name = format!("cycle-{i}");
@@ -58,7 +67,7 @@ fn two_hundred_cycles_leave_nothing() {
 
 #[test]
 fn many_at_once() {
-    let world = World::new();
+    let world = world_at_rest();
     let before = snapshot(&world);
     std::thread::scope(|scope| {
         for thread in 0..8 {
