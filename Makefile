@@ -31,12 +31,12 @@ help:
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make fmt, make lint             format the code; check format and lints' \
 	  'make sim [SEEDS=2000]           run the seeded simulations of make test with that many seeds' \
-	  'make soak [MINUTES=10]          kill agents and start and stop tasks on this machine for that long' \
+	  'make soak [MINUTES=120]         run updates, drains and batch jobs on five hosts, with a random fault each minute' \
 	  'make fresh [RUN=COMMAND]        run make build, test and demo (or COMMAND) in a minimal Debian with only the Rust toolchain;' \
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-vm and fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer placer-kills reclaimed names updates render death-50 swim placement
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer placer-kills reclaimed whatif names updates soak render death-50 swim placement
 
 build:
 	$(needs) build
@@ -79,15 +79,10 @@ sim:
 	@SEEDS=$(SEEDS) cargo nextest run --release --locked --package agent-core --package simulation --profile long \
 	  -E 'test(=random::random) or test(=cell::random_cell) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost) or test(=whole::whole_cell)'
 
-# Repeats the benchmarks that kill agents while tasks run, and that start and stop tasks.
-MINUTES ?= 10
-soak: build
-	$(needs) bench
-	@cargo build --release --locked --quiet --package test-vms --bin covey-bench
-	@end=$$(( $$(date +%s) + $(MINUTES) * 60 )); rounds=0; \
-	while [ $$(date +%s) -lt $$end ]; do \
-	  $(AS_ROOT) env COVEY=$(COVEY) $(BUILT)/covey-bench agent-kills cycles --count 100; rounds=$$((rounds + 1)); \
-	done; echo "soak: $$rounds rounds without an error"
+# A failure prints its seed; SEED=N repeats the same faults.
+MINUTES ?= 120
+soak:
+	@$(MAKE) --no-print-directory bench NAME=soak COUNT=$(MINUTES)
 
 # Simulates a new machine: a clean copy of HEAD in a Debian without any other packages.
 export KEEP

@@ -1,5 +1,6 @@
 //! Clients that send HTTP requests at a steady rate to several servers, whether they get responses or not.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -52,13 +53,39 @@ pub struct Outcome {
     pub per_second: f64,
     /// Requests that were repeated on a new connection.
     pub repeated: u64,
-    /// The time, the server and the reason of each failed request.
-    pub failed: Vec<String>,
-    /// When each of them was sent, since the start of the load.
-    pub failed_at: Vec<Duration>,
-    /// How many of them had a connection. When a node loses power, no server can help those that it was answering.
-    pub interrupted: usize,
+    /// In the order in which they were sent.
+    pub failed: Vec<FailedRequest>,
     pub slowest: Duration,
+}
+
+impl Outcome {
+    /// The first failed request as text; empty if none failed.
+    pub fn first_failure(&self) -> String {
+        self.failed.first().map(ToString::to_string).unwrap_or_default()
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct FailedRequest {
+    pub sent: Instant,
+    /// When it was sent, since the start of the load.
+    pub after: Duration,
+    /// Whether it had a connection. When a node loses power, no server can help the requests that it was answering.
+    pub connected: bool,
+    why: String,
+}
+
+impl FailedRequest {
+    /// Stands for all requests of a client that could not run.
+    fn of_client(why: String) -> Self {
+        Self { sent: Instant::now(), after: Duration::ZERO, connected: false, why }
+    }
+}
+
+impl fmt::Display for FailedRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.3} s, {}", self.after.as_secs_f64(), self.why)
+    }
 }
 
 impl SteadyLoad {
@@ -84,13 +111,12 @@ impl SteadyLoad {
                     all.requests += one.requests;
                     all.repeated += one.repeated;
                     all.failed.extend(one.failed);
-                    all.failed_at.extend(one.failed_at);
-                    all.interrupted += one.interrupted;
                     all.slowest = all.slowest.max(one.slowest);
                 }
-                Err(_) => all.failed.push("a client panicked".to_owned()),
+                Err(_) => all.failed.push(FailedRequest::of_client("a client panicked".to_owned())),
             }
         }
+        all.failed.sort_by_key(|request| request.sent);
         all.per_second = all.requests as f64 / self.begun.elapsed().as_secs_f64();
         all
     }
@@ -118,7 +144,7 @@ impl Client {
     fn run(&mut self, gap: Duration, after: Duration, end: &AtomicBool) -> Outcome {
         let mut all = Outcome::default();
         if let Some(why) = self.load.inside.and_then(|pid| enter_network(pid).err()) {
-            all.failed.push(why.to_string());
+            all.failed.push(FailedRequest::of_client(why.to_string()));
             return all;
         }
         let mut due = Instant::now() + after;
@@ -134,10 +160,8 @@ impl Client {
             all.requests += 1;
             all.slowest = all.slowest.max(begun.elapsed());
             if let Err(Lost { connected, why }) = result {
-                all.interrupted += usize::from(connected);
-                let (at, server) = (begun - self.begun, self.load.servers[server]);
-                all.failed_at.push(at);
-                all.failed.push(format!("{:.3} s, {server}: {why}", at.as_secs_f64()));
+                let why = format!("{}: {why}", self.load.servers[server]);
+                all.failed.push(FailedRequest { sent: begun, after: begun - self.begun, connected, why });
             }
         }
         all

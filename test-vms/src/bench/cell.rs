@@ -8,6 +8,7 @@ pub(crate) mod submit;
 pub(crate) mod up;
 pub(crate) mod whatif;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -130,6 +131,26 @@ impl Cell {
     /// The tasks of a job, as a host lists them.
     pub(crate) fn tasks(&self, seen_by: &str, job: &str) -> Result<Vec<Value>> {
         Ok(items(self.json(seen_by, &["tasks", job])?))
+    }
+
+    /// For each job, the hosts of its processes. Read from the kernel, independent of what the agents report.
+    pub(crate) fn running_containers(&self) -> Result<BTreeMap<String, Vec<String>>> {
+        let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for host in &self.hosts {
+            for pid in self.processes(host)? {
+                let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+                let program = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+                let mut job = environment
+                    .split(|byte| *byte == 0)
+                    .filter_map(|entry| entry.strip_prefix(b"COVEY_JOB="));
+                if let Some(job) = job.next()
+                    && program.starts_with(b"/hello")
+                {
+                    copies.entry(String::from_utf8_lossy(job).into_owned()).or_default().push(host.clone());
+                }
+            }
+        }
+        Ok(copies)
     }
 
     /// Stops a job and waits until none of its containers exists.

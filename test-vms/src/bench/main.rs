@@ -26,6 +26,7 @@ mod random;
 mod render;
 mod report;
 mod service;
+mod soak;
 mod start;
 mod start_cycle;
 mod starts;
@@ -98,6 +99,7 @@ const BENCHES: &[Bench] = &[
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", 10, updates::run),
+    ("soak", "N minutes of updates, drains and batch jobs, with a fault in each", 10, soak::run),
     ("render", "evaluation of a configuration of 10,000 lines", 20, |count| Ok(render::run(count)?)),
     (
         "death-50",

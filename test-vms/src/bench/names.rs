@@ -80,7 +80,7 @@ fn start_load(cell: &Cell, host: &str, server: SocketAddr, connections: Connecti
 
 /// Prints how many requests were lost. The goal is none, at the intended rate.
 fn show_lost(who: &str, load: &Outcome) -> bool {
-    let first = load.failed.first().map_or("", String::as_str);
+    let first = load.first_failure();
     let detail = format!(
         "{} of {} lost, {:.0} a second, {} repeated, slowest {} {first}",
         load.failed.len(),

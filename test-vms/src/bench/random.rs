@@ -13,6 +13,11 @@ impl Random {
         (z ^ (z >> 31)) % limit
     }
 
+    /// One of several things; there must be at least one.
+    pub(crate) fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
+        &all[self.below(all.len() as u64) as usize]
+    }
+
     /// A random number greater than 0 and at most 1.
     pub(crate) fn fraction(&mut self) -> f64 {
         const STEPS: u64 = 1 << 53;

@@ -121,8 +121,8 @@ pub(crate) fn show_check(what: &str, holds: bool, detail: &str) -> bool {
 }
 
 /// Prints the number of failed requests and the first error; returns whether none failed.
-pub(crate) fn show_none_failed(failed: &[String]) -> bool {
-    let detail = format!("{} {}", failed.len(), failed.first().map_or("", String::as_str));
+pub(crate) fn show_none_failed(failed: &[impl ToString]) -> bool {
+    let detail = format!("{} {}", failed.len(), failed.first().map(ToString::to_string).unwrap_or_default());
     show_check("no request failed", failed.is_empty(), &detail)
 }
 

@@ -137,7 +137,7 @@ fn show_lost(load: &Outcome, per_second: u32) -> bool {
         load.requests,
         load.per_second,
         millis(load.slowest),
-        load.failed.first().map_or("", String::as_str)
+        load.first_failure()
     );
     let fast = load.per_second >= f64::from(per_second) * MIN_RATE_SHARE;
     show_check("no request lost", load.failed.is_empty() && fast, &detail)

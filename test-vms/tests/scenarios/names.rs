@@ -170,5 +170,5 @@ fn expect_200(status: String) -> Result<(), String> {
 
 /// No connection failed. Requests that a lost node was answering have no answer.
 fn assert_connected(load: &Outcome) {
-    assert!(load.failed.len() == load.interrupted && load.requests > 0, "{load:?}");
+    assert!(load.failed.iter().all(|request| request.connected) && load.requests > 0, "{load:?}");
 }

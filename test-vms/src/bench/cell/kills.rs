@@ -2,7 +2,6 @@
 //! with exactly one running container.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
@@ -58,7 +57,7 @@ fn kill_placers(cell: &Cell, count: usize) -> Result<Duration> {
             longest = longest.max(gone.elapsed());
         }
         let others = cell.others(&placer);
-        others[random.below(others.len() as u64) as usize].clone_into(&mut seen_by);
+        (*random.pick(&others)).clone_into(&mut seen_by);
         // After a random time, so that the placer is killed in different phases of its work.
         sleep(Duration::from_millis(random.below(1000)));
         gone = Instant::now();
@@ -183,7 +182,7 @@ fn check(cell: &Cell, clients: &[Client]) -> Result<bool> {
         .flat_map(|client| client.acknowledged.iter().filter(|name| !client.stopped.contains(*name)))
         .collect();
     let wrong = wait("each job has one running container", || {
-        let copies = running_containers(cell).map_err(|why| why.to_string())?;
+        let copies = cell.running_containers().map_err(|why| why.to_string())?;
         let wrong: BTreeMap<_, _> = wanted
             .iter()
             .map(|name| (name, copies.get(*name).map_or(0, Vec::len)))
@@ -198,23 +197,4 @@ fn check(cell: &Cell, clients: &[Client]) -> Result<bool> {
         &format!("{} jobs {why}", wanted.len()),
     );
     Ok(none_lost & one_each)
-}
-
-/// For each job, the hosts of its processes. Read from the kernel, independent of what the agents report.
-fn running_containers(cell: &Cell) -> Result<BTreeMap<String, Vec<String>>> {
-    let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for host in &cell.hosts {
-        for pid in cell.processes(host)? {
-            let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            let program = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let mut job =
-                environment.split(|byte| *byte == 0).filter_map(|entry| entry.strip_prefix(b"COVEY_JOB="));
-            if let Some(job) = job.next()
-                && program.starts_with(b"/hello")
-            {
-                copies.entry(String::from_utf8_lossy(job).into_owned()).or_default().push(host.clone());
-            }
-        }
-    }
-    Ok(copies)
 }

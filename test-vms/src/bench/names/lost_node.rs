@@ -63,12 +63,12 @@ fn once(cell: &Cell, victim: &str, client: &str) -> Result<bool> {
         known - crashed,
         millis(MAX_HANG)
     );
-    let refused = load.failed.len() - load.interrupted;
+    let refused = load.failed.iter().filter(|request| !request.connected).count();
     let lost = format!(
         "{refused} of {}, slowest {}; {} more were being answered by the lost node",
         load.requests,
         millis(load.slowest),
-        load.interrupted
+        load.failed.len() - refused
     );
     Ok(show_check("no new connection failed", refused == 0, &lost)
         & show_check("open connections end", last.is_some_and(|last| last <= MAX_HANG), &detail))

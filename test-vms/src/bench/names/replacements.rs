@@ -57,12 +57,7 @@ pub(super) fn of_one(cell: &Cell, count: usize) -> Result<bool> {
     cell.stop("h1", "one")?;
     println!("  {count} replacements of a job of one task:");
     let pause = format!("{}, goal ≤ {}", millis(load.slowest), millis(MAX_PAUSE));
-    let lost = format!(
-        "{} of {} {}",
-        load.failed.len(),
-        load.requests,
-        load.failed.first().map_or("", String::as_str)
-    );
+    let lost = format!("{} of {} {}", load.failed.len(), load.requests, load.first_failure());
     Ok(show_check("no request refused", load.failed.is_empty(), &lost)
         & show_check("the longest pause is short", load.slowest <= MAX_PAUSE, &pause))
 }

@@ -69,13 +69,17 @@ fn errors(cell: &Cell, what: &str, kill_placer: bool) -> Result<bool> {
     });
     let load = load.stop();
     back?;
-    let (Some(first), Some(last)) = (load.failed_at.iter().min(), load.failed_at.iter().max()) else {
+    let (Some(first), Some(last)) = (load.failed.first(), load.failed.last()) else {
         return Err(Error::Missing("no request reached the new version".to_owned()).into());
     };
-    let seconds = (*last - *first).as_secs_f64();
-    let share = load.failed_at.len() as f64 / (seconds * load.per_second) * 100.0;
+    let seconds = (last.after - first.after).as_secs_f64();
+    let share = load.failed.len() as f64 / (seconds * load.per_second) * 100.0;
     let most = if kill_placer { MAX_SECONDS_PLACER } else { MAX_SECONDS };
     Ok(show_at_most(&format!("{what}: requests with errors"), share, MAX_SHARE, "%")
         & show_at_most(&format!("{what}: until they ended"), seconds, most, "s")
-        & show_check("only errors of the new version", load.interrupted == load.failed.len(), ""))
+        & show_check(
+            "only errors of the new version",
+            load.failed.iter().all(|request| request.connected),
+            "",
+        ))
 }

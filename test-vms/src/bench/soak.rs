@@ -1,0 +1,103 @@
+//! `make soak`: five hosts with a random fault each minute, while updates, drains and batch jobs go on all the time. Nothing that
+//! was acknowledged may be lost, no request may fail unless its machine did, and no process may grow.
+
+mod fault;
+mod growth;
+mod promises;
+mod work;
+
+use std::net::SocketAddr;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use test_vms::lab::Result;
+use test_vms::steady_load::{Connections, Load, SteadyLoad};
+
+use crate::cell::Cell;
+use crate::names::{address, network_of};
+use crate::random::Random;
+use crate::report::{millis, show_check};
+use fault::Fault;
+use growth::Growth;
+use work::{SERVICES, Work};
+
+/// The host whose agent is never killed, so that one agent runs for the whole time. All other faults hit it too.
+const SURVIVOR: &str = "h1";
+const MINUTE: Duration = Duration::from_secs(60);
+/// Requests in a second from each host that the fault leaves connected.
+const REQUESTS_PER_SECOND: u32 = 25;
+/// A request that began this long before or after its machine failed may have been on that machine.
+const IN_FLIGHT: Duration = Duration::from_millis(500);
+
+/// What the clients have seen.
+#[derive(Default)]
+struct Requests {
+    sent: u64,
+    /// Those that had a connection at the moment when a machine was powered off or cut off.
+    interrupted: usize,
+    lost: usize,
+    slowest: Duration,
+}
+
+/// `minutes`: the number of faults. The variable `SEED` selects them.
+pub(crate) fn run(minutes: usize) -> Result<bool> {
+    let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
+    let seed = seed.unwrap_or_else(|| std::process::id().into());
+    let (cell, _) = Cell::up()?;
+    println!(
+        "  SEED={seed}; the logs of the agents are in {}",
+        test_vms::lab::directory(cell.name()).display()
+    );
+    let work = Work::prepare(&cell)?;
+    let servers = SERVICES.iter().map(|service| address(&cell, service.name)).collect::<Result<Vec<_>>>()?;
+    let (mut random, mut requests, mut growth) = (Random(seed), Requests::default(), Growth::default());
+    scope(|threads| {
+        work.start(threads, seed);
+        let ended = (1..=minutes).try_for_each(|number| {
+            let fault = Fault::random(&mut random, &cell.hosts()?, &cell.placer(SURVIVOR)?);
+            println!("  {number:3}: {fault}");
+            minute(&cell, &fault, &servers, &mut requests)?;
+            work.check()?;
+            growth.sample(&cell)
+        });
+        work.stop();
+        ended
+    })?;
+    let Requests { sent, interrupted, lost, slowest } = requests;
+    let detail =
+        format!("{lost} of {sent}, slowest {}; {interrupted} more on failing machines", millis(slowest));
+    Ok(work.finish()? & show_check("no request lost", lost == 0 && sent > 0, &detail) & growth.show())
+}
+
+/// One fault and the recovery from it, with clients. Fails if the cell does not become whole again, or an agent has ended.
+fn minute(cell: &Cell, fault: &Fault, servers: &[SocketAddr], requests: &mut Requests) -> Result<()> {
+    let begun = Instant::now();
+    let mut clients = Vec::new();
+    for host in cell.hosts()?.into_iter().filter(|host| !fault.disconnects(host)) {
+        let (inside, servers) = (Some(network_of(cell, &host)?), servers.to_vec());
+        let load = Load { inside, servers, per_second: REQUESTS_PER_SECOND, connections: Connections::New };
+        clients.push((host, SteadyLoad::start(&load)));
+    }
+    sleep(Duration::from_secs(2));
+    let from = Instant::now() - IN_FLIGHT;
+    fault.begin(cell)?;
+    let failing = from..Instant::now() + IN_FLIGHT;
+    sleep(fault.lasts);
+    fault.end(cell)?;
+    cell.wait_whole()?;
+    sleep(MINUTE.saturating_sub(begun.elapsed()));
+    for (host, load) in clients {
+        let outcome = load.stop();
+        let (interrupted, lost): (Vec<_>, Vec<_>) = outcome.failed.iter().partition(|request| {
+            fault.disconnects(&fault.host) && request.connected && failing.contains(&request.sent)
+        });
+        if let (Some(first), Some(last)) = (lost.first(), lost.last()) {
+            println!("       LOST {} requests from {host}: {first} … {last}", lost.len());
+        }
+        requests.sent += outcome.requests;
+        requests.interrupted += interrupted.len();
+        requests.lost += lost.len();
+        requests.slowest = requests.slowest.max(outcome.slowest);
+    }
+    Ok(())
+}

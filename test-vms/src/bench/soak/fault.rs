@@ -1,0 +1,88 @@
+//! The faults of the soak test.
+
+use std::fmt;
+use std::time::Duration;
+
+use test_vms::lab::Result;
+
+use super::SURVIVOR;
+use crate::cell::{Cell, timed};
+use crate::random::Random;
+
+/// From less than the time to detect a failure, to long enough for several updates.
+const MAX_SECONDS: u64 = 30;
+/// Takes all free blocks, then whatever the file system had kept back from `fallocate`.
+const FILL: &str = r#"fallocate -l "$(df -B1 --output=avail "$0" | tail -n 1 | tr -d ' ')" "$0/filler"
+    ! cat /dev/zero >> "$0/filler""#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Cut,
+    FullDisk,
+    AgentKilled,
+    PowerLoss,
+}
+
+/// A fault of one host.
+pub(super) struct Fault {
+    kind: Kind,
+    pub(super) host: String,
+    is_placer: bool,
+    pub(super) lasts: Duration,
+}
+
+impl Fault {
+    /// One in five is meant for the placer; the others hit any host.
+    pub(super) fn random(random: &mut Random, hosts: &[String], placer: &str) -> Fault {
+        let host = if random.below(5) == 0 { placer } else { random.pick(hosts).as_str() };
+        let kinds = [Kind::Cut, Kind::FullDisk, Kind::AgentKilled, Kind::PowerLoss];
+        Fault {
+            kind: *random.pick(if host == SURVIVOR { &kinds[..2] } else { &kinds }),
+            host: host.to_owned(),
+            is_placer: host == placer,
+            lasts: Duration::from_secs(1 + random.below(MAX_SECONDS)),
+        }
+    }
+
+    /// Whether a host cannot reach the others during this fault.
+    pub(super) fn disconnects(&self, host: &str) -> bool {
+        self.host == host && matches!(self.kind, Kind::Cut | Kind::PowerLoss)
+    }
+
+    pub(super) fn begin(&self, cell: &Cell) -> Result<()> {
+        match self.kind {
+            Kind::Cut => cell.cut(&[&self.host], &cell.others(&self.host), false),
+            Kind::FullDisk => self.on_disk(cell, FILL),
+            Kind::AgentKilled => cell.kill_agent(&self.host),
+            Kind::PowerLoss => cell.crash(&self.host),
+        }
+    }
+
+    pub(super) fn end(&self, cell: &Cell) -> Result<()> {
+        match self.kind {
+            Kind::Cut => cell.heal(),
+            Kind::FullDisk => self.on_disk(cell, r#"rm "$0/filler""#),
+            Kind::AgentKilled => cell.start_agent(&self.host),
+            Kind::PowerLoss => cell.boot(&self.host, None),
+        }
+    }
+
+    /// Runs a script on the host, with its data directory as `$0`.
+    fn on_disk(&self, cell: &Cell, script: &str) -> Result<()> {
+        timed(cell.exec(&self.host, "sh")?.args(["-c", script]).arg(cell.dir(&self.host).join("data")))?;
+        Ok(())
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = match self.kind {
+            Kind::Cut => "is cut off",
+            Kind::FullDisk => "has a full disk",
+            Kind::AgentKilled => "has no agent",
+            Kind::PowerLoss => "has no power",
+        };
+        let role = if self.is_placer { " (the placer)" } else { "" };
+        write!(f, "{}{role} {what} for {:?}", self.host, self.lasts)
+    }
+}
