@@ -172,7 +172,10 @@ impl Discovery {
             Some(range) => range,
             None => self.enable().await?,
         };
-        self.dns.follow(&services, &self.cell, range).await?;
+        // The packet rules need no disk, and must follow the tasks in any case.
+        if let Some(why) = self.dns.follow(&services, &self.cell, range).await {
+            self.journal.warn(format!("DNS on this node does not learn of new jobs and tasks: {why}"));
+        }
         let nodes = self.nodes(&services);
         let changes = self.routes.update(services, nodes, clock::now().mono_ms);
         if first || !changes.is_empty() {

@@ -35,6 +35,11 @@ pub(crate) fn is_disk_short(path: &Path) -> bool {
     disk(path).is_some_and(|disk| disk.is_short())
 }
 
+/// Whether the file system of a directory has too little free for the files of one more container.
+pub(crate) fn is_disk_full(path: &Path) -> bool {
+    oci::disk::free(path).is_some_and(|free| free < 1 << 20)
+}
+
 /// Whether block IO on the disk of a directory is shared by weight; none if its disk cannot be told.
 pub(crate) fn has_io_weights(tree: &Tree, path: &Path) -> Option<bool> {
     Some(tree.has_io_weights(cgroup::Disk::containing(path)?))

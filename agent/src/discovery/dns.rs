@@ -109,7 +109,8 @@ pub(super) struct Dns {
     /// This node's address in the cell.
     own: SocketAddr,
     written: LocalServices,
-    clients: BTreeMap<Ipv4Addr, String>,
+    /// The last write has failed.
+    failed: bool,
     next_write: Instant,
     /// Changes wait for `next_write`.
     pending: bool,
@@ -134,7 +135,7 @@ impl Dns {
             cgroups: containers.tree.shim_cgroups(),
             own: settings.addr,
             written: LocalServices::default(),
-            clients: BTreeMap::new(),
+            failed: false,
             next_write: Instant::now(),
             pending: false,
             ended: Arc::default(),
@@ -182,31 +183,39 @@ impl Dns {
         self.pending.then_some(self.next_write)
     }
 
-    /// Writes the zone if it has changed. Changes are gathered, but a new task is answered at once.
+    /// Writes the zone if it has changed. Changes are gathered, but a new task is answered at once. After a failure, such as a
+    /// full disk, the responder answers from the last zone. Returns the reason of the first failure in a row.
     pub(super) async fn follow(
         &mut self,
         services: &LocalServices,
         cell: &Cell,
         range: Subnet,
-    ) -> Result<(), String> {
+    ) -> Option<String> {
         let news = services.clients != self.written.clients;
-        if news {
-            self.clients = BTreeMap::new();
-            for (owner, address) in &services.clients {
-                let address = match address {
-                    Some(address) => *address,
-                    None => self.tasks.address(owner).await?,
-                };
-                self.clients.insert(address, owner.clone());
-            }
-        }
         self.pending = news || services.list != self.written.list || services.own != self.written.own;
         if !self.pending || !news && Instant::now() < self.next_write {
-            return Ok(());
+            return None;
         }
-        let zone = self.zone(services, cell, range);
-        let (list, data, dir) = (services.list.clone(), self.data.clone(), self.dir.clone());
         let begun = Instant::now();
+        let failure = self.write(services, cell, range).await.err();
+        self.next_write = begun + (begun.elapsed() * WRITE_SHARE).max(MIN_WRITE_INTERVAL);
+        if failure.is_none() {
+            (self.pending, self.written) = (false, services.clone());
+        }
+        let failed_before = std::mem::replace(&mut self.failed, failure.is_some());
+        failure.filter(|_| !failed_before)
+    }
+
+    async fn write(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Result<(), String> {
+        let mut zone = self.zone(services, cell, range);
+        for (owner, address) in &services.clients {
+            let address = match address {
+                Some(address) => *address,
+                None => self.tasks.address(owner).await?,
+            };
+            zone.clients.insert(address, owner.clone());
+        }
+        let (list, data, dir) = (services.list.clone(), self.data.clone(), self.dir.clone());
         let written = spawn_blocking(move || {
             stored::write(&data, &list)?;
             zone.write(&dir)
@@ -214,10 +223,7 @@ impl Dns {
         written
             .await
             .map_err(|e| e.to_string())?
-            .map_err(|e| format!("cannot write {}: {e}", self.dir.display()))?;
-        self.next_write = begun + (begun.elapsed() * WRITE_SHARE).max(MIN_WRITE_INTERVAL);
-        (self.pending, self.written) = (false, services.clone());
-        Ok(())
+            .map_err(|e| format!("cannot write {}: {e}", self.dir.display()))
     }
 
     fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
@@ -239,7 +245,7 @@ impl Dns {
         Zone {
             cell: self.tasks.cell_name.clone(),
             suffix: SUFFIX.to_string(),
-            clients: self.clients.clone(),
+            clients: BTreeMap::new(),
             jobs: jobs.collect(),
         }
     }

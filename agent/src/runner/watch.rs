@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{Containers, prepare};
-use crate::node_handle::NodeHandle;
+use crate::{machine::is_disk_full, node_handle::NodeHandle};
 
 /// Bytes of a supervisor message that are shown at most.
 const MAX_MESSAGE_BYTES: usize = 512;
@@ -134,6 +134,14 @@ impl Watched {
     /// the event.
     async fn failed(&self, failure: prepare::Failure) {
         let (containers, run) = (self.containers.clone(), self.run);
+        // A full disk causes all kinds of errors: overlayfs, for one, mounts read-only. They must not count against the version.
+        let failure = match failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
+            true => prepare::Failure {
+                why: format!("the node's disk is full: {}", failure.why),
+                fault: Fault::External,
+            },
+            false => failure,
+        };
         if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, false)).await {
             tracing::warn!("after a start that failed: {error}");
         }

@@ -1,7 +1,8 @@
-//! The input for nft(8) and tc(8) that creates network faults. The rules apply to the ports of the lab's bridge, so
-//! they drop packets between hosts whatever the protocol.
+//! Faults of disks and of the network. The rules for nft(8) and tc(8) apply to the ports of the lab's bridge, so they drop
+//! packets between hosts whatever the protocol.
 
 use super::{Cut, Error, Lab, Result, State};
+use crate::error::output_of;
 
 impl Lab {
     /// Drops all packets from one set of hosts to another; in both directions unless `one_way`. Several cuts can be in
@@ -61,6 +62,33 @@ impl Lab {
             self.network()?.limit_bandwidth(host, &machine.namespaces, state.rate.get(host).copied())?;
         }
         self.files.save(&state)
+    }
+
+    /// Takes all free space of the disk with a host's data directory.
+    ///
+    /// # Errors
+    /// When there is no such host, or it is powered off.
+    pub fn fill_disk(&self, host: &str) -> Result<()> {
+        // `cat` takes what the file system has kept back from `fallocate`.
+        self.on_disk(
+            host,
+            "fallocate -l $(df -B1 --output=avail . | tail -n 1) filler; ! cat /dev/zero >> filler",
+        )
+    }
+
+    /// Undoes [`Lab::fill_disk`].
+    ///
+    /// # Errors
+    /// When the disk was not filled.
+    pub fn free_disk(&self, host: &str) -> Result<()> {
+        self.on_disk(host, "rm filler")
+    }
+
+    /// Runs a script in the data directory of a host.
+    fn on_disk(&self, host: &str, script: &str) -> Result<()> {
+        let mut shell = self.exec(host, "sh")?;
+        shell.args(["-c", &format!("cd \"$0\" || exit; {script}")]).arg(self.dir(host).join("data"));
+        Ok(output_of(&mut shell).map(drop)?)
     }
 
     fn change_faults<'a>(

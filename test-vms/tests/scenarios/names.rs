@@ -132,6 +132,25 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
     cell.file(&format!("{name}.toml"), &text)
 }
 
+/// A node that cannot write the file for DNS still leads connections to the tasks that run.
+#[test]
+fn connections_follow_tasks_while_the_disk_is_full() {
+    let cell = Cell::new("names-disk", 3);
+    cell.run("h1", &private_job(&cell, "web", 1, "require = [\"rack=r1\"]"));
+    cell.run("h1", &private_job(&cell, "client", 1, "band = \"production\"\nrequire = [\"rack=r3\"]"));
+    let client = cell.wait_running("h1", "client", 1, &["h3".to_owned()])[&0].clone();
+    cell.wait("the name works", || expect_200(get(&cell, &client, "web")));
+    cell.fill_disk("h3").unwrap();
+    cell.run("h1", &private_job(&cell, "web", 1, "require = [\"rack=r2\"]"));
+    // The old node would lead the connections on.
+    cell.wait("h3 has heard of the new task", || {
+        let list = cell.json("h3", &["endpoints", "web"]).map_err(|why| why.to_string())?;
+        if list["items"][0]["node"] == "h2" { Ok(()) } else { Err(list.to_string()) }
+    });
+    cell.crash("h1").unwrap();
+    cell.wait("the name leads to the new task", || expect_200(get(&cell, &client, "web")));
+}
+
 /// Submits a new version of a job, which replaces all tasks.
 fn release(cell: &Cell, file: &str) {
     cell.covey("h1", &["run", file, "--set", "task.env.RELEASE=2", "--wait", "--timeout", "90s"]).unwrap();

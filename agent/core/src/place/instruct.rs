@@ -150,7 +150,7 @@ impl Active {
         Some(match (node.status, ended()) {
             (NodeStatus::Gone, _) => format!("from {name}, which is gone"),
             _ if node.draining => format!("from {name}, which is being drained"),
-            (_, Some(why)) => format!("from {name}: {why}"),
+            (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches("stopping: ")),
             (_, None) => format!("from {name}"),
         })
     }

@@ -6,14 +6,11 @@ use std::time::Duration;
 use test_vms::lab::Result;
 
 use super::SURVIVOR;
-use crate::cell::{Cell, timed};
+use crate::cell::Cell;
 use crate::random::Random;
 
 /// From less than the time to detect a failure, to long enough for several updates.
 const MAX_SECONDS: u64 = 30;
-/// Takes all free blocks, then whatever the file system had kept back from `fallocate`.
-const FILL: &str = r#"fallocate -l "$(df -B1 --output=avail "$0" | tail -n 1 | tr -d ' ')" "$0/filler"
-    ! cat /dev/zero >> "$0/filler""#;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -52,7 +49,7 @@ impl Fault {
     pub(super) fn begin(&self, cell: &Cell) -> Result<()> {
         match self.kind {
             Kind::Cut => cell.cut(&[&self.host], &cell.others(&self.host), false),
-            Kind::FullDisk => self.on_disk(cell, FILL),
+            Kind::FullDisk => cell.fill_disk(&self.host),
             Kind::AgentKilled => cell.kill_agent(&self.host),
             Kind::PowerLoss => cell.crash(&self.host),
         }
@@ -61,16 +58,10 @@ impl Fault {
     pub(super) fn end(&self, cell: &Cell) -> Result<()> {
         match self.kind {
             Kind::Cut => cell.heal(),
-            Kind::FullDisk => self.on_disk(cell, r#"rm "$0/filler""#),
+            Kind::FullDisk => cell.free_disk(&self.host),
             Kind::AgentKilled => cell.start_agent(&self.host),
             Kind::PowerLoss => cell.boot(&self.host, None),
         }
-    }
-
-    /// Runs a script on the host, with its data directory as `$0`.
-    fn on_disk(&self, cell: &Cell, script: &str) -> Result<()> {
-        timed(cell.exec(&self.host, "sh")?.args(["-c", script]).arg(cell.dir(&self.host).join("data")))?;
-        Ok(())
     }
 }
 
