@@ -36,7 +36,17 @@ impl RunningHost {
         let log = log.map_err(crate::Error::file("open", &path))?;
         let also = log.try_clone().map_err(crate::Error::file("open", &path))?;
         agent.stdin(Stdio::null()).stdout(log).stderr(also);
-        spawn_detached(&mut agent).map_err(Error::context(format!("start the agent on host `{}`", self.name)))
+        spawn_detached(&mut agent)
+            .map_err(Error::context(format!("start the agent on host `{}`", self.name)))?;
+        // For a moment in execve(2) a process has no command line, and the agent would seem to have ended.
+        let what = format!("the agent on `{}` is executed", self.name);
+        wait::until(what, wait::KERNEL_TIMEOUT, wait::KERNEL_POLL_INTERVAL, || {
+            let executing = self.command_lines()?.into_iter().find(|(_, line)| line.is_empty());
+            Ok(match executing.filter(|_| self.agent_pid().is_none()) {
+                Some((pid, _)) => Err(format!("process {pid} has no command line")),
+                None => Ok(()),
+            })
+        })
     }
 
     /// Waits until the agent accepts connections.
