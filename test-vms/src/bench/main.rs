@@ -93,7 +93,7 @@ const BENCHES: &[Bench] = &[
     (
         "reclaimed",
         "share of work in reclaimed resources (overcommit), five hosts, N minutes",
-        4,
+        20,
         cell::reclaimed::run,
     ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
