@@ -176,6 +176,9 @@ impl Discovery {
         if let Some(why) = self.dns.follow(&services, &self.cell, range).await {
             self.journal.warn(format!("DNS on this node does not learn of new jobs and tasks: {why}"));
         }
+        if first {
+            self.routes.inherit(self.containers.networks.redirects(), clock::now().mono_ms);
+        }
         let nodes = self.nodes(&services);
         let changes = self.routes.update(services, nodes, clock::now().mono_ms);
         if first || !changes.is_empty() {
@@ -262,10 +265,10 @@ fn apply(
     changes: &RouteChanges,
     first: bool,
 ) -> Result<(), network::Error> {
+    let (ended, changed): (Vec<_>, Vec<_>) =
+        changes.redirects.clone().into_iter().partition(|(_, to)| to.is_none());
     // Before a new task listens on the port, it must not lead elsewhere any more.
-    for (port, _) in changes.redirects.iter().filter(|(_, to)| to.is_none()) {
-        networks.redirect(*port, None)?;
-    }
+    networks.redirect(&ended)?;
     let mut services: Vec<Service> = changes.services.iter().map(|routes| service(range, routes)).collect();
     if first {
         let present: BTreeSet<Ipv4Addr> = services.iter().map(|service| service.address).collect();
@@ -273,10 +276,7 @@ fn apply(
         services.extend(gone.map(|address| Service { address, ports: Vec::new() }));
     }
     networks.set_services(&services)?;
-    for (port, to) in changes.redirects.iter().filter(|(_, to)| to.is_some()) {
-        networks.redirect(*port, *to)?;
-    }
-    Ok(())
+    networks.redirect(&changed)
 }
 
 /// Ends connections to tasks that have left, and from and to lost nodes.

@@ -79,7 +79,7 @@ fn an_endpoint_stops_without_a_lost_connection() {
             assert_eq!(ready.as_deref(), Ok("served"));
             // Only the endpoint's own node hears of it.
             node.set(&[service(DB, &[endpoints[1 - stopping]])]);
-            node.agent(|networks| networks.redirect(20001, Some(endpoints[1 - stopping]))).unwrap();
+            node.agent(|networks| networks.redirect(&[(20001, Some(endpoints[1 - stopping]))])).unwrap();
             let (stop, stopped) = mpsc::channel();
             let server = &mut servers[stopping];
             server.0.send(()).unwrap();
@@ -88,7 +88,7 @@ fn an_endpoint_stops_without_a_lost_connection() {
             assert!(old.join().unwrap() > 0, "round {round}: nobody was served");
             // A new task gets the same port.
             server.1 = serve_until(&new, 20001, stopped);
-            node.agent(|networks| networks.redirect(20001, None)).unwrap();
+            node.agent(|networks| networks.redirect(&[(20001, None)])).unwrap();
             node.set(&all);
         }
         done.store(true, Ordering::Relaxed);
@@ -110,7 +110,7 @@ fn redirects_follow_each_other_and_end_with_the_ports_next_owner() {
     node.enable();
     serve(&node.path, 20003, '3');
     let redirect =
-        |port, to: Option<SocketAddrV4>| node.agent(|networks| networks.redirect(port, to)).unwrap();
+        |port, to: Option<SocketAddrV4>| node.agent(|networks| networks.redirect(&[(port, to)])).unwrap();
     let says = |port| {
         node.agent(|_| ask_within(Duration::from_secs(5), (node.address, port)).map(|a| a[..1].to_string()))
     };
@@ -149,7 +149,7 @@ fn a_late_connection_may_be_led_back_to_its_own_node() {
         node.enable();
         node.set(&[service(DB, &[SocketAddrV4::new(two.address, 20001)])]);
     }
-    two.agent(|networks| networks.redirect(20001, Some(SocketAddrV4::new(one.address, 20001)))).unwrap();
+    two.agent(|networks| networks.redirect(&[(20001, Some(SocketAddrV4::new(one.address, 20001)))])).unwrap();
     serve(&one.path, 20001, 'A');
     let client = one.container("client", 20009);
     // With this source port the packets have the same addresses and ports, in one direction as in the other.

@@ -193,32 +193,44 @@ impl Networks {
         self.write(state, change)
     }
 
-    /// Lead new connections to this port of the node to another endpoint of the job: whoever has not yet heard that the
+    /// Lead new connections to these ports of the node to another endpoint of the job: whoever has not yet heard that the
     /// endpoint here stops is served nevertheless, also from outside the cell. Prefer one on this node. What led here from
     /// other ports follows.
     ///
-    /// It stays until the port is allotted again. `None`, to be called before that, ends it.
-    pub fn redirect(&self, port: u16, to: Option<SocketAddrV4>) -> Result<(), Error> {
+    /// `None` ends a redirect, which must happen before its port is allotted again. All change in one step.
+    pub fn redirect(&self, changes: &[(u16, Option<SocketAddrV4>)]) -> Result<(), Error> {
+        if changes.is_empty() {
+            return Ok(());
+        }
         let mut state = self.lock();
         let state = &mut *state;
         let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
-            return Err(Error::step(format!("redirect port {port}"))(not_enabled()));
+            return Err(Error::step("redirect the ports of tasks that have left")(not_enabled()));
         };
-        let here = SocketAddrV4::new(services.node, port);
-        let inside = inside(state.attached.values(), table, services.node, to.iter().chain([&here]))?;
+        let here = |port| SocketAddrV4::new(services.node, port);
+        let named: Vec<_> =
+            changes.iter().flat_map(|(port, to)| [Some(here(*port)), *to]).flatten().collect();
+        let inside = inside(state.attached.values(), table, services.node, named.iter())?;
         let resolve = |endpoint| inside.get(&endpoint).copied().unwrap_or(endpoint);
-        let to = to.filter(|to| *to != here).map(resolve);
-        // The kernel translates a connection only once, so not from the first port to this one and then on.
-        let before = std::mem::take(&mut state.redirects);
-        state.siblings = before.values().copied().collect();
-        let others = before.into_iter().filter(|(from, _)| *from != port);
-        let others = others.filter_map(|(from, old)| match [here, resolve(here)].contains(&old) {
-            true => Some((from, to?)),
-            false => Some((from, old)),
-        });
-        state.redirects = others.chain(to.map(|to| (port, to))).collect();
+        state.siblings = state.redirects.values().copied().collect();
+        for &(port, to) in changes {
+            let (left, to) = ([here(port), resolve(here(port))], to.filter(|to| *to != here(port)));
+            // The kernel translates a connection only once, so not from the first port to this one and then on.
+            let following = state.redirects.iter().filter(|(_, old)| left.contains(old));
+            for from in following.map(|(from, _)| *from).chain([port]).collect::<Vec<_>>() {
+                match to {
+                    Some(to) => state.redirects.insert(from, resolve(to)),
+                    None => state.redirects.remove(&from),
+                };
+            }
+        }
         state.siblings.extend(state.redirects.values());
         self.write(state, Change::default())
+    }
+
+    /// The ports that are redirected, and where to. After a start: what an earlier agent has set.
+    pub fn redirects(&self) -> BTreeMap<u16, SocketAddrV4> {
+        self.lock().redirects.clone()
     }
 
     /// The addresses that have endpoints or wait for one. After a start: what an earlier agent has set.

@@ -1,6 +1,7 @@
 //! Where one node leads connections to service addresses. Computes what to change in the node's packet rules.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddrV4},
     sync::Arc,
@@ -13,6 +14,10 @@ use super::LocalServices;
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
 const MAX_WAIT_MS: u64 = 5_000;
+/// Redirects that are kept; the oldest ones end. All of a job change with each of its stops, so their number must not grow.
+const MAX_REDIRECTS: usize = 256;
+/// A redirect lasts at least this long, unless its port has a new task: far longer than other nodes need to hear of a stop.
+const MIN_REDIRECT_MS: u64 = 60_000;
 
 /// The routes of one service address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +76,7 @@ pub struct Routes {
     /// The last addresses of nodes that the present update has removed from `nodes`.
     gone: BTreeMap<NodeId, Ipv4Addr>,
     known: BTreeMap<JobKey, Known>,
-    /// Ports of this node whose tasks have left: their job, the name of the port, and where late connections go.
+    /// Ports of this node whose tasks have left.
     moved: BTreeMap<u16, Moved>,
 }
 
@@ -85,9 +90,11 @@ struct Known {
 
 #[derive(Debug)]
 struct Moved {
-    job: JobKey,
-    port: String,
+    /// The job and the name of the port. None: only an earlier agent knew them.
+    service: Option<(JobKey, String)>,
+    /// Where late connections go.
     to: Option<SocketAddrV4>,
+    since_ms: u64,
 }
 
 impl Routes {
@@ -150,8 +157,16 @@ impl Routes {
         let lost = self.local.losses.iter().filter(|(id, times)| before.losses.get(id) != Some(times));
         let lost = lost.filter_map(|(id, _)| self.nodes.get(id)).filter(|node| !node.alive);
         changes.lost_clients.extend(lost.map(|node| node.addr));
-        self.redirect(&before, &mut changes);
+        self.redirect(&before, now_ms, &mut changes);
         changes
+    }
+
+    /// Takes over the redirects of an earlier agent, to end them. Otherwise they would lead the clients of a port's next task to
+    /// another job.
+    pub fn inherit(&mut self, redirects: BTreeMap<u16, SocketAddrV4>, now_ms: u64) {
+        for (number, to) in redirects {
+            self.moved.entry(number).or_insert(Moved { service: None, to: Some(to), since_ms: now_ms });
+        }
     }
 
     /// Let the next update return all routes, also those that have not changed: the packet rules may lack some.
@@ -234,20 +249,27 @@ impl Routes {
     }
 
     /// Leads late connections to tasks that have left this node to another task of their job.
-    fn redirect(&mut self, before: &LocalServices, changes: &mut RouteChanges) {
+    fn redirect(&mut self, before: &LocalServices, now_ms: u64, changes: &mut RouteChanges) {
         for ((job, index), endpoint) in &before.own {
             let stays =
                 self.local.own.get(&(job.clone(), *index)).is_some_and(|now| now.ports == endpoint.ports);
             if !stays {
                 for (port, number) in &endpoint.ports {
-                    self.moved.insert(*number, Moved { job: job.clone(), port: port.clone(), to: None });
+                    let service = Some((job.clone(), port.clone()));
+                    self.moved.insert(*number, Moved { service, to: None, since_ms: now_ms });
                 }
             }
         }
         let in_use: BTreeSet<u16> =
             self.local.own.values().flat_map(|endpoint| endpoint.ports.values().copied()).collect();
         let taken = |number: &u16| self.local.assigned.contains(number) || in_use.contains(number);
-        let over: Vec<u16> = self.moved.keys().copied().filter(taken).collect();
+        let mut by_age: Vec<_> = self.moved.iter().collect();
+        by_age.sort_by_key(|(_, moved)| Reverse(moved.since_ms));
+        let over = by_age.into_iter().enumerate().filter(|(newer, (number, moved))| {
+            let unwanted = *newer >= MAX_REDIRECTS || moved.service.is_none();
+            taken(number) || unwanted && moved.since_ms + MIN_REDIRECT_MS <= now_ms
+        });
+        let over: Vec<u16> = over.map(|(_, (number, _))| *number).collect();
         for number in over {
             if self.moved.remove(&number).is_some_and(|moved| moved.to.is_some()) {
                 changes.redirects.insert(number, None);
@@ -255,11 +277,15 @@ impl Routes {
         }
         let list = self.local.list.clone();
         let mut moved = std::mem::take(&mut self.moved);
+        let mut of_jobs = BTreeMap::new();
         for (number, moved) in &mut moved {
-            let endpoints = list.get(&moved.job).map(|service| self.endpoints(service)).unwrap_or_default();
-            let to = endpoints.iter().find_map(|(node, endpoint)| {
-                Some(SocketAddrV4::new(*node, *endpoint.ports.get(&moved.port)?))
-            });
+            let Some((job, port)) = &moved.service else { continue };
+            let endpoints = of_jobs
+                .entry(job)
+                .or_insert_with(|| list.get(job).map(|service| self.endpoints(service)).unwrap_or_default());
+            let to = endpoints
+                .iter()
+                .find_map(|(node, endpoint)| Some(SocketAddrV4::new(*node, *endpoint.ports.get(port)?)));
             if to != moved.to {
                 moved.to = to;
                 changes.redirects.insert(*number, to);

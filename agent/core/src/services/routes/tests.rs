@@ -89,6 +89,28 @@ fn late_connections_follow_to_another_task_until_the_port_has_a_new_one() {
 }
 
 #[test]
+fn redirects_of_an_earlier_agent_end_with_the_next_task_of_their_port_or_after_a_minute() {
+    let mut routes = Routes::new(NodeId(1));
+    routes.inherit(BTreeMap::from([(20001, at(2, 20002)), (20005, at(2, 20002))]), 0);
+    let mut ended = |assigned, now| routes.update(local(&[], None, assigned), nodes(&[]), now).redirects;
+    assert_eq!(ended(&[], 0), BTreeMap::new());
+    assert_eq!(ended(&[20001], 1), BTreeMap::from([(20001, None)]));
+    assert_eq!(ended(&[], MIN_REDIRECT_MS), BTreeMap::from([(20005, None)]));
+}
+
+#[test]
+fn a_stop_changes_a_bounded_number_of_redirects() {
+    let mut routes = Routes::new(NodeId(1));
+    let mut last = BTreeMap::new();
+    for port in 1..=1_000 {
+        let replaced = local(&[(0, port)], Some(service(&[], false)), &[]);
+        last = routes.update(replaced, nodes(&[]), u64::from(port) * 1_000).redirects;
+    }
+    assert_eq!(last.pop_first(), Some((999 - MAX_REDIRECTS as u16, None)));
+    assert_eq!(last.into_values().collect::<Vec<_>>(), [Some(at(1, 1_000)); MAX_REDIRECTS]);
+}
+
+#[test]
 fn connections_wait_for_a_task_that_starts_but_not_for_ever() {
     let mut routes = Routes::new(NodeId(1));
     let ready = Some(service(&[(1, 20001)], false));
