@@ -11,6 +11,8 @@ use crate::random::Random;
 
 /// From less than the time to detect a failure, to long enough for several updates.
 const MAX_SECONDS: u64 = 30;
+/// A host of the lab boots at once; a fast machine needs this long.
+const BOOT_SECONDS: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -33,12 +35,9 @@ impl Fault {
     pub(super) fn random(random: &mut Random, hosts: &[String], placer: &str) -> Fault {
         let host = if random.below(5) == 0 { placer } else { random.pick(hosts).as_str() };
         let kinds = [Kind::Cut, Kind::FullDisk, Kind::AgentKilled, Kind::PowerLoss];
-        Fault {
-            kind: *random.pick(if host == SURVIVOR { &kinds[..2] } else { &kinds }),
-            host: host.to_owned(),
-            is_placer: host == placer,
-            lasts: Duration::from_secs(1 + random.below(MAX_SECONDS)),
-        }
+        let kind = *random.pick(if host == SURVIVOR { &kinds[..2] } else { &kinds });
+        let seconds = 1 + random.below(MAX_SECONDS) + if kind == Kind::PowerLoss { BOOT_SECONDS } else { 0 };
+        Fault { kind, host: host.to_owned(), is_placer: host == placer, lasts: Duration::from_secs(seconds) }
     }
 
     /// Whether a host cannot reach the others during this fault.
