@@ -21,6 +21,9 @@ use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, key_
 
 /// Maximum number of concurrent requests on a principal's connection.
 const MAX_REQUESTS: u32 = 64;
+/// Unread bytes of a member's connection: more than all its streams can hold. Clients decide how fast forwarded streams are read,
+/// and those that they do not read must not stop Raft and the session.
+const MEMBER_WINDOW_BYTES: u32 = 1 << 30;
 /// For a handshake, and for the first byte of a new stream.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -129,6 +132,7 @@ fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
 
 /// Serves a member's connection, in either direction, until it ends or the member is removed.
 pub(super) async fn member(transport: Transport, node: NodeId, connection: Connection) {
+    connection.set_receive_window(VarInt::from_u32(MEMBER_WINDOW_BYTES));
     serve(&transport, node, &connection).await;
     transport.shared.clock_conflicts.note(node, connection.close_reason().as_ref());
     if let Some(proof) = connection.close_reason().as_ref().and_then(removed::proof) {

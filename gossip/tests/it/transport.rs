@@ -306,3 +306,15 @@ async fn a_member_that_refuses_certificates_by_its_clock_is_known() {
     assert!(behind.transport.open(right.peer(), StreamKind::Request).await.is_err());
     assert!(behind.transport.has_clock_conflict(right.id));
 }
+
+#[tokio::test]
+async fn streams_that_nobody_reads_do_not_stop_the_others() {
+    let cell = Cell::new("covey");
+    let (a, mut b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    let (text, mut unread) = ("x".repeat(1_000_000), Vec::new());
+    for _ in 0..10 {
+        let mut stream = a.transport.open(b.peer(), StreamKind::Request).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), stream.write(&text)).await.unwrap().unwrap();
+        unread.push((stream, b.stream().await));
+    }
+}
