@@ -25,6 +25,7 @@ mod measure;
 mod memory;
 pub mod node_handle;
 mod orphans;
+mod own_thread;
 pub mod peers;
 pub mod placer_handle;
 pub mod probe;

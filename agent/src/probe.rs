@@ -1,5 +1,5 @@
 //! Health checks of tasks. They run on the task's node, so they continue when the node is disconnected from
-//! the cell. Each uses a timer, not a thread.
+//! the cell. Each uses a timer; only a command has threads, while it runs.
 
 use std::{
     collections::BTreeMap,
@@ -20,6 +20,8 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
+
+use crate::own_thread::in_own_thread;
 
 /// The target of a check.
 #[derive(Debug, Clone)]
@@ -42,6 +44,8 @@ const MAX_CONNECT_INTERVAL: Duration = Duration::from_millis(500);
 const UDP_ONLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a status line, and of the stored output of a command, in bytes.
 const MAX_ANSWER_BYTES: usize = 4096;
+/// Size limit of a command after its variables were expanded. It stays in memory.
+const MAX_COMMAND_BYTES: usize = 256 << 10;
 /// Length limit of an output line in a result, in characters.
 const MAX_SHOWN_CHARS: usize = 100;
 
@@ -110,7 +114,14 @@ impl Command {
             let env = spec.process().as_ref().and_then(|p| p.env().clone()).unwrap_or_default();
             let env = env.iter().filter_map(|pair| pair.split_once('='));
             let env: BTreeMap<String, String> = env.map(|(n, v)| (n.to_string(), v.to_string())).collect();
-            words.iter().map(|word| expand(word, &env).map_err(|e| e.to_string())).collect::<Result<_, _>>()
+            let mut left = MAX_COMMAND_BYTES;
+            let expanded = |word: &String| -> Result<String, String> {
+                let word = expand(word, &env).map_err(|e| e.to_string())?;
+                let too_long = || format!("its command has more than {} KiB", MAX_COMMAND_BYTES >> 10);
+                left = left.checked_sub(word.len()).ok_or_else(too_long)?;
+                Ok(word)
+            };
+            words.iter().map(expanded).collect::<Result<_, _>>()
         });
         let args: Vec<String> = args.await.map_err(|e| e.to_string())??;
         Ok(Command { exe, bundle, exec: Arc::new(Exec { args, ..Exec::default() }), shown })
@@ -120,8 +131,7 @@ impl Command {
     async fn once(&self, timeout_ms: u64) -> (bool, String) {
         let (exe, bundle, exec) = (self.exe.clone(), self.bundle.clone(), self.exec.clone());
         let most = Duration::from_millis(timeout_ms);
-        let ran =
-            spawn_blocking(move || exec::run(&exe, &bundle, &exec, most, MAX_ANSWER_BYTES as u64)).await;
+        let ran = in_own_thread(move || exec::run(&exe, &bundle, &exec, most, MAX_ANSWER_BYTES as u64)).await;
         let shown = &self.shown;
         let output = match ran {
             Ok(Ok(output)) => output,

@@ -9,12 +9,7 @@ use oci::{
 };
 use placement::ledger::Refusal;
 use serde_json::json;
-use tokio::{
-    io::AsyncReadExt as _,
-    net::unix::pipe,
-    task::{JoinSet, spawn_blocking},
-    time::timeout,
-};
+use tokio::{io::AsyncReadExt as _, net::unix::pipe, task::JoinSet, time::timeout};
 use wire::documents::attach::{Copied, CopyStarted};
 
 use super::{
@@ -22,7 +17,10 @@ use super::{
     carry::{self, As, drain, feed},
     exec::{broke_off, connect},
 };
-use crate::server::{Out, Services, Stopped, invalid};
+use crate::{
+    own_thread::in_own_thread,
+    server::{Out, Services, Stopped, invalid},
+};
 
 /// Maximum size of the result that the copy process reports, in bytes.
 const MAX_RESULT_BYTES: u64 = 64 << 10;
@@ -45,7 +43,7 @@ pub(super) async fn out(
         format!("{by} copies {path} out of {}", if here.over { "what it has left" } else { "it" }),
     );
     let (exe, bundle, over) = (here.exe.clone(), here.bundle.clone(), here.over);
-    let running = spawn_blocking(move || match over {
+    let running = in_own_thread(move || match over {
         true => copy::copy_out_exited(&exe, &bundle, &from),
         false => copy::copy_out(&exe, &bundle, &from),
     })
@@ -67,7 +65,7 @@ pub(super) async fn inside(
     here.note(services, "cp", format!("{by} copies files to {path} in it"));
     let to = if all { Destination::Directory(to) } else { Destination::Place(to) };
     let (exe, bundle) = (here.exe.clone(), here.bundle.clone());
-    let running = spawn_blocking(move || copy::copy_in(&exe, &bundle, to)).await;
+    let running = in_own_thread(move || copy::copy_in(&exe, &bundle, to)).await;
     carry(here, running.map_err(|_| broke_off())?, As::Chunks, read, out).await
 }
 
@@ -124,7 +122,7 @@ async fn work(
         let reading = async {
             let _ = (&mut stderr).take(MAX_RESULT_BYTES).read_to_end(&mut report).await;
         };
-        let (status, ()) = tokio::join!(spawn_blocking(move || end.wait()), reading);
+        let (status, ()) = tokio::join!(in_own_thread(move || end.wait()), reading);
         let _ = timeout(OUTPUT_TIMEOUT, async { while draining.join_next().await.is_some() {} }).await;
         let last = match (serde_json::from_slice::<CopyResult>(&report), status) {
             (Ok(CopyResult::Done(CopyStats { files, bytes, skipped })), _) => {

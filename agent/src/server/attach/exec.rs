@@ -6,18 +6,17 @@ use gossip::parts::{Part, TerminalSize};
 use oci::exec::{self, CommandIo, Exec, RunningCommand, WindowSize};
 use placement::ledger::Refusal;
 use serde_json::json;
-use tokio::{
-    net::unix::pipe,
-    task::{JoinSet, spawn_blocking},
-    time::timeout,
-};
+use tokio::{net::unix::pipe, task::JoinSet, time::timeout};
 use wire::documents::attach::{ExecEnded, ExecStarted};
 
 use super::{
     Here, Incoming,
     carry::{self, As, Terminal, drain, feed},
 };
-use crate::server::{Out, Services, Stopped};
+use crate::{
+    own_thread::in_own_thread,
+    server::{Out, Services, Stopped},
+};
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
 /// by then.
@@ -53,7 +52,7 @@ pub(super) async fn exec(
         terminal: wish.terminal.map(size),
     };
     let (exe, bundle) = (here.exe.clone(), here.bundle.clone());
-    let running = spawn_blocking(move || exec::spawn(&exe, &bundle, &exec)).await;
+    let running = in_own_thread(move || exec::spawn(&exe, &bundle, &exec)).await;
     let running =
         running.map_err(|_| broke_off())?.map_err(|error| here.refusal("execute a command", error))?;
     let (node, generation) = (here.node.clone(), here.run.generation);
@@ -102,7 +101,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         }
     };
     let ending = async {
-        let status = spawn_blocking(move || end.wait()).await;
+        let status = in_own_thread(move || end.wait()).await;
         let _ = timeout(OUTPUT_TIMEOUT, async { while draining.join_next().await.is_some() {} }).await;
         let last = match status {
             Ok(Ok(status)) => Part::End(json!(ExecEnded { code: status.code, signal: status.signal })),
