@@ -1,7 +1,7 @@
 //! Health checks. After enough failures in a row a run is restarted (startup, live) or marked as not ready (ready).
 
 use placement::{
-    job::Check,
+    job::{Check, Probe},
     task::{Cause, State},
 };
 
@@ -182,17 +182,23 @@ impl NodeCore {
             return;
         }
         said.good = Some(false);
-        let text = format!("{} {check} checks failed in a row: {text}", said.failed);
+        let failed = format!("{} {check} checks failed in a row", said.failed);
+        let text = format!("{failed}: {text}");
+        // Every user sees reasons. A command and its output may contain passwords.
+        let reason = match health.probe {
+            Probe::Command { .. } => format!("{failed}: `covey events` has the output"),
+            Probe::Http { .. } | Probe::Tcp { .. } => text.clone(),
+        };
         self.dirty.insert(copy.key);
         if check == Check::Ready {
-            self.set_reason(copy, &format!("not ready: {text}"));
+            self.set_reason(copy, &format!("not ready: {reason}"));
             self.store_check_results(copy);
             return self.record_event(copy, "not_ready", text);
         }
-        self.set_reason(copy, &text);
+        self.set_reason(copy, &reason);
         self.store_check_results(copy);
-        self.record_event(copy, "unhealthy", text.clone());
-        self.end_and_restart(copy, Cause::Unhealthy, &text);
+        self.record_event(copy, "unhealthy", text);
+        self.end_and_restart(copy, Cause::Unhealthy, &reason);
     }
 
     /// A check passed that was undecided or had failed.

@@ -2,6 +2,7 @@
 
 use placement::{
     job::quantity::format_duration,
+    ledger::truncate,
     task::{Cause, Exit, State},
 };
 
@@ -13,6 +14,9 @@ use crate::{
     event::{Action, ContainerExit, CopyId, Fault, RunEvent, RunId},
     history::RunExit,
 };
+
+/// Errors quote texts of the job, and the reasons of all tasks must fit in one report.
+const MAX_REASON_BYTES: usize = 1_000;
 
 impl NodeCore {
     pub(crate) fn on_run(&mut self, id: RunId, what: RunEvent) {
@@ -53,7 +57,7 @@ impl NodeCore {
                 self.on_started(copy, pid);
             }
             (RunEvent::StartFailed { reason: why, fault }, Stage::Starting) => {
-                self.on_start_failed(copy, why, fault);
+                self.on_start_failed(copy, truncate(why, MAX_REASON_BYTES), fault);
             }
             (RunEvent::PortBusy { port }, Stage::Starting) => self.on_port_busy(copy, port),
             (RunEvent::Exited(ended), Stage::Starting | Stage::Running { .. }) => self.on_exited(copy, ended),
@@ -176,7 +180,9 @@ impl NodeCore {
             self.out.push(Action::StopProbes { run });
         }
         let how = match (ended.reason, over) {
-            (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => why,
+            (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => {
+                truncate(why, MAX_REASON_BYTES)
+            }
             (_, Some(why)) if matches!(cause, Cause::Disk | Cause::Reclaimed) => {
                 format!("{exit}: {why}")
             }
