@@ -47,7 +47,9 @@ impl PlacerHandle {
     ) -> Option<T> {
         let (tell, told) = oneshot::channel();
         let look = move |core: &PlacerCore| {
-            let _ = tell.send(look(core));
+            if !tell.is_closed() {
+                let _ = tell.send(look(core));
+            }
         };
         self.inbox.send(PlacerMsg::Read(Box::new(look))).ok()?;
         told.await.ok()

@@ -155,6 +155,11 @@ pub(super) async fn images(
     Ok(Some(images))
 }
 
+/// The digests that one job of a request needs. With all of them for each job, the size would be quadratic.
+pub(super) fn digests_of(job: &Job, all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    job.images().into_iter().filter_map(|name| Some((name.to_string(), all.get(name)?.clone()))).collect()
+}
+
 /// How a `Run` treats an existing job of the same name.
 struct Wish<'a> {
     owner: Option<&'a String>,
@@ -243,8 +248,8 @@ async fn run_all(
             }
             None => Expect::Absent,
         };
+        let (document, images, origin) = (document.clone(), digests_of(&job, &images), origin.clone());
         let job = JobKey { owner: owner.clone(), name: job.name };
-        let (document, images, origin) = (document.clone(), images.clone(), origin.clone());
         Ok(Submission { job, document, images, expect, origin })
     };
     let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;

@@ -10,7 +10,7 @@ use std::{
 use agent_core::place::{TaskRow, preview_job};
 use placement::{
     forecast::{Forecast, HasTime},
-    ids::{JobKey, NodeId},
+    ids::{JobKey, NodeId, Principal},
     job::{Job, document::set_count},
     ledger::{Command, Expect, Refusal, RequestStamp, Submission},
     whatif::{self, Prediction, Scenario, out_of_time},
@@ -32,9 +32,10 @@ use wire::{
 };
 
 use super::{
-    change::{MAX_JOB_TASKS, check_count, key, owner_of},
+    change::{MAX_JOB_TASKS, check_count, digests_of, key, owner_of},
     member,
     read::{Seen, list, no_such_job, no_such_task, one},
+    request_limits::PerPrincipal,
 };
 use crate::api;
 
@@ -46,19 +47,27 @@ pub(super) const COMPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LISTED_TASKS: usize = 5_000;
 const MAX_TEXT_BYTES: usize = 400;
 
-/// Limits the computations of a node.
-pub(crate) struct Turns(Arc<Semaphore>);
+/// Limits the computations of a node. A user has one at a time, so others do not wait behind all his questions.
+pub(crate) struct Turns {
+    all: Arc<Semaphore>,
+    each: PerPrincipal<1>,
+}
+
+pub(super) type Turn = [OwnedSemaphorePermit; 2];
 
 impl Default for Turns {
     fn default() -> Turns {
-        Turns(Arc::new(Semaphore::new(MAX_COMPUTATIONS)))
+        Turns { all: Arc::new(Semaphore::new(MAX_COMPUTATIONS)), each: PerPrincipal::default() }
     }
 }
 
 impl Turns {
-    pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        let turn = timeout(COMPUTE_TIMEOUT, self.0.clone().acquire_owned()).await;
-        turn.ok().and_then(Result::ok).ok_or_else(out_of_time)
+    pub(super) async fn take(&self, principal: &Principal) -> Result<Turn, Refusal> {
+        let turn = async {
+            let own = self.each.of(principal).acquire_owned().await.ok()?;
+            Some([own, self.all.clone().acquire_owned().await.ok()?])
+        };
+        timeout(COMPUTE_TIMEOUT, turn).await.ok().flatten().ok_or_else(out_of_time)
     }
 }
 
@@ -177,11 +186,11 @@ impl Question {
         document: &Value,
         owner: Option<&String>,
     ) -> Result<Submission, Refusal> {
-        let Job { name, count, .. } = Job::from_document(document)?;
-        check_count(count)?;
-        let job = JobKey { owner: owner_of(&self.stamp, owner)?, name };
+        let new = Job::from_submission(document)?;
+        check_count(new.count)?;
+        let job = JobKey { owner: owner_of(&self.stamp, owner)?, name: new.name.clone() };
         let images = self.images.as_ref().or_else(|| Some(&cell.ledger.jobs.get(&job)?.images));
-        let images = images.cloned().unwrap_or_default();
+        let images = images.map(|all| digests_of(&new, all)).unwrap_or_default();
         Ok(Submission { job, document: document.clone(), images, expect: Expect::Any, origin: None })
     }
 

@@ -13,7 +13,6 @@ use placement::{
 };
 use serde_json::Value;
 use tokio::{
-    sync::OwnedSemaphorePermit,
     task::{JoinSet, spawn_blocking},
     time::{sleep, timeout},
 };
@@ -24,7 +23,7 @@ use wire::{
 
 use super::{
     Services,
-    compute::COMPUTE_TIMEOUT,
+    compute::{COMPUTE_TIMEOUT, Turn},
     forward::{ForwardError, RETRY_INTERVAL, another, pass},
     invalid,
     read::{Read, Rows, Seen},
@@ -73,20 +72,15 @@ async fn patience(services: &Services, forwarded: &ForwardedRequest, read: &Read
 }
 
 /// For a computation: waits for its turn. That comes before the copy of the state, which takes memory.
-async fn turn(services: &Services, read: &Read) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
+async fn turn(services: &Services, read: &Read) -> Result<Option<Turn>, Refusal> {
     match read {
-        Read::Computed(_) => services.computations.take().await.map(Some),
+        Read::Computed(question) => services.computations.take(&question.stamp.principal).await.map(Some),
         _ => Ok(None),
     }
 }
 
 /// Makes the answer; that of a computation in another thread, which keeps the turn also if the client has gone.
-async fn show(
-    read: &Read,
-    rows: Rows,
-    seen: Seen,
-    turn: Option<OwnedSemaphorePermit>,
-) -> Result<Value, Refusal> {
+async fn show(read: &Read, rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Value, Refusal> {
     let Some(turn) = turn else { return read.show(rows, &seen) };
     let read = read.clone();
     let answer = spawn_blocking(move || {
@@ -161,9 +155,10 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
     catch_up(services).await;
     let turn = turn(services, read).await?;
     let question = read.clone();
-    let seen = services.placer.read(move |core| core.activation().map(|_| question.look(core)));
+    // The turn goes with the read: a client that disconnects must not be able to queue further copies.
+    let seen = services.placer.read(move |core| core.activation().map(|_| (question.look(core), turn)));
     let seen = seen.await.ok_or_else(|| invalid("the agent is ending".to_string()))?;
-    let Some(rows) = seen else { return Err(ForwardError::NotPlacer(elsewhere(services))) };
+    let Some((rows, turn)) = seen else { return Err(ForwardError::NotPlacer(elsewhere(services))) };
     Ok(show(read, rows, view_of(services, services.cell.ledger.state(), false), turn).await?)
 }
 

@@ -35,14 +35,16 @@ const MAX_PRINCIPAL_BYTES: usize = 32 << 20;
 /// Maximum memory for the requests of all principals except root on the local socket, so that other clients
 /// cannot lock out the operator.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
+/// Open requests of one user. Each may take one of the 256 streams to another node, which Raft needs too.
+const MAX_OPEN_REQUESTS: usize = 128;
 /// Timeout to wait for free memory, and to receive a request that has started.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits the memory for requests, in bytes.
 pub(crate) struct Intake {
     all: Arc<Semaphore>,
-    /// The free memory of each principal that has active requests.
-    each: Mutex<BTreeMap<Principal, Weak<Semaphore>>>,
+    each: PerPrincipal<MAX_PRINCIPAL_BYTES>,
+    open: PerPrincipal<MAX_OPEN_REQUESTS>,
     patience: Duration,
 }
 
@@ -53,7 +55,8 @@ impl Default for Intake {
     fn default() -> Intake {
         Intake {
             all: Arc::new(Semaphore::new(MAX_TOTAL_BYTES)),
-            each: Mutex::default(),
+            each: PerPrincipal::default(),
+            open: PerPrincipal::default(),
             patience: REQUEST_TIMEOUT,
         }
     }
@@ -83,6 +86,12 @@ impl Intake {
             Ok(json) => json.map_err(Stopped::Frame)?,
             Err(_) => return Err(Stopped::Frame(FrameError::Broken(std::io::ErrorKind::TimedOut.into()))),
         };
+        if principal.0 != ROOT {
+            held.0.push(self.open.of(principal).try_acquire_owned().map_err(|_| {
+                let message = format!("you have {MAX_OPEN_REQUESTS} open requests to this node, the maximum");
+                Refusal::new("over_quota", message, Some("end some, or ask another node: --node HOST:PORT"))
+            })?);
+        }
         let values = once_read(&json);
         if values > MAX_PARSED_BYTES {
             return Err(too_long("bytes in memory", values, MAX_PARSED_BYTES).into());
@@ -99,7 +108,7 @@ impl Intake {
 
     async fn take(&self, principal: &Principal, bytes: usize) -> Result<Held, Refusal> {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let own = (self.of(principal), "your requests", MAX_PRINCIPAL_BYTES);
+        let own = (self.each.of(principal), "your requests", MAX_PRINCIPAL_BYTES);
         let all =
             (principal.0 != ROOT).then(|| (self.all.clone(), "the requests of all users", MAX_TOTAL_BYTES));
         let mut held = Vec::new();
@@ -116,14 +125,20 @@ impl Intake {
         }
         Ok(Held(held))
     }
+}
 
-    fn of(&self, principal: &Principal) -> Arc<Semaphore> {
-        let mut each = self.each.lock().unwrap_or_else(PoisonError::into_inner);
+/// A semaphore for each principal, while he uses it.
+#[derive(Debug, Default)]
+pub(super) struct PerPrincipal<const PERMITS: usize>(Mutex<BTreeMap<Principal, Weak<Semaphore>>>);
+
+impl<const PERMITS: usize> PerPrincipal<PERMITS> {
+    pub(super) fn of(&self, principal: &Principal) -> Arc<Semaphore> {
+        let mut each = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = each.get(principal).and_then(Weak::upgrade) {
             return known;
         }
         each.retain(|_, room| room.strong_count() > 0);
-        let room = Arc::new(Semaphore::new(MAX_PRINCIPAL_BYTES));
+        let room = Arc::new(Semaphore::new(PERMITS));
         each.insert(principal.clone(), Arc::downgrade(&room));
         room
     }

@@ -120,3 +120,21 @@ async fn who_claims_a_length_and_sends_nothing_is_not_waited_for() {
     let read = impatient().read(&mut server, &who("ann")).await;
     assert!(matches!(read, Err(Stopped::Frame(FrameError::Broken(_)))));
 }
+
+#[tokio::test]
+async fn one_user_takes_neither_all_streams_nor_all_computations() {
+    let (intake, mut held) = (impatient(), Vec::new());
+    while let Ok(one) = read(&intake, "eve", Call::Top).await {
+        held.push(one);
+    }
+    assert_eq!(held.len(), MAX_OPEN_REQUESTS);
+    assert!(read(&intake, "ann", Call::Top).await.is_ok());
+
+    let (turns, eve, ann) = (crate::server::compute::Turns::default(), who("eve"), who("ann"));
+    let _first = turns.take(&eve).await.unwrap();
+    tokio::select! {
+        biased;
+        _ = turns.take(&eve) => panic!("eve is served before ann"),
+        turn = turns.take(&ann) => assert!(turn.is_ok()),
+    }
+}
