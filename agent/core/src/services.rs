@@ -71,7 +71,11 @@ impl ServiceList {
 
     /// What a node with these digests lacks, in several messages if it is much.
     pub fn missing(&self, digests: &[u32]) -> Vec<ServiceChanges> {
-        let entries_of = |service: &Service| 1 + service.endpoints.len();
+        let entries_of = |service: &Service| {
+            // Two further ports take at most the bytes of an entry.
+            let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
+            1 + service.ports.len() / 2 + endpoints.sum::<usize>()
+        };
         let (mut messages, mut entries): (Vec<ServiceChanges>, _) = (Vec::new(), 0);
         for (number, _) in
             (0..PARTS).zip(self.digests()).filter(|(n, own)| digests.get(*n as usize) != Some(own))
@@ -89,7 +93,7 @@ impl ServiceList {
             };
             last.complete.push(number);
             for service in services() {
-                if entries > MAX_ENTRIES {
+                if entries > 0 && entries + entries_of(service) > MAX_ENTRIES {
                     messages.push(std::mem::take(&mut last));
                     entries = 0;
                 }
@@ -178,6 +182,11 @@ mod tests {
     fn a_list_of_any_size_is_sent_in_messages_that_are_small_enough() {
         /// Of a frame (`gossip`).
         const MAX_BYTES: usize = 8 << 20;
+        let ports: BTreeMap<_, _> = (0..3_200).map(|n| (format!("p{n:062}"), None)).collect();
+        let wide = (0..40).map(|n| Service { ports: ports.clone(), ..service(format!("job{n}"), 0) });
+        for message in wide.collect::<ServiceList>().missing(&[]) {
+            assert!(serde_json::to_vec(&message).unwrap().len() < MAX_BYTES);
+        }
         for (jobs, endpoints, most) in [(0, 0, 0), (3_000, 3, 1), (30, 10_000, 30), (200, 1_000, 16)] {
             let list: ServiceList = (0..jobs).map(|n| service(format!("job{n}"), endpoints)).collect();
             let mut node: ServiceList =

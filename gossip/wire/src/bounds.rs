@@ -44,6 +44,8 @@ const MAX_RIGHT: usize = MAX_PATH;
 const MAX_RIGHTS: usize = 200;
 /// Number of jobs in one request.
 const MAX_JOBS: usize = 1000;
+/// Number of arguments of a configuration.
+const MAX_ORIGIN_ARGUMENTS: usize = 200;
 /// Number of nodes that one request names.
 const MAX_NODES: usize = 1000;
 /// The key of a node's label, or its value.
@@ -135,7 +137,14 @@ impl Call {
                 items("jobs", jobs.len(), MAX_JOBS)?;
                 jobs.iter().try_for_each(|RunJob { document, read: _, origin }| {
                     job_document(document)?;
-                    each(origin, |origin| over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES))
+                    each(origin, |origin| {
+                        over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
+                        items(
+                            "origin",
+                            origin.arguments.len().max(origin.selectors.len()),
+                            MAX_ORIGIN_ARGUMENTS,
+                        )
+                    })
                 })
             }
             Call::Read(ReadCall::Diff { documents, owner, keep_images: _ }) => {

@@ -6,6 +6,7 @@
 mod arguments;
 mod consistency;
 mod container;
+mod cost;
 mod difference;
 mod health;
 mod hidden;
@@ -23,7 +24,7 @@ use core::ops::RangeInclusive;
 use serde_json::Value;
 
 use self::task::template;
-pub use self::{arguments::MAX_ARGUMENT_BYTES, difference::difference, hidden::hide_env};
+pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 use super::{
     Band, Constraint, DEFAULT_BATCH_RETRIES, Job, Kind, Template,
     field::{DocumentError, Field, Table},
@@ -55,8 +56,10 @@ impl Job {
     /// Parses a document that a user submits. Beyond `from_document` it checks limits that were added later: documents that
     /// the ledger already has must stay readable.
     pub fn from_submission(document: &Value) -> Result<Job, DocumentError> {
-        let job = Job::from_document(document)?;
         let root = Field::root(document);
+        cost::check_document(&root)?;
+        let job = Job::from_document(document)?;
+        cost::check_job(&root, &job)?;
         arguments::check(&root)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
         Ok(job)

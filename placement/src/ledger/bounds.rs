@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     ids::JobKey,
-    job::{document::text_bytes, name, quantity::format_bytes},
+    job::{document::memory_bytes, name, quantity::format_bytes},
 };
 
 /// Most owners whose bounds are not the default.
@@ -50,7 +50,7 @@ impl JobRecord {
     pub(super) fn bytes(&self) -> u64 {
         let origins = self.versions.iter().filter_map(|old| old.origin.as_ref());
         let documents = self.versions.iter().map(|old| &old.document).chain([&self.document]);
-        documents.map(|document| RECORD_BYTES + text_bytes(document) as u64).sum::<u64>()
+        documents.map(|document| RECORD_BYTES + memory_bytes(document) as u64).sum::<u64>()
             + origins.map(|origin| origin.text_bytes() as u64).sum::<u64>()
     }
 

@@ -115,6 +115,25 @@ fn what_linux_does_not_pass_to_a_program_is_refused_at_submission() {
 }
 
 #[test]
+fn small_documents_with_a_large_cost_are_not_accepted() {
+    let overrides: Vec<_> = (0..100).map(|n| json!({"index": [n], "ports": [format!("port{n}")]})).collect();
+    let resources: serde_json::Map<_, _> = (0..20).map(|n| (format!("r{n}"), json!(1))).collect();
+    let gate = json!({"http": "/", "port": "http", "above": 1, "metric": r#"m{a=~"(?i)\pL"}"#});
+    for (keys, wanted) in [
+        (json!({"override": overrides, "task.command": vec!["x"; 1000]}), "for each `override`"),
+        (json!({"override": overrides}), "names of `ports`"),
+        (json!({"task.resources": resources}), "resources for a task"),
+        (json!({"require": vec!["rack=r1"; 1000]}), "bytes in `require`"),
+        (json!({"update": {"gate": gate}}), "`(?i)`"),
+    ] {
+        let document = crate::world::document("web", keys);
+        let message = Job::from_submission(&document).unwrap_err().message;
+        assert!(message.contains(wanted), "{message}");
+        read(&document);
+    }
+}
+
+#[test]
 fn the_whole_document_of_the_manual() {
     let job = read(&json!({
         "name": "web", "kind": "service", "band": "batch", "priority": 150, "count": 3,

@@ -98,7 +98,7 @@ impl Asker<'_> {
         owner: Option<&str>,
         documents: impl Iterator<Item = &'a Value> + Clone,
     ) -> Action {
-        let mut jobs = documents.clone().filter_map(|document| Job::from_document(document).ok());
+        let mut jobs = documents.clone().filter_map(|document| Job::from_submission(document).ok());
         let has_file = jobs.any(|job| job.images().iter().any(|image| image.starts_with("file://")));
         let owner = owner.unwrap_or(self.0);
         let names = documents.filter_map(|document| document["name"].as_str());

@@ -1,0 +1,84 @@
+//! Limits for submissions whose cost is far above their size: parts that are copied for each override or task, or slow to parse.
+
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use serde_json::Value;
+
+use super::{DocumentError, Field, Job, text_bytes};
+
+/// The memory of a value without its text.
+const VALUE_BYTES: usize = 32;
+/// Of the copies of `task` in all overrides.
+const MAX_INHERITED_BYTES: usize = 1 << 20;
+/// Of `require`, and of `prefer`. `covey why` repeats them for each task.
+const MAX_CONSTRAINT_BYTES: usize = 4096;
+/// Of a task, with CPU, memory and disk. Each report and row of a task has them.
+const MAX_RESOURCES: usize = 16;
+/// Of the names of a job's ports together. The endpoints of all its tasks must fit in one message.
+const MAX_PORT_NAME_BYTES: usize = 320;
+
+/// About how much memory a document and its parsed job take. The same on all voters.
+pub fn memory_bytes(document: &Value) -> usize {
+    value_bytes(document) + inherited_bytes(document)
+}
+
+fn inherited_bytes(document: &Value) -> usize {
+    document["override"].as_array().map_or(0, |all| all.len().saturating_mul(value_bytes(&document["task"])))
+}
+
+/// The JSON parser has limited the depth.
+fn value_bytes(value: &Value) -> usize {
+    let content = match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(value_bytes).sum(),
+        Value::Object(map) => map.iter().map(|(key, item)| key.len() + value_bytes(item)).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    };
+    VALUE_BYTES + content
+}
+
+/// Refuses what is expensive to parse.
+pub(super) fn check_document(root: &Field<'_>) -> Result<(), DocumentError> {
+    if inherited_bytes(root.value) > MAX_INHERITED_BYTES {
+        let most = MAX_INHERITED_BYTES >> 20;
+        let message = format_args!("has more than {most} MiB with a copy of `task` for each `override`");
+        return Err(root.error(message, Some("use fewer overrides, or a smaller `task`".into())));
+    }
+    let gate = &root.value["update"]["gate"];
+    if ["metric", "of"].into_iter().filter_map(|key| gate[key].as_str()).any(folds_classes) {
+        let message = "has `(?i)` together with a class of characters in `update.gate`";
+        return Err(root.error(message, Some("leave out `(?i)`, and write both cases: [a-zA-Z]".into())));
+    }
+    Ok(())
+}
+
+/// To ignore case in a class, the parser of regular expressions visits each of its characters: up to a million.
+fn folds_classes(selector: &str) -> bool {
+    let ignores_case = selector
+        .split('?')
+        .skip(1)
+        .filter_map(|rest| rest.split_once([':', ')']))
+        .any(|(flags, _)| flags.contains('i') && flags.chars().all(|flag| "imsuxRU-".contains(flag)));
+    ignores_case && ["[", "\\p", "\\P"].into_iter().any(|class| selector.contains(class))
+}
+
+/// Refuses what is expensive for each task.
+pub(super) fn check_job(root: &Field<'_>, job: &Job) -> Result<(), DocumentError> {
+    let mut tasks: Vec<_> = job.overrides.values().map(|task| &**task).chain([&job.task]).collect();
+    tasks.dedup_by(|one, other| core::ptr::eq(*one, *other));
+    let ports: BTreeSet<&String> = tasks.iter().flat_map(|task| &task.ports).collect();
+    for (what, amount, most) in [
+        ("bytes in `require`", text_bytes(&root.value["require"]), MAX_CONSTRAINT_BYTES),
+        ("bytes in `prefer`", text_bytes(&root.value["prefer"]), MAX_CONSTRAINT_BYTES),
+        (
+            "resources for a task",
+            tasks.iter().map(|task| task.limit.0.len()).max().unwrap_or(0),
+            MAX_RESOURCES,
+        ),
+        ("bytes in the names of `ports`", ports.iter().map(|name| name.len()).sum(), MAX_PORT_NAME_BYTES),
+    ] {
+        if amount > most {
+            return Err(root.error(format_args!("has {amount} {what}, and at most {most} are allowed"), None));
+        }
+    }
+    Ok(())
+}
