@@ -111,12 +111,12 @@ impl Ledger {
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
                 if !force {
-                    several::check_contracts(self, job, document)?;
+                    several::check_contracts(self, [(job, document)])?;
                 }
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, (expect, *again))?;
                 if let (Err(refusal), true) =
-                    (self.check_order(job), matches!(answer, Answer::Done { changed: true, .. }))
+                    (self.check_order([job]), matches!(answer, Answer::Done { changed: true, .. }))
                 {
                     match before {
                         Some(before) => drop(self.jobs.insert(job.clone(), before)),
@@ -128,8 +128,7 @@ impl Ledger {
             }
             Command::SubmitAll { jobs, again, force } => {
                 if !force {
-                    jobs.iter()
-                        .try_for_each(|new| several::check_contracts(self, &new.job, &new.document))?;
+                    several::check_contracts(self, jobs.iter().map(|new| (&new.job, &new.document)))?;
                 }
                 self.submit_all(at, jobs, *again)
             }

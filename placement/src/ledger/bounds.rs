@@ -15,6 +15,8 @@ use crate::{
 
 /// Most owners whose bounds are not the default.
 const MAX_OWNERS: usize = 10_000;
+/// Most ended jobs of an owner, with those that volumes or an `after` keep. Each has one of the cell's 65,534 service addresses.
+const MAX_KEPT_JOBS: u64 = 10_000;
 /// What a job or a version takes without its document, and what the state of one index takes. Fixed numbers, since all voters must
 /// compute the same whatever fields they know.
 pub(super) const RECORD_BYTES: u64 = 512;
@@ -107,6 +109,15 @@ impl Ledger {
             let message =
                 format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
             (message, "`covey stop JOB` and `covey rm JOB` give some back", "--ledger SIZE")
+        } else if self.level >= SUMMARY_LEVEL
+            && now.jobs > was.jobs
+            && self.jobs_of(owner).count() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
+        {
+            (
+                format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs"),
+                "`covey rm JOB` deletes one",
+                "--jobs N",
+            )
         } else {
             return Ok(());
         };

@@ -179,19 +179,24 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// Checks the record that a job has after a rollback. A quota that was set, has shrunk or has expired since the version was
+    /// Checks the records that jobs of one owner have after a rollback. A quota that was set, has shrunk or has expired since the version was
     /// submitted does not prevent it. But an owner cannot give room back, use it for another job, and take it again.
-    pub(super) fn check_rollback(&self, job: &JobKey, next: &JobRecord) -> Result<(), Refusal> {
+    pub(super) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Refusal> {
+        let Some((job, _)) = jobs.first() else { return Ok(()) };
         if self.level < ROLLBACK_LEVEL || !self.quotas.contains_key(&job.owner) {
             return Ok(());
         }
         let before = self.demand(&job.owner);
         let mut after = before.clone();
-        let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand());
-        present.for_each(|(band, demand)| after.entry(band).or_default().sub(&demand));
-        next.demand().into_iter().for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
-        let version = next.versions.iter().find(|known| known.version == next.version);
-        self.check_quota(&job.owner, &before, &after, version.map(|known| known.at_ms))
+        let mut submitted_ms = None;
+        for &(job, next) in jobs {
+            let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand());
+            present.for_each(|(band, demand)| after.entry(band).or_default().sub(&demand));
+            next.demand().into_iter().for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
+            let version = next.versions.iter().find(|known| known.version == next.version);
+            submitted_ms = submitted_ms.max(version.map(|known| known.at_ms));
+        }
+        self.check_quota(&job.owner, &before, &after, submitted_ms)
     }
 
     /// `back_to_ms`: for a rollback, when its version was submitted.

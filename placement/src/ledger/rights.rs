@@ -48,6 +48,9 @@ impl Ledger {
                         })
                     }
                     Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
+                    Command::Restart { job, index } if self.revives(job, *index) => {
+                        self.authorize_growth(principal, job, u32::MAX)
+                    }
                     Command::ControlUpdate { job, verb: UpdateVerb::Rollback { to } } => {
                         self.authorize_rollback(principal, job, *to)
                     }
@@ -94,6 +97,14 @@ impl Ledger {
         let Ok(job) = Job::from_document(document) else { return Ok(()) };
         self.authorize_job(principal, &key.owner, &job)?;
         self.authorize_growth(principal, key, job.count)
+    }
+
+    /// Whether a restart lets stopped or failed tasks run again.
+    fn revives(&self, job: &JobKey, index: Option<u32>) -> bool {
+        self.jobs.get(job).is_some_and(|record| {
+            let mut ended = record.stopped_indexes.iter().copied().chain(record.failed());
+            ended.any(|ended| index.is_none_or(|index| index == ended))
+        })
     }
 
     /// More tasks need what a new job needs, in each version that they may get: a right may have been taken away.

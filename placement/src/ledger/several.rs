@@ -2,7 +2,7 @@
 //! connects go back together (docs/protocol.md, 70).
 
 use alloc::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     format,
     string::{String, ToString},
     sync::Arc,
@@ -56,7 +56,7 @@ impl Ledger {
             }
         }
         self.join_updates(at, jobs);
-        let order = jobs.iter().try_for_each(|submission| self.check_order(&submission.job));
+        let order = self.check_order(jobs.iter().map(|submission| &submission.job));
         if let Err(refusal) = order {
             (self.jobs, self.last_service_address) = (before, address);
             return Err(refusal);
@@ -84,24 +84,45 @@ impl Ledger {
         }
     }
 
-    /// Checks that the jobs after which this one starts exist, and do not wait for it themselves.
-    pub(super) fn check_order(&self, job: &JobKey) -> Result<(), Refusal> {
-        let mut seen = BTreeSet::new();
-        let mut next = Vec::from([job.clone()]);
-        while let Some(key) = next.pop() {
-            let Some(record) = self.jobs.get(&key) else { continue };
-            for other in after(&key, record) {
-                if other == *job {
-                    let message = format_args!("job {job} would wait for itself: {key} is to start after it");
-                    return Err(Refusal::new("invalid", message, Some("remove one of them from `after`")));
-                }
-                if key == *job && !self.jobs.contains_key(&other) {
-                    let message = format_args!("job {job} is to start after {other}, which does not exist");
-                    let hint = "submit both together: covey run FILE FILE";
-                    return Err(Refusal::new("invalid", message, Some(hint)));
-                }
-                if seen.insert(other.clone()) {
-                    next.push(other);
+    /// Checks that the jobs after which these start exist, and do not wait for them. No job is named twice.
+    pub(super) fn check_order<'a>(&self, jobs: impl IntoIterator<Item = &'a JobKey>) -> Result<(), Refusal> {
+        // The jobs get numbers first: the search may follow 100,000 edges for each of 1,000 jobs.
+        let mut keys: Vec<JobKey> = jobs.into_iter().cloned().collect();
+        let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
+        let (count, mut edges) = (keys.len(), Vec::<Vec<usize>>::new());
+        while let Some(key) = keys.get(edges.len()) {
+            let others = self.jobs.get(key).map(|record| after(key, record)).unwrap_or_default();
+            let number = |other| {
+                *numbers.entry(other).or_insert_with_key(|other| {
+                    keys.push(other.clone());
+                    keys.len() - 1
+                })
+            };
+            edges.push(others.into_iter().map(number).collect());
+        }
+        for (start, job) in keys.iter().enumerate().take(count) {
+            let (mut seen, mut next) = (alloc::vec![false; keys.len()], Vec::from([start]));
+            while let Some(from) = next.pop() {
+                for &to in &edges[from] {
+                    let (key, other) = (&keys[from], &keys[to]);
+                    if to == start {
+                        let message =
+                            format_args!("job {job} would wait for itself: {key} is to start after it");
+                        return Err(Refusal::new(
+                            "invalid",
+                            message,
+                            Some("remove one of them from `after`"),
+                        ));
+                    }
+                    if from == start && !self.jobs.contains_key(other) {
+                        let message =
+                            format_args!("job {job} is to start after {other}, which does not exist");
+                        let hint = "submit both together: covey run FILE FILE";
+                        return Err(Refusal::new("invalid", message, Some(hint)));
+                    }
+                    if !core::mem::replace(&mut seen[to], true) {
+                        next.push(to);
+                    }
                 }
             }
         }
@@ -123,10 +144,20 @@ impl Ledger {
             return;
         }
         let reason = format!("{job}, which was submitted with it, went back");
-        for record in self.jobs.values_mut() {
+        let mut complete = Vec::new();
+        for (key, record) in &mut self.jobs {
             if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
-                Arc::make_mut(record).go_back_or_undo(now_ms, &reason);
+                let mut next = JobRecord::clone(record);
+                next.go_back_or_undo(now_ms, &reason);
+                match record.open_update() {
+                    Some(_) => *record = Arc::new(next),
+                    None => complete.push((key.clone(), next)),
+                }
             }
+        }
+        // Their old versions hold no quota any more. If other jobs have taken it, they keep the new ones.
+        if self.check_rollback(&complete.iter().map(|(key, next)| (key, next)).collect::<Vec<_>>()).is_ok() {
+            self.jobs.extend(complete.into_iter().map(|(key, next)| (key, Arc::new(next))));
         }
     }
 }
@@ -139,22 +170,29 @@ pub(super) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
 }
 
 /// What a job may rely on, and what others need: a refusal names a job that would be left without it.
-pub(super) fn check_contracts(ledger: &Ledger, job: &JobKey, document: &Value) -> Result<(), Refusal> {
-    let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { return Ok(()) };
-    let next = contracts(document, "provides");
-    let mut lost: BTreeSet<String> = contracts(&now.document, "provides");
-    lost.retain(|contract| !next.contains(contract));
-    if lost.is_empty() {
-        return Ok(());
-    }
-    let others = || ledger.jobs.iter().filter(|(other, record)| *other != job && !record.is_ended());
-    for (_, record) in others() {
-        let theirs = contracts(&record.document, "provides");
-        lost.retain(|contract| !theirs.contains(contract));
-    }
-    for (other, record) in others() {
-        let needs = contracts(&record.document, "needs");
-        if let Some(contract) = lost.iter().find(|contract| needs.contains(*contract)) {
+pub(super) fn check_contracts<'a>(
+    ledger: &Ledger,
+    jobs: impl IntoIterator<Item = (&'a JobKey, &'a Value)>,
+) -> Result<(), Refusal> {
+    let mut index = None;
+    for (job, document) in jobs {
+        let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { continue };
+        let lost = &contracts(&now.document, "provides") - &contracts(document, "provides");
+        if lost.is_empty() {
+            continue;
+        }
+        let [providers, users] =
+            &*index.get_or_insert_with(|| ["provides", "needs"].map(|key| by_contract(ledger, key)));
+        // Anybody can claim to provide a contract.
+        let replaces =
+            |other: &&JobKey| *other != job && (other.owner == job.owner || ledger.level < SUMMARY_LEVEL);
+        let broken = lost
+            .iter()
+            .filter(|contract| !providers.get(*contract).is_some_and(|jobs| jobs.iter().any(replaces)))
+            .filter_map(|contract| {
+                Some((users.get(contract)?.iter().find(|other| **other != job)?, contract))
+            });
+        if let Some((other, contract)) = broken.min() {
             let message = format_args!("job {other} needs {contract}, which no job would provide any more");
             let hint =
                 "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
@@ -162,6 +200,17 @@ pub(super) fn check_contracts(ledger: &Ledger, job: &JobKey, document: &Value) -
         }
     }
     Ok(())
+}
+
+/// The jobs that have not ended, by the contracts in their `key`.
+fn by_contract<'a>(ledger: &'a Ledger, key: &str) -> BTreeMap<String, Vec<&'a JobKey>> {
+    let mut jobs: BTreeMap<String, Vec<&JobKey>> = BTreeMap::new();
+    for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended()) {
+        for contract in contracts(&record.document, key) {
+            jobs.entry(contract).or_default().push(job);
+        }
+    }
+    jobs
 }
 
 fn contracts(document: &Value, key: &str) -> BTreeSet<String> {

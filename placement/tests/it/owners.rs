@@ -127,6 +127,9 @@ fn the_oldest_of_too_many_summaries_go_unless_a_job_starts_after_them() {
     world.ledger.jobs.extend((0..5_000).map(|number| (job("ann", &format!("j{number}")), newer.clone())));
     apply(&mut world, 9 * DAY, token("b", None)).unwrap();
     assert_eq!((world.ledger.jobs.len(), world.ledger.jobs.contains_key(&job("ann", "b"))), (5_002, false));
+    world.ledger.jobs.extend((0..6_000).map(|number| (job("ann", &format!("k{number}")), newer.clone())));
+    let refusal = apply(&mut world, 9 * DAY, submit("c", json!({}))).unwrap_err();
+    assert_eq!(refusal.message, "`ann` has more than 10000 ended jobs");
 }
 
 #[test]

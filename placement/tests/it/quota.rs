@@ -285,3 +285,30 @@ fn a_rollback_needs_the_rights_of_its_version() {
         assert_eq!(world.ledger.authorize(&ann, &rollback).is_ok(), is_allowed);
     }
 }
+
+#[test]
+fn jobs_that_go_back_together_do_not_use_room_twice() {
+    for (cores, version) in [(1, 1), (3, 2)] {
+        let (mut world, _) = updated(json!({"task.cpu": 3}), json!({}));
+        submit(&mut world, 2_000, "other", json!({"task.cpu": cores})).unwrap();
+        world.settle();
+        submit(&mut world, 2_000, "other", json!({"task.cpu": cores, "task.command": ["/new"]})).unwrap();
+        for record in world.ledger.jobs.values_mut() {
+            std::sync::Arc::make_mut(record).update.as_mut().unwrap().group = 7;
+        }
+        let abort = Command::ControlUpdate { job: job("ann", "other"), verb: UpdateVerb::Abort };
+        apply(&mut world, 3_000, abort).unwrap();
+        assert_eq!(world.ledger.jobs[&job("ann", "web")].version.number, version);
+    }
+}
+
+#[test]
+fn a_stopped_task_needs_its_rights_to_run_again() {
+    let mut world = cell();
+    let ann = user(&mut world, "ann");
+    submit(&mut world, 2_000, "web", json!({})).unwrap();
+    let restart = Command::Restart { job: job("ann", "web"), index: None };
+    world.ledger.authorize(&ann, &restart).unwrap();
+    apply(&mut world, 2_000, Command::Stop { job: job("ann", "web"), index: Some(0) }).unwrap();
+    assert_eq!(world.ledger.authorize(&ann, &restart).unwrap_err().code, "denied");
+}

@@ -302,6 +302,9 @@ fn an_update_keeps_what_other_jobs_need() {
     world.submit("me", "shop", json!({"task.needs": ["orders/2"]}));
     let refusal = submit(&mut world, web(json!("orders/3")), false).unwrap_err();
     assert_eq!(refusal.message, "job me/shop needs orders/2, which no job would provide any more");
+    world.entry(Command::RaiseLevel { level: 3 });
+    world.submit("eve", "fake", web(json!("orders/2")));
+    assert_eq!(submit(&mut world, web(json!("orders/3")), false), Err(refusal));
     assert!(submit(&mut world, web(json!(["orders/2", "orders/3"])), false).unwrap());
 }
 

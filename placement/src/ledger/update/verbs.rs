@@ -74,7 +74,7 @@ impl Ledger {
         if changed {
             record.changed(at.ms);
         }
-        self.check_rollback(key, &record)?;
+        self.check_rollback(&[(key, &record)])?;
         let (answer, is_open) = (record.answer(changed), record.open_update().is_some());
         self.jobs.insert(key.clone(), Arc::new(record));
         if changed && !is_open {
