@@ -126,7 +126,7 @@ fn small_documents_with_a_large_cost_are_not_accepted() {
         (json!({"require": vec!["rack=r1"; 1000]}), "bytes in `require`"),
         (json!({"update": {"gate": gate}}), "`(?i)`"),
     ] {
-        let document = crate::world::document("web", keys);
+        let document = world::document("web", keys);
         let message = Job::from_submission(&document).unwrap_err().message;
         assert!(message.contains(wanted), "{message}");
         read(&document);
