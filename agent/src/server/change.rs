@@ -177,7 +177,7 @@ async fn run(
     wish: Wish<'_>,
     images: BTreeMap<String, String>,
 ) -> Result<Value, ForwardError> {
-    let job = Job::from_document(document).map_err(Refusal::from)?;
+    let job = Job::from_submission(document).map_err(Refusal::from)?;
     check_count(job.count)?;
     let key = JobKey { owner: owner_of(stamp, wish.owner)?, name: job.name.clone() };
     let expect = match wish.read {
