@@ -51,12 +51,13 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
     let work = Work::prepare(&cell)?;
     let servers = SERVICES.iter().map(|service| address(&cell, service.name)).collect::<Result<Vec<_>>>()?;
     let (mut random, mut requests, mut growth) = (Random(seed), Requests::default(), Growth::default());
+    let begun = Instant::now();
     scope(|threads| {
         work.start(threads, seed);
         let ended = (1..=minutes).try_for_each(|number| {
             let fault = Fault::random(&mut random, &cell.hosts()?, &cell.placer(SURVIVOR)?);
             println!("  {number:3}: {fault}");
-            minute(&cell, &fault, &servers, &mut requests)?;
+            minute(&cell, &fault, &servers, begun + MINUTE * number as u32, &mut requests)?;
             work.check()?;
             growth.sample(&cell)
         });
@@ -70,8 +71,13 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
 }
 
 /// One fault and the recovery from it, with clients. Fails if the cell does not become whole again, or an agent has ended.
-fn minute(cell: &Cell, fault: &Fault, servers: &[SocketAddr], requests: &mut Requests) -> Result<()> {
-    let begun = Instant::now();
+fn minute(
+    cell: &Cell,
+    fault: &Fault,
+    servers: &[SocketAddr],
+    end: Instant,
+    requests: &mut Requests,
+) -> Result<()> {
     let mut clients = Vec::new();
     for host in cell.hosts()?.into_iter().filter(|host| !fault.disconnects(host)) {
         let (inside, servers) = (Some(network_of(cell, &host)?), servers.to_vec());
@@ -85,7 +91,7 @@ fn minute(cell: &Cell, fault: &Fault, servers: &[SocketAddr], requests: &mut Req
     sleep(fault.lasts);
     fault.end(cell)?;
     cell.wait_whole()?;
-    sleep(MINUTE.saturating_sub(begun.elapsed()));
+    sleep(end.saturating_duration_since(Instant::now()));
     for (host, load) in clients {
         let outcome = load.stop();
         let (interrupted, lost): (Vec<_>, Vec<_>) = outcome.failed.iter().partition(|request| {
