@@ -29,11 +29,7 @@ use self::{
     container::Container,
     update::{DEFAULT_MAX_UNAVAILABLE, Share, UpdatePolicy},
 };
-use crate::{
-    ids::{BadId, JobKey},
-    resources::Resources,
-    task::TaskSpec,
-};
+use crate::{ids::BadId, resources::Resources};
 
 /// How often an index of a batch job is restarted after a failure. Default of `retries`.
 pub const DEFAULT_BATCH_RETRIES: u32 = 3;
@@ -266,44 +262,5 @@ impl Job {
     pub fn images(&self) -> BTreeSet<&str> {
         let overrides = self.overrides.values().map(|task| task.image.as_str());
         overrides.chain([self.task.image.as_str()]).collect()
-    }
-
-    /// The specification that a node needs to run an index. `images` maps references to digests, from the submission.
-    /// `restart_at` is the ledger index of the last requested restart, 0 for none.
-    pub fn task_spec(
-        &self,
-        index: u32,
-        key: &JobKey,
-        images: &BTreeMap<String, String>,
-        restart_at: u64,
-    ) -> Result<TaskSpec, UnresolvedImage> {
-        let mut task = self.template(index).clone();
-        if task.container.network.is_host() {
-            task.container.container_ports.clear();
-        }
-        let digest = images.get(&task.image).ok_or_else(|| UnresolvedImage { image: task.image.clone() })?;
-        Ok(TaskSpec {
-            job: key.clone(),
-            kind: self.kind,
-            band: self.band,
-            priority: self.priority,
-            digest: digest.clone(),
-            image: task.image,
-            command: task.command,
-            env: task.env,
-            limit: task.limit,
-            ports: task.ports,
-            grace_ms: task.grace_ms,
-            settle_ms: task.settle_ms,
-            health: task.health,
-            ready: task.ready,
-            startup: task.startup,
-            container: task.container,
-            estimate: task.estimate,
-            restart_at,
-            retries: self.retries,
-            watch_ms: self.update.watch_ms,
-            gate: self.update.gate.clone(),
-        })
     }
 }

@@ -36,13 +36,13 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use crate::text::truncate;
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
-pub use refusal::truncate;
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};
 pub use summary::Summary;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};

@@ -16,8 +16,7 @@ pub(crate) use self::spread::Spread;
 use crate::{
     job::{Job, Template},
     preemption::Victim,
-    score::Scored,
-    table::{Demand, Labels, RowSet, Table, least},
+    table::{Demand, Labels, RowSet, Scored, Table, least},
     view::View,
 };
 

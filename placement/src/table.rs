@@ -6,6 +6,7 @@
 
 mod labels;
 mod row_set;
+mod score;
 mod victims;
 
 use alloc::{
@@ -20,6 +21,7 @@ use self::victims::{Holder, LEVELS};
 pub(crate) use self::{
     labels::{Domains, Labels},
     row_set::{RowSet, bits, least, mask_of},
+    score::{Scored, Scorer},
     victims::EvictionCost,
 };
 use crate::{
@@ -292,7 +294,7 @@ impl Table {
     }
 
     fn changed(&mut self, row: usize) {
-        crate::score::measure_stranded(&mut self.columns, row);
+        score::measure_stranded(&mut self.columns, row);
         let block = self.rows[row].block;
         self.version += 1;
         self.blocks[block].version = self.version;

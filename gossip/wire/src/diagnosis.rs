@@ -4,8 +4,8 @@ use std::fmt;
 
 use placement::{
     ids::{JobKey, NodeId},
-    oom::OomKills,
     resources::Resources,
+    task::OomKills,
 };
 use serde::{Deserialize, Serialize};
 

@@ -10,6 +10,7 @@ use super::{Answer, Refusal};
 use crate::{
     ids::{JobKey, Version},
     job::DocumentError,
+    text::truncate,
 };
 
 /// Refusals are stored with their requests and in snapshots, so long texts are truncated. In bytes.
@@ -59,15 +60,4 @@ pub(super) fn shown(version: Version, beside: Version) -> String {
     } else {
         format!("{} of cell generation {}", version.number, version.cell)
     }
-}
-
-/// Truncates a text to `most` bytes, with `…` at the end.
-pub fn truncate(mut text: String, most: usize) -> String {
-    if text.len() > most {
-        let end = (0..=most).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        text.truncate(end);
-        text.shrink_to_fit();
-        text.push('…');
-    }
-    text
 }

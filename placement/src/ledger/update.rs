@@ -18,12 +18,12 @@ use serde_json::Value;
 use super::{
     Answer, JobRecord, Ledger, Refusal, UnknownFields, VersionRecord,
     apply::{CHANGED, Context, UNCHANGED},
-    refusal::truncate,
     several::first_state,
 };
 use crate::{
     ids::{Generation, JobKey, NodeId, Uid, Version},
     job::document::{is_equivalent, is_same_version, with_job_settings},
+    text::truncate,
 };
 
 pub use verbs::UpdateVerb;

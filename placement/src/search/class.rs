@@ -5,8 +5,7 @@ use alloc::{sync::Arc, vec::Vec};
 use super::obstacles::KnownObstacles;
 use crate::{
     job::Constraint,
-    score::{Scored, Scorer},
-    table::{Demand, EvictionCost, Labels, NON_PROD, PROD, RowSet, Table, least},
+    table::{Demand, EvictionCost, Labels, NON_PROD, PROD, RowSet, Scored, Scorer, Table, least},
 };
 
 /// What the tasks of a class have in common.

@@ -3,9 +3,8 @@
 use crate::world::{G, World, ended, job};
 use placement::{
     ledger::Command,
-    oom::OomKills,
     resources::DISK,
-    task::{Cause, State},
+    task::{Cause, OomKills, State},
     view::NodeStatus,
     why::{Why, why_each},
 };

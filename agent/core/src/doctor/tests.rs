@@ -1,6 +1,9 @@
 #![allow(clippy::unwrap_used)]
 
-use placement::{ids::JobKey, oom::OomKills, task::Cause};
+use placement::{
+    ids::JobKey,
+    task::{Cause, OomKills},
+};
 use wire::diagnosis::{DiskState, NodeWarning, OomKilled, Orphan, Reachability};
 
 use super::*;

@@ -1,6 +1,9 @@
 //! Processes that the OOM killer killed while their task continues.
 
-use placement::{oom::OomKills, resources::MEMORY, task::Cause};
+use placement::{
+    resources::MEMORY,
+    task::{Cause, OomKills},
+};
 use wire::diagnosis::OomKilled;
 
 use super::NodeCore;

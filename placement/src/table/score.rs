@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use crate::table::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, Table, bits};
+use super::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, Table, bits};
 
 /// The cost of a node without the image, as a part of the task's size.
 const MISSING_IMAGE_COST: f32 = 0.1;
