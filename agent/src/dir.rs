@@ -2,7 +2,6 @@
 
 pub(crate) mod reserve;
 mod restrict;
-pub mod throw_away;
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -129,7 +128,7 @@ fn foreign(path: &Path) -> Result<Option<String>, DirError> {
     Ok(None)
 }
 
-fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
+pub(crate) fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
     let path = dir.join("lock");
     let mut file = private_files::open_file(&path).map_err(io_error("open", &path))?;
     let until = Instant::now() + LOCK_TIMEOUT;

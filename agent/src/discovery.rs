@@ -4,7 +4,7 @@
 //! changes, `oci::network` changes the packet rules, and a process of its own answers DNS questions ([`dns`]). All of that
 //! goes on without the agent.
 
-pub(crate) mod dns;
+mod dns;
 pub(crate) mod health;
 mod stored;
 
@@ -34,10 +34,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::dns::{Dns, DnsState};
+use self::dns::Dns;
 pub(crate) use self::stored::read;
 use crate::{
     accept_queue::AcceptQueue, cell::Cell, journal::Journal, node_handle::NodeHandle, runner::Containers,
+    task_dns::DnsState,
 };
 
 /// Time until rules that could not be written are tried again.

@@ -2,11 +2,12 @@
 //! holds another node. Also removes the packet rules, the route and the DNS responder of such a node.
 //!
 //! The name of a cgroup tree contains the id of its node, and each shim in the tree leads to the data
-//! directory of that node (`container::shim` of `oci`). So does a record on this machine ([`record`]), also without
+//! directory of that node (`container::shim` of `oci`). So does a record on this machine (`record`), also without
 //! containers. As long as that directory exists, an agent that has ended can be started again and take over its
 //! containers, so they are kept, and names work for them. What belongs to a running agent is kept too, whatever its cell.
 
 pub(crate) mod record;
+pub mod throw_away;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,7 @@ use wire::diagnosis::Orphan;
 
 use self::record::Recorded;
 use crate::{
-    dir::{THROW_AWAY, read_json, throw_away},
+    dir::{THROW_AWAY, read_json},
     identity::Identity,
     journal::Journal,
 };

@@ -17,15 +17,7 @@ use placement::{
 };
 use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
 
-use crate::record::TaskRecord;
-
-/// One copy of a task on a node. A node can have two copies of a task: the second is the successor of the first
-/// (PROTOCOL 50).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CopyId {
-    pub key: TaskKey,
-    pub generation: Generation,
-}
+use crate::record::{CopyId, TaskRecord};
 
 /// One start of a container. It names the bundle and the cgroup: `KEY-GENERATION-RUN`, for instance `1.7.0-1.2.5-0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

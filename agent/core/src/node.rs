@@ -51,9 +51,9 @@ use self::{
     task::{Stored, Task, Writing},
 };
 use crate::{
-    event::{Action, CopyId, Event, RunId, StoreChange, Ticket},
+    event::{Action, Event, RunId, StoreChange, Ticket},
     history::History,
-    record::Trial,
+    record::{CopyId, Trial},
     services::ServiceList,
 };
 

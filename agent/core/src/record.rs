@@ -12,7 +12,13 @@ use placement::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::event::CopyId;
+/// One copy of a task on a node. A node can have two copies of a task: the second is the successor of the first
+/// (PROTOCOL 50).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CopyId {
+    pub key: TaskKey,
+    pub generation: Generation,
+}
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TaskRecord {

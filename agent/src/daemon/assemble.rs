@@ -27,7 +27,7 @@ use crate::{
     cell::Cell,
     config::Config,
     dir::DataDir,
-    discovery::{self, Withdrawal, dns::TaskDns},
+    discovery::{self, Withdrawal},
     identity::{Identity, IdentityHandle},
     images::{Images, registry::Registries},
     labels, machine, measure,
@@ -37,6 +37,7 @@ use crate::{
     runner::{Containers, Runner, Storage},
     server::{Intake, Services},
     store::Store,
+    task_dns::TaskDns,
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 

@@ -21,11 +21,11 @@ use tokio::{sync::Notify, task::spawn_blocking};
 
 use crate::{
     cell::Cell,
-    discovery::dns::TaskDns,
     images::Images,
     machine::is_disk_short,
     retained::RetainedFiles,
     store::Store,
+    task_dns::TaskDns,
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{CopyId, RunId};
+use agent_core::{event::RunId, record::CopyId};
 use oci::container;
 use placement::job::container::{Source, Volume};
 use tokio::{

@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, path::PathBuf, time::Instant};
 use ::agent::{
     config::{Config, SOCKET},
     daemon::Ready,
-    dir::throw_away,
+    orphans::throw_away,
 };
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, raise, sigaction};
 use serde_json::json;

@@ -12,8 +12,8 @@ use super::{
     task::{Goal, Task, Writing},
 };
 use crate::{
-    event::{Action, CopyId, TaskEvent, TaskRef},
-    record::{TaskRecord, Trial},
+    event::{Action, TaskEvent, TaskRef},
+    record::{CopyId, TaskRecord, Trial},
     refusal::offer_refusal,
 };
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::NodeCore;
-use crate::event::{Action, CopyId, StartRun};
+use crate::{
+    event::{Action, StartRun},
+    record::CopyId,
+};
 
 impl NodeCore {
     /// The action that starts a task's current run.

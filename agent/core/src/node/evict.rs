@@ -14,8 +14,9 @@ use super::{
     task::{EvictedFor, Goal, Stage, Task, WaitsFor},
 };
 use crate::{
-    event::{Action, CopyId, RunId, TaskEvent},
+    event::{Action, RunId, TaskEvent},
     eviction::snapshot::{Preemptible, Protected, SignalSource, Snapshot},
+    record::CopyId,
 };
 
 /// The pause before a restart on this node doubles from the minimum to the maximum.

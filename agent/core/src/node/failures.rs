@@ -4,7 +4,10 @@
 use placement::{ids::TaskKey, node::FailureRecord};
 
 use super::NodeCore;
-use crate::event::{CopyId, Fault, StoreChange};
+use crate::{
+    event::{Fault, StoreChange},
+    record::CopyId,
+};
 
 /// Failures in a row after which other nodes are preferred.
 const MIN_FAILURES: u32 = 3;

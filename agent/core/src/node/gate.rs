@@ -13,10 +13,7 @@ use super::{
     NodeCore,
     task::{Goal, Stage, Task},
 };
-use crate::{
-    event::{CopyId, RunId},
-    eviction::snapshot::GateSource,
-};
+use crate::{event::RunId, eviction::snapshot::GateSource, record::CopyId};
 
 /// What is known of the present run.
 #[derive(Debug, Clone)]

@@ -10,8 +10,8 @@ use super::{
     task::{Goal, Stage, Task},
 };
 use crate::{
-    event::{Action, CopyId, RunId},
-    record::CheckResults,
+    event::{Action, RunId},
+    record::{CheckResults, CopyId},
 };
 
 /// Health check results of one run.

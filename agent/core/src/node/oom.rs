@@ -7,7 +7,7 @@ use placement::{
 use wire::diagnosis::OomKilled;
 
 use super::NodeCore;
-use crate::event::CopyId;
+use crate::record::CopyId;
 
 /// A run records at most one event in this time.
 const EVENT_INTERVAL_MS: u64 = 10 * 60_000;

@@ -19,7 +19,7 @@ use super::{
     NodeCore,
     task::{Goal, Notice, Task, Writing},
 };
-use crate::{event::CopyId, record::Preemption};
+use crate::record::{CopyId, Preemption};
 
 /// The longest grace period of a task for which one of higher priority waits.
 const MAX_VICTIM_GRACE_MS: u64 = 30_000;

@@ -12,8 +12,8 @@ use super::{
     task::{EvictedFor, Goal, Notice, Run, Stage, Stored, Task, Termination, WaitsFor, Writing},
 };
 use crate::{
-    event::{Action, CopyId, Signal},
-    record::Stopping,
+    event::{Action, Signal},
+    record::{CopyId, Stopping},
 };
 
 /// A SIGTERM that was requested this long ago was sent. The runner delays it by a second at most, until the program can

@@ -1,7 +1,7 @@
 //! The node was removed from its cell: the cell starts its tasks on other nodes.
 
 use super::NodeCore;
-use crate::event::CopyId;
+use crate::record::CopyId;
 
 /// The reason that users see for the end of a removed node's tasks.
 pub const NODE_REMOVED_REASON: &str = "its node was removed from the cell";

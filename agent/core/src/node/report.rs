@@ -20,8 +20,9 @@ use super::{
     task::{Stage, Task, WaitsFor},
 };
 use crate::{
-    event::{Action, CopyId, RunId, TaskEvent, TaskRef},
+    event::{Action, RunId, TaskEvent, TaskRef},
     history::History,
+    record::CopyId,
 };
 
 impl NodeCore {

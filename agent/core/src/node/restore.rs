@@ -10,8 +10,8 @@ use super::{
     task::{Goal, Run, Stage, Task},
 };
 use crate::{
-    event::{Action, CopyId, FoundRun, RunId, TaskEvent},
-    record::{TaskRecord, Trial},
+    event::{Action, FoundRun, RunId, TaskEvent},
+    record::{CopyId, TaskRecord, Trial},
 };
 
 impl NodeCore {

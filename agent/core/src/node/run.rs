@@ -10,8 +10,9 @@ use super::{
     task::{Goal, Stage},
 };
 use crate::{
-    event::{Action, ContainerExit, CopyId, Fault, RunEvent, RunId},
+    event::{Action, ContainerExit, Fault, RunEvent, RunId},
     history::RunExit,
+    record::CopyId,
 };
 
 impl NodeCore {

@@ -9,8 +9,8 @@ use wire::service::Endpoint;
 
 use super::{NodeCore, task::Goal};
 use crate::{
-    event::{Action, CopyId},
-    record::TaskRecord,
+    event::Action,
+    record::{CopyId, TaskRecord},
     services::LocalServices,
 };
 

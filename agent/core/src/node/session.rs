@@ -15,7 +15,10 @@ use super::{
     NodeCore, WRITE_RETRY_INTERVAL_MS,
     task::{Goal, Stored},
 };
-use crate::event::{Action, CopyId, StoreChange, TaskEvent, Ticket};
+use crate::{
+    event::{Action, StoreChange, TaskEvent, Ticket},
+    record::CopyId,
+};
 
 /// Tombstones of tasks that are no longer on the node.
 const MAX_TOMBSTONES: usize = 1_024;

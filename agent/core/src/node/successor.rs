@@ -15,8 +15,8 @@ use super::{
     task::{Goal, Stage, Task},
 };
 use crate::{
-    event::{CopyId, StoreChange},
-    record::{Stopping, TaskRecord, Trial},
+    event::StoreChange,
+    record::{CopyId, Stopping, TaskRecord, Trial},
 };
 
 impl Task {

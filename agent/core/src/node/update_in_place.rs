@@ -17,8 +17,8 @@ use super::{
     task::{Goal, Stage, Writing},
 };
 use crate::{
-    event::{Action, CopyId, UpdateRun},
-    record::PendingUpdate,
+    event::{Action, UpdateRun},
+    record::{CopyId, PendingUpdate},
     refusal::update_refusal,
 };
 

@@ -10,7 +10,7 @@ use placement::{
 };
 
 use super::{NodeCore, task::Goal};
-use crate::event::{CopyId, RunId};
+use crate::{event::RunId, record::CopyId};
 
 /// Usage is reported when it has changed by more than one in so many parts of the limit,
 const MIN_CHANGE_DIVISOR: u64 = 20;

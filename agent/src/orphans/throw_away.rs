@@ -8,8 +8,11 @@ use std::{
 
 use oci::container;
 
-use super::{THROW_AWAY, lock, read_json};
-use crate::{identity::Identity, orphans};
+use super::remove_network;
+use crate::{
+    dir::{THROW_AWAY, lock, read_json},
+    identity::Identity,
+};
 
 /// The names of the temporary directories begin with this. The data directory is `data` below them.
 pub const DEV_PREFIX: &str = "covey-dev-";
@@ -43,13 +46,13 @@ pub fn clean_up(temp: &Path) -> Vec<String> {
 /// Removes the packet rules of the node, which exist while it has jobs with ports.
 fn remove_rules(data: &Path) -> Result<(), String> {
     match read_json::<Identity>(&data.join("identity.json"), "an identity") {
-        Ok(Some(identity)) => orphans::remove_network(identity.node),
+        Ok(Some(identity)) => remove_network(identity.node),
         Ok(None) | Err(_) => Ok(()),
     }
 }
 
 /// Whether it is the data directory of a `covey dev` that does not run any more.
-pub(crate) fn is_left(data: &Path) -> bool {
+pub(super) fn is_left(data: &Path) -> bool {
     // In a directory that others can write to, they could have put anything in its place.
     let ours = |dir: &Path| {
         fs::symlink_metadata(dir).is_ok_and(|found| {
@@ -62,7 +65,7 @@ pub(crate) fn is_left(data: &Path) -> bool {
 }
 
 /// Deletes the data directory and the temporary directory around it. No container may run in it.
-pub(crate) fn delete(data: &Path) -> io::Result<()> {
+pub(super) fn delete(data: &Path) -> io::Result<()> {
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     if mounts.contains(&format!(" {}/", data.display())) {
         return Err(io::Error::other("a file system is mounted in it"));
