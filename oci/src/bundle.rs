@@ -10,7 +10,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -20,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cgroup::{Limits, Placement};
 use crate::network::Attachment;
+pub use crate::pidfd::Process;
 
 /// The version that this build writes, and the newest that it can read.
 pub const VERSION: u32 = 1;
@@ -98,15 +98,6 @@ pub struct IdMap {
     pub host: u32,
     /// The number of ids.
     pub size: u32,
-}
-
-/// A process, identified by pid and start time: a later process with the same pid is another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
-    /// The pid in the host's pid namespace.
-    pub pid: i32,
-    /// Field 22 of `/proc/PID/stat`, in clock ticks since boot.
-    pub start_time: u64,
 }
 
 /// State of a running container, written by the shim.
@@ -401,31 +392,6 @@ fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
     let mut file = File::options().create(true).truncate(false).write(true).mode(0o600).open(path)?;
     file.write_all(text)?;
     if file.metadata()?.len() == text.len() as u64 { Ok(()) } else { file.set_len(text.len() as u64) }
-}
-
-impl Process {
-    /// Open a pidfd; `None` if the process has ended. Never refers to a later process with the same pid.
-    pub fn open_pidfd(&self) -> io::Result<Option<OwnedFd>> {
-        match crate::pidfd::open(self.pid) {
-            // Checked again now that the pidfd is open: the pid may have been reused before.
-            Ok(held) => Ok(self.exists().then_some(held)),
-            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// The process that has this pid now; `None` if there is none.
-    pub fn from_pid(pid: i32) -> Option<Process> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The second field is the program's name in parentheses; it may contain spaces and parentheses itself.
-        let start_time = stat.get(stat.rfind(')')? + 2..)?.split(' ').nth(19)?.parse().ok()?;
-        Some(Process { pid, start_time })
-    }
-
-    /// Whether this process exists; a zombie does.
-    pub fn exists(&self) -> bool {
-        Process::from_pid(self.pid).as_ref() == Some(self)
-    }
 }
 
 /// Milliseconds since 1970.

@@ -6,7 +6,6 @@
 
 mod accepts_signal;
 mod bundle_pool;
-mod delete_tree;
 mod fork_server;
 mod shim_process;
 
@@ -18,7 +17,7 @@ use std::path::Path;
 use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::bundle::{self, Announcement, Bundle, ExitRecord, Process, State};
-use crate::{cgroup, pidfd};
+use crate::{cgroup, delete_tree, pidfd};
 
 pub use accepts_signal::accepts_signal;
 pub use bundle_pool::BundlePool;
@@ -133,11 +132,6 @@ fn lock_holder(bundle: &Bundle) -> io::Result<Option<i32>> {
 /// Delete a directory that containers have written to, of any depth. A missing one is no error.
 pub fn delete_tree(dir: &Path) -> io::Result<()> {
     delete_tree::delete(dir)
-}
-
-/// Delete the content of a directory in the same way.
-pub fn empty_tree(dir: &Path) -> io::Result<()> {
-    delete_tree::empty(dir)
 }
 
 /// Signal a recorded process. False if it has ended; a later process with the same pid is never signalled.

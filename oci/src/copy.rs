@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::chunks::{END_CHUNK, chunk_header};
 pub use self::pack::pack;
-pub use self::unpack::{Destination, unpack};
+pub use self::unpack::unpack;
 use crate::bundle::{Bundle, Failure};
+pub use crate::exec::message::Destination;
 use crate::exec::message::{ExecRequest, Operation};
 use crate::exec::{Error as ExecError, RunningCommand, spawn_request};
 

@@ -1,7 +1,8 @@
-//! Disk usage of runs, and free space of file systems.
+//! Disk usage of runs, free space of file systems, and hints for their errors.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
@@ -94,6 +95,17 @@ fn list(dir: &mut Dir, below: &mut Vec<CString>, seen: &mut BTreeSet<(u64, u64)>
         }
     }
     bytes
+}
+
+/// What the user can do about an I/O error, as a suffix of its message.
+pub(crate) fn hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull => "; free some space there, e.g. with `covey image rm`",
+        io::ErrorKind::QuotaExceeded => "; the disk quota of that directory is used up",
+        io::ErrorKind::ReadOnlyFilesystem => "; the data directory must be on a writable filesystem",
+        io::ErrorKind::PermissionDenied => "; images are stored and unpacked as root",
+        _ => "",
+    }
 }
 
 #[cfg(test)]

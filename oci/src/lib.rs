@@ -20,6 +20,7 @@ pub mod bundle;
 pub mod cgroup;
 pub mod container;
 pub mod copy;
+mod delete_tree;
 pub mod dial;
 pub mod exec;
 mod exit_status;

@@ -1,9 +1,9 @@
 //! Selects an image for this machine from a registry's document: a manifest, or an index of manifests for several
 //! platforms.
 
-use crate::content::documents::{Index, Manifest, Platform, is_index, is_manifest};
+use crate::content::documents::{Index, Manifest, is_index, is_manifest};
 use crate::digest::Digest;
-use crate::platform;
+use crate::platform::{self, Platform};
 
 /// The document that describes the image for this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,11 @@
 //! Pidfds: a file descriptor for a process. A signal sent through it can never reach a later process with the same
 //! pid.
 
+use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+
+use serde::{Deserialize, Serialize};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
 pub fn open(pid: i32) -> io::Result<OwnedFd> {
@@ -30,4 +33,38 @@ pub fn signal(process: &OwnedFd, signal: i32) -> io::Result<()> {
         libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0)
     };
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// A process, identified by pid and start time: a later process with the same pid is another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Process {
+    /// The pid in the host's pid namespace.
+    pub pid: i32,
+    /// Field 22 of `/proc/PID/stat`, in clock ticks since boot.
+    pub start_time: u64,
+}
+
+impl Process {
+    /// Open a pidfd; `None` if the process has ended. Never refers to a later process with the same pid.
+    pub fn open_pidfd(&self) -> io::Result<Option<OwnedFd>> {
+        match open(self.pid) {
+            // Checked again now that the pidfd is open: the pid may have been reused before.
+            Ok(held) => Ok(self.exists().then_some(held)),
+            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The process that has this pid now; `None` if there is none.
+    pub fn from_pid(pid: i32) -> Option<Process> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // The second field is the program's name in parentheses; it may contain spaces and parentheses itself.
+        let start_time = stat.get(stat.rfind(')')? + 2..)?.split(' ').nth(19)?.parse().ok()?;
+        Some(Process { pid, start_time })
+    }
+
+    /// Whether this process exists; a zombie does.
+    pub fn exists(&self) -> bool {
+        Process::from_pid(self.pid).as_ref() == Some(self)
+    }
 }

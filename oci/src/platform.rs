@@ -1,6 +1,14 @@
 //! Platforms of images: which variant fits this machine.
 
-use crate::content::documents::Platform;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Platform {
+    pub(crate) architecture: String,
+    pub(crate) os: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) variant: Option<String>,
+}
 
 /// This machine's architecture, as images name it.
 pub(crate) fn architecture() -> &'static str {

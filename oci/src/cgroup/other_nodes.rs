@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::{Error, Tree, pids_in, remove_tree};
-use crate::bundle::Process;
-use crate::{container, pidfd};
+use crate::pidfd::{self, Process};
 
 /// Prefix of the name of each node's tree; the node's id follows, in 16 hex digits.
 const TREE_PREFIX: &str = "covey-";
@@ -85,8 +84,8 @@ impl OtherNode {
     /// is gone for good.
     pub fn terminate(&self, grace: Duration) -> Result<(), Error> {
         let inits = self.shims().into_iter().flat_map(children);
-        for init in inits.filter_map(Process::from_pid) {
-            let _ = container::signal(&init, libc::SIGTERM);
+        for init in inits.filter_map(|pid| Process::from_pid(pid)?.open_pidfd().ok()?) {
+            let _ = pidfd::signal(&init, libc::SIGTERM);
         }
         let until = Instant::now() + grace;
         while Instant::now() < until && !self.processes().is_empty() {

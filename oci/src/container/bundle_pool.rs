@@ -16,8 +16,9 @@ use std::sync::{Mutex, PoisonError};
 
 use oci_spec::runtime::Spec;
 
-use super::{Error, delete_tree};
+use super::Error;
 use crate::bundle::{self, Bundle, BundleConfig};
+use crate::delete_tree;
 
 /// More than are started or removed at the same time. Each takes some tens of kilobytes of disk.
 const MAX_POOLED: usize = 16;

@@ -2,6 +2,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::digest::Digest;
+use crate::disk::hint;
 use crate::layers;
 use crate::reference::Reference;
 
@@ -58,17 +59,6 @@ impl Error {
     pub(crate) fn io(doing: &'static str, path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Error {
         let path = path.as_ref().to_owned();
         move |source| Error::Io { doing, path, source }
-    }
-}
-
-/// What the user can do about an I/O error, as a suffix of its message.
-pub(crate) fn hint(error: &io::Error) -> &'static str {
-    match error.kind() {
-        io::ErrorKind::StorageFull => "; free some space there, e.g. with `covey image rm`",
-        io::ErrorKind::QuotaExceeded => "; the disk quota of that directory is used up",
-        io::ErrorKind::ReadOnlyFilesystem => "; the data directory must be on a writable filesystem",
-        io::ErrorKind::PermissionDenied => "; images are stored and unpacked as root",
-        _ => "",
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 
-use super::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, Platform, is_layer};
+use super::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_layer};
 use super::{Error, Store};
 use crate::digest::Digest;
-use crate::platform;
+use crate::platform::{self, Platform};
 
 /// An image's configuration and content.
 #[derive(Debug, Clone, PartialEq, Eq)]

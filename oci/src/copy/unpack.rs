@@ -10,30 +10,10 @@ use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use serde::{Deserialize, Serialize};
 use tar::{Archive, Entry, EntryType};
 
 use super::{CopyStats, Error};
-
-/// The destination of a copy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Destination {
-    /// The archive's single file or directory gets this path; or its own name below this path, if that is a directory
-    /// or ends with a slash.
-    Place(PathBuf),
-    /// The archive's content goes below this directory.
-    Directory(PathBuf),
-}
-
-impl Destination {
-    /// The path.
-    pub fn path(&self) -> &Path {
-        match self {
-            Destination::Place(path) | Destination::Directory(path) => path,
-        }
-    }
-}
+use crate::exec::message::Destination;
 
 /// Extract an archive. If the archive is incomplete, `from` must return an error, not end. `owner`: of new files.
 pub fn unpack(

@@ -3,7 +3,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -47,7 +47,27 @@ pub(crate) enum Operation {
     /// Write a file or directory to stdout, as a tar archive.
     Send(PathBuf),
     /// Extract an archive from stdin, in chunks that mark its end (see `copy::chunks`).
-    Receive(crate::copy::Destination),
+    Receive(Destination),
+}
+
+/// The destination of a copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Destination {
+    /// The archive's single file or directory gets this path; or its own name below this path, if that is a directory
+    /// or ends with a slash.
+    Place(PathBuf),
+    /// The archive's content goes below this directory.
+    Directory(PathBuf),
+}
+
+impl Destination {
+    /// The path.
+    pub fn path(&self) -> &Path {
+        match self {
+            Destination::Place(path) | Destination::Directory(path) => path,
+        }
+    }
 }
 
 /// Helper → agent.

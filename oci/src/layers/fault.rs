@@ -2,8 +2,8 @@ use std::io;
 
 use super::Limits;
 use super::stream::OverLimit;
-use crate::content::error::hint;
 use crate::digest::Digest;
+use crate::disk::hint;
 
 /// An error of unpacking: the layer, the entry and the reason.
 #[derive(Debug, thiserror::Error)]

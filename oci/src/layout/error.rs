@@ -2,8 +2,8 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::content;
-use crate::content::error::hint;
 use crate::digest::Digest;
+use crate::disk::hint;
 use crate::layers::Fault;
 use crate::reference;
 

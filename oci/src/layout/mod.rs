@@ -11,12 +11,10 @@ use std::path::Path;
 
 pub use error::Error;
 
-use crate::content::documents::{
-    Descriptor, ImageConfig, MAX_LAYERS, Manifest, Platform, is_config, is_layer,
-};
+use crate::content::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer};
 use crate::content::{ExistingLayer, Lease, Store};
 use crate::digest::Digest;
-use crate::platform;
+use crate::platform::{self, Platform};
 use crate::reference::Reference;
 use files::Files;
 

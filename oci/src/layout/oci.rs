@@ -4,8 +4,8 @@ use serde::Deserialize;
 
 use super::files::{Files, blob_name};
 use super::{Error, Found, check, no_platform};
-use crate::content::documents::{Descriptor, ImageConfig, Index, Manifest, Platform, is_index, is_manifest};
-use crate::platform;
+use crate::content::documents::{Descriptor, ImageConfig, Index, Manifest, is_index, is_manifest};
+use crate::platform::{self, Platform};
 use crate::reference::Reference;
 
 /// The full image name, written by containerd, BuildKit and Docker.

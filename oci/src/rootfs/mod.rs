@@ -17,8 +17,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use crate::bundle::IdMap;
-use crate::container;
-use crate::content::error::hint;
+use crate::delete_tree;
+use crate::disk::hint;
 pub(crate) use detached_mount::DetachedMount;
 use syscalls::FsContext;
 
@@ -235,7 +235,7 @@ fn parent_and_name(path: &Path) -> Option<(&Path, &Path)> {
 
 fn prepare(top: &Path, upper: &Path, work: &Path, target: &Path, idmap: Option<&IdMap>) -> Result<(), Error> {
     // The directory itself may be reused (see `container::BundlePool`).
-    match container::empty_tree(work) {
+    match delete_tree::empty(work) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("empty", work)(error)),
         _ => {}
     }

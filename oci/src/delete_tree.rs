@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// A container can nest directories without limit: a recursive deletion would exhaust the stack or the file
 /// descriptors. So directories below the first few levels are moved up before they are emptied, which keeps paths and
 /// recursion short.
-pub(super) fn delete(dir: &Path) -> io::Result<()> {
+pub(crate) fn delete(dir: &Path) -> io::Result<()> {
     match empty(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.exists() => Ok(()),
         other => other.and_then(|()| fs::remove_dir(dir)),
@@ -18,7 +18,7 @@ pub(super) fn delete(dir: &Path) -> io::Result<()> {
 }
 
 /// Delete the content of `dir` in the same way.
-pub(super) fn empty(dir: &Path) -> io::Result<()> {
+pub(crate) fn empty(dir: &Path) -> io::Result<()> {
     let mut heap = Heap { path: dir.join(".deleted"), is_there: false, next: 0 };
     heap.empty(dir, MAX_DEPTH_IN_PLACE)?;
     if heap.is_there {
