@@ -1,5 +1,7 @@
 //! Evaluates a file and what it loads.
 
+mod builtins;
+
 use std::{
     cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, HashMap},
@@ -18,8 +20,7 @@ use starlark::{
 
 use crate::{
     arguments::Arguments,
-    builtins,
-    locate::locate,
+    locate::{locate, place},
     message::{CellFacts, Place, Problem, Rendered, Source, TestResult},
     position::Position,
 };
@@ -366,12 +367,4 @@ fn globals(cell: Option<CellFacts>) -> Globals {
 
 pub(crate) fn problem(message: String, place: Option<Place>) -> Problem {
     Problem { message, hint: None, place, calls: Vec::new() }
-}
-
-pub(crate) fn place(span: &FileSpan) -> Place {
-    Place {
-        file: span.filename().to_owned(),
-        start: span.span.begin().get() as usize,
-        end: span.span.end().get() as usize,
-    }
 }

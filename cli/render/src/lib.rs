@@ -4,13 +4,12 @@
 //! one JSON document a line ([`message`]). Whatever a file does, the parent ends the process after some seconds and says where
 //! it was.
 //!
-//! `evaluate` is the language: the built-in functions are in `builtins`.
+//! `evaluate` is the language: the built-in functions are in `evaluate::builtins`.
 
 // In the code that the macros of `starlark` make.
 #![allow(unexpected_cfgs, unused_qualifications)]
 
 mod arguments;
-mod builtins;
 pub mod child;
 mod evaluate;
 mod locate;

@@ -9,7 +9,7 @@ use starlark::{
     },
 };
 
-use crate::{evaluate::place, message::Place};
+use crate::message::Place;
 
 /// A keyword argument, an entry of a dict or an item of a list, with the keys around it.
 struct Entry {
@@ -106,4 +106,12 @@ fn add(
     entries.push(Entry { trail: trail.clone(), key, value: value.span });
     collect(value, trail, entries);
     trail.pop();
+}
+
+pub(crate) fn place(span: &FileSpan) -> Place {
+    Place {
+        file: span.filename().to_owned(),
+        start: span.span.begin().get() as usize,
+        end: span.span.end().get() as usize,
+    }
 }
