@@ -90,7 +90,6 @@ pub struct Driver {
 }
 
 enum DriverCommand {
-    Announce(Vec<SocketAddr>),
     Leave,
     Stop,
 }
@@ -146,11 +145,6 @@ impl Driver {
         (changes, std::mem::replace(&mut self.incoming, mpsc::channel(1).1))
     }
 
-    /// Announces this node to these addresses until a member answers.
-    pub fn announce_to(&self, addrs: Vec<SocketAddr>) {
-        let _ = self.commands.send(DriverCommand::Announce(addrs));
-    }
-
     /// Leaves the cell: tells the other members, and waits until they have been told.
     pub fn leave(self) {
         let _ = self.commands.send(DriverCommand::Leave);
@@ -197,7 +191,6 @@ impl MembershipLoop {
                 // Received messages are handled before timeouts, which could otherwise declare their senders dead.
                 biased;
                 command = commands.recv() => match command {
-                    Some(DriverCommand::Announce(addrs)) => self.handle(Input::Announce(addrs)),
                     Some(DriverCommand::Leave) => {
                         self.handle(Input::Leave);
                         sleep(LEAVE_DELAY).await;

@@ -108,11 +108,6 @@ impl FreeCapacity {
         wanted.0.iter().map(of).find(|(_, amount, here)| amount > here)
     }
 
-    /// Whether tasks of lower bands would have to be evicted for this request.
-    pub fn needs_eviction(&self, wanted: &Resources) -> bool {
-        self.first_shortage(Band::Free, wanted).is_some()
-    }
-
     pub fn capacity(&self) -> &Resources {
         &self.capacity
     }
@@ -140,7 +135,7 @@ mod tests {
 
         let more = amounts(400, 400, 0);
         assert_eq!(free.first_shortage(Band::Monitoring, &more), None);
-        assert!(free.needs_eviction(&more));
+        assert!(free.first_shortage(Band::Free, &more).is_some());
         free.allocate(Band::Production, &more);
         assert_eq!(free.all_available(Band::Production), amounts(0, 0, 100));
         assert_eq!(free.all_available(Band::Batch), amounts(150, 0, 100));

@@ -113,11 +113,6 @@ impl<'a> CandidateNode<'a> {
         self.node.label(label)
     }
 
-    /// Whether the node has the image with this digest.
-    pub fn has_image(&self, digest: &str) -> bool {
-        self.node.info.as_ref().is_some_and(|i| i.images.contains(digest))
-    }
-
     /// All resources of which the node has too little for the task.
     pub fn shortages(&self, band: Band, task: &Template) -> Vec<Infeasible> {
         let amounts =

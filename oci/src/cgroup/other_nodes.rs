@@ -94,7 +94,6 @@ impl OtherNode {
         self.kill(OtherNode::processes)?;
         // Waiters that have not ended yet, and the DNS responder, which outlives its agent.
         self.kill(OtherNode::shims)?;
-        self.end_helpers();
         self.dirs.iter().try_for_each(|dir| remove_tree(dir))
     }
 
@@ -113,25 +112,6 @@ impl OtherNode {
             let still = list(self);
             for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
                 let _ = pidfd::signal(fd, libc::SIGKILL);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// End the processes that outlive the containers: shims that have not noticed the end yet, and the DNS responder.
-    fn end_helpers(&self) {
-        let until = Instant::now() + KILL_TIMEOUT;
-        while Instant::now() < until {
-            let left = self.shims();
-            if left.is_empty() {
-                return;
-            }
-            for pid in left {
-                let Ok(process) = pidfd::open(pid) else { continue };
-                // Another process may have reused the pid before it was opened.
-                if self.shims().contains(&pid) {
-                    let _ = pidfd::signal(&process, libc::SIGKILL);
-                }
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -117,11 +117,6 @@ impl Store {
         }
     }
 
-    /// Whether a load, unpacking or pull needs it now.
-    pub fn is_pinned(&self, image: &Digest) -> bool {
-        self.state().pins.contains_key(image)
-    }
-
     /// Delete the beginnings of interrupted blobs that are older than a day, or (`all`) all that are not being
     /// received now. Returns the freed bytes.
     pub fn collect_partial(&self, all: bool) -> Result<u64, Error> {

@@ -111,7 +111,7 @@ fn check_choices(cell: &mut Cell, job: &Job) {
             after.allocate(job.band, &job.task);
             let order = (
                 unmet,
-                node.free.needs_eviction(&job.task.limit),
+                node.free.first_shortage(Band::Free, &job.task.limit).is_some(),
                 labels.iter().map(beside).collect::<Vec<_>>(),
             );
             let band = if order.1 { job.band } else { Band::Free };
