@@ -25,8 +25,7 @@ use wire::{
         Coverage, List,
         diff::{JobDiff, TaskChange, TaskDiff},
         job::{
-            HistoryItem, JobDetails, JobSummary, JobUpdate, JobVersion, Settled, SettledState, Unavailable,
-            VersionState,
+            HistoryItem, JobDetails, JobSummary, JobUpdate, JobVersion, Settled, SettledState, VersionState,
         },
         node::{AdminState, Allocatable, BlockedTask, Drain, Node, NodeState, NodeVolumes},
         task::Task,
@@ -242,7 +241,6 @@ fn version(record: &VersionRecord) -> JobVersion {
 }
 
 fn job_update(status: &UpdateStatus) -> JobUpdate {
-    let down = &status.unavailable;
     JobUpdate {
         from: status.from.number,
         to: status.to.number,
@@ -254,7 +252,7 @@ fn job_update(status: &UpdateStatus) -> JobUpdate {
         stages: status.stages.clone(),
         released: status.released,
         until: status.until_ms.map(clock::rfc3339),
-        unavailable: Unavailable { max: down.max, now: down.now, by: down.by.clone() },
+        unavailable: status.unavailable.clone(),
     }
 }
 

@@ -336,6 +336,48 @@ pub struct Report {
     pub preempted_by: Option<JobKey>,
 }
 
+impl Report {
+    /// The report of a copy that was just accepted, and has no ports yet.
+    pub fn starting(key: TaskKey, generation: Generation, version: Version, spec: &TaskSpec) -> Report {
+        Report {
+            key,
+            job: spec.job.clone(),
+            kind: spec.kind,
+            band: spec.band,
+            priority: spec.priority,
+            generation,
+            version,
+            state: State::Starting,
+            image: spec.image.clone(),
+            digest: spec.digest.clone(),
+            pid: None,
+            ports: BTreeMap::new(),
+            address: None,
+            restarts: 0,
+            restart_at: spec.restart_at,
+            healthy: None,
+            ready: false,
+            settling_ms: None,
+            since_ms: 0,
+            reason: None,
+            exit: None,
+            limit: spec.limit.clone(),
+            reservation: spec.limit.clone(),
+            usage: Default::default(),
+            pressure: None,
+            oom_kills: None,
+            watched: false,
+            machine_lost: false,
+            gate: None,
+            failures: 0,
+            successor: None,
+            replaces: None,
+            waits_for: Default::default(),
+            preempted_by: None,
+        }
+    }
+}
+
 /// What a task's own metric says about its version (`update.gate`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GateReport {

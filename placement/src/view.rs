@@ -184,6 +184,19 @@ impl NodeView {
         free
     }
 
+    /// Removes a copy and what was noted about it. Offers and stops stay: they may be for a newer copy.
+    pub fn remove_task(&mut self, key: TaskKey) -> Option<Report> {
+        self.unready.remove(&key);
+        self.sent_forgets.remove(&key);
+        self.sent_keeps.remove(&key);
+        self.sent_restarts.remove(&key);
+        self.sent_cancels.remove(&key);
+        self.sent_stops_if_down.remove(&key);
+        self.sent_updates.remove(&key);
+        self.needs_restart.remove(&key);
+        self.tasks.remove(&key)
+    }
+
     /// Whether the deadline of its drain has passed.
     pub fn is_overdue(&self, wall_ms: u64) -> bool {
         self.drain_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= wall_ms)

@@ -43,7 +43,7 @@ pub use leaderless::self_report;
 pub use preview::{JobPreview, preview_job};
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
-pub use update_status::{Unavailable, UpdateStatus};
+pub use update_status::UpdateStatus;
 
 use crate::services::ServiceList;
 

@@ -188,7 +188,7 @@ fn update_status() -> UpdateStatus {
         stages: vec!["1 task".into(), "10m".into()],
         released: 1,
         until_ms: Some(3000),
-        unavailable: agent_core::place::Unavailable {
+        unavailable: wire::documents::job::Unavailable {
             max: 1,
             now: 1,
             by: vec!["web/0: it is starting".into()],

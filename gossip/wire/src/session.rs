@@ -123,6 +123,24 @@ pub struct Offer {
     pub alternatives: Option<String>,
 }
 
+impl Offer {
+    /// An offer without any of the optional fields.
+    pub fn new(key: TaskKey, generation: Generation, version: Version, spec: TaskSpec) -> Self {
+        Offer {
+            key,
+            generation,
+            version,
+            spec,
+            remark: None,
+            moved: None,
+            beside: None,
+            profile: None,
+            victims: Vec::new(),
+            alternatives: None,
+        }
+    }
+}
+
 /// Agent → placer. `number` counts from 0 without gaps. Number 0 is the full report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FromAgent {

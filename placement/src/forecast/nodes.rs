@@ -135,15 +135,14 @@ fn start(node: &mut NodeView, copy: Report) {
 }
 
 fn end(node: &mut NodeView, key: TaskKey) {
-    if remove(node, key).is_some() {
+    if let Some(copy) = node.remove_task(key) {
+        if copy.state.holds_resources() {
+            node.allocations.remove(copy.band, &copy.limit, &copy.reservation);
+        }
         node.refusals.retain(|_, refusal| !refusal.for_capacity);
     }
     node.offers.remove(&key);
     node.stops.remove(&key);
-    node.sent_stops_if_down.remove(&key);
-    node.sent_keeps.remove(&key);
-    node.needs_restart.remove(&key);
-    node.unready.remove(&key);
 }
 
 fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) {
@@ -165,50 +164,14 @@ fn insert(node: &mut NodeView, copy: Report) {
     node.tasks.insert(copy.key, copy);
 }
 
-fn remove(node: &mut NodeView, key: TaskKey) -> Option<Report> {
-    let copy = node.tasks.remove(&key)?;
-    if copy.state.holds_resources() {
-        node.allocations.remove(copy.band, &copy.limit, &copy.reservation);
-    }
-    Some(copy)
-}
-
 /// The report of a copy that is ready and has passed its watch.
 fn running(key: TaskKey, generation: Generation, version: Version, spec: &TaskSpec) -> Report {
     Report {
-        key,
-        job: spec.job.clone(),
-        kind: spec.kind,
-        band: spec.band,
-        priority: spec.priority,
-        generation,
-        version,
         state: State::Running,
-        image: spec.image.clone(),
-        digest: spec.digest.clone(),
-        pid: None,
         ports: spec.ports.iter().map(|name| (name.clone(), 0)).collect(),
-        address: None,
-        restarts: 0,
-        restart_at: spec.restart_at,
         healthy: spec.is_checked().then_some(true),
         ready: true,
-        settling_ms: None,
-        since_ms: 0,
-        reason: None,
-        exit: None,
-        limit: spec.limit.clone(),
-        reservation: spec.limit.clone(),
-        usage: Default::default(),
-        pressure: None,
-        oom_kills: None,
         watched: true,
-        machine_lost: false,
-        gate: None,
-        failures: 0,
-        successor: None,
-        replaces: None,
-        waits_for: Default::default(),
-        preempted_by: None,
+        ..Report::starting(key, generation, version, spec)
     }
 }

@@ -26,14 +26,14 @@ impl Active {
             if self.plan.is_empty() {
                 break;
             }
-            let said = std::mem::take(&mut self.plan);
-            self.send_plan(said, now, actions);
+            let plan = std::mem::take(&mut self.plan);
+            self.send_plan(plan, now, actions);
         }
     }
 
-    fn send_plan(&mut self, said: Plan, now: Now, actions: &mut Vec<PlacerAction>) {
+    fn send_plan(&mut self, plan: Plan, now: Now, actions: &mut Vec<PlacerAction>) {
         // Stops first, so that a node releases resources before it gets offers.
-        for stop in said.stops {
+        for stop in plan.stops {
             self.update_view(stop.node, |node| {
                 let stops = if stop.if_down { &mut node.sent_stops_if_down } else { &mut node.stops };
                 let up_to = stops.entry(stop.key).or_insert(stop.generation);
@@ -48,75 +48,64 @@ impl Active {
             let PlannedStop { node, key, generation, reason, if_down } = stop;
             self.send(node, PlacerCommand::Stop { key, generation, reason, if_down }, actions);
         }
-        self.view.destinations.extend(said.destinations);
-        for (id, key) in said.forgets {
+        self.view.destinations.extend(plan.destinations);
+        for (id, key) in plan.forgets {
             self.update_view(id, |node| {
                 node.sent_forgets.insert(key);
             });
             self.send(id, PlacerCommand::Forget { key }, actions);
         }
-        for keep in said.keeps {
+        for keep in plan.keeps {
             self.update_view(keep.node, |node| {
                 node.sent_keeps.insert(keep.key, keep.generation);
             });
             self.send(keep.node, PlacerCommand::Keep { key: keep.key, generation: keep.generation }, actions);
         }
-        for (node, key, generation) in said.cancels {
+        for (node, key, generation) in plan.cancels {
             self.update_view(node, |node| {
                 node.sent_cancels.insert(key, generation);
             });
             self.send(node, PlacerCommand::CancelSuccessor { key, generation }, actions);
         }
-        for (node, key, generation) in said.ended_gates {
+        for (node, key, generation) in plan.ended_gates {
             // Until the node says that it still reads them.
             self.update_view(node, |node| {
                 node.tasks.entry(key).and_modify(|report| report.gate = None);
             });
             self.send(node, PlacerCommand::EndGate { key, generation }, actions);
         }
-        for restart in said.restarts {
+        for restart in plan.restarts {
             self.update_view(restart.node, |node| {
                 node.sent_restarts.insert(restart.key, restart.at);
             });
             let PlannedRestart { node, key, generation, at, if_down } = restart;
             self.send(node, PlacerCommand::Restart { key, generation, at, if_down }, actions);
         }
-        for update in said.updates {
+        for update in plan.updates {
             let PlannedUpdate { node, key, generation, version, spec, added } = update;
             let open = OpenUpdate { generation, version, band: spec.band, added };
             self.update_view(node, |node| {
                 node.sent_updates.insert(key, open);
             });
-            let offer = Offer {
-                key,
-                generation,
-                version,
-                spec,
-                remark: None,
-                moved: None,
-                beside: None,
-                profile: None,
-                victims: Vec::new(),
-                alternatives: None,
-            };
+            let offer = Offer::new(key, generation, version, spec);
             self.send(node, PlacerCommand::UpdateInPlace(Box::new(offer)), actions);
         }
-        for planned in said.offers {
+        for planned in plan.offers {
             self.send_offer(planned, now, actions);
         }
-        for PlannedStep { uid, update, seq, step } in said.steps {
+        for PlannedStep { uid, update, seq, step } in plan.steps {
             let again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
             self.view.sent_steps.insert(uid, SentStep { update, seq, again_ms });
             actions.push(PlacerAction::Propose(Command::StepUpdate { uid, update, seq, step }));
         }
-        if !said.complete.is_empty() {
-            for done in &said.complete {
+        if !plan.complete.is_empty() {
+            for done in &plan.complete {
                 let key = TaskKey { uid: done.uid, index: done.index };
                 let again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
                 self.completing.insert(key, Completing { done: done.clone(), again_ms });
                 self.view.completing.insert(key);
             }
-            actions.push(PlacerAction::Propose(Command::Complete { done: said.complete }));
+            actions.push(PlacerAction::Propose(Command::Complete { done: plan.complete }));
         }
     }
 

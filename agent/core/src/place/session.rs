@@ -206,15 +206,7 @@ fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
         node.refusals.values_mut().filter(|r| r.for_capacity).for_each(|r| r.until_ms = 0);
     }
     for key in delta.gone {
-        node.tasks.remove(&key);
-        node.unready.remove(&key);
-        node.sent_forgets.remove(&key);
-        node.sent_keeps.remove(&key);
-        node.sent_restarts.remove(&key);
-        node.sent_cancels.remove(&key);
-        node.sent_stops_if_down.remove(&key);
-        node.sent_updates.remove(&key);
-        node.needs_restart.remove(&key);
+        node.remove_task(key);
         // An open offer is newer than the removed task. If there is a stop for it, keep that.
         let offered = node.offers.get(&key).map(|o| o.generation);
         let withdrawn = |stop: &Generation| offered.is_some_and(|o| o <= *stop);
@@ -313,12 +305,12 @@ fn on_refused(node: &mut NodeView, key: TaskKey, generation: Generation, refused
         }
         return;
     }
-    let for_room = matches!(
+    let for_capacity = matches!(
         refused,
         OfferRefusal::Short { .. } | OfferRefusal::NoPort { .. } | OfferRefusal::Busy { .. }
     );
     let text = format!("it refused the task: {}", offer_refusal(refused));
-    remember_refusal(node, key, text, (offer.version, offer.restart_at), for_room, now);
+    remember_refusal(node, key, text, (offer.version, offer.restart_at), for_capacity, now);
 }
 
 fn on_update_refused(
@@ -338,9 +330,9 @@ fn on_update_refused(
         node.needs_restart.insert(key, NeedsRestart { version, restart_at, why, failed });
         return;
     }
-    let for_room = matches!(why, UpdateRefusal::Short { .. });
+    let for_capacity = matches!(why, UpdateRefusal::Short { .. });
     let text = format!("it refused the update: {}", update_refusal(&why));
-    remember_refusal(node, key, text, (version, restart_at), for_room, now);
+    remember_refusal(node, key, text, (version, restart_at), for_capacity, now);
 }
 
 fn remember_refusal(
@@ -348,15 +340,13 @@ fn remember_refusal(
     key: TaskKey,
     why: String,
     (version, restart_at): (Version, u64),
-    for_room: bool,
+    for_capacity: bool,
     now: Now,
 ) {
     let before = node.refusals.get(&key).filter(|r| r.version == version && r.restart_at == restart_at);
     let times = before.map_or(0, |r| r.count) + 1;
     let wait = (MIN_REFUSAL_PAUSE_MS << times.saturating_sub(1).min(8)).min(MAX_REFUSAL_PAUSE_MS);
     let until_ms = now.mono_ms + wait;
-    node.refusals.insert(
-        key,
-        NodeRefusal { reason: why, version, restart_at, until_ms, count: times, for_capacity: for_room },
-    );
+    node.refusals
+        .insert(key, NodeRefusal { reason: why, version, restart_at, until_ms, count: times, for_capacity });
 }

@@ -8,6 +8,7 @@ use placement::{
     obstacle::Infeasible,
     task::{GateVerdict, State},
 };
+use wire::documents::job::Unavailable;
 
 use super::{Active, PlacerCore, rows::TaskRow};
 
@@ -35,15 +36,6 @@ pub struct UpdateStatus {
     /// Wall time at which a wait ends or the update is given up, in milliseconds since 1970.
     pub until_ms: Option<u64>,
     pub unavailable: Unavailable,
-}
-
-/// The tasks of a job that are down, and how many may be.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Unavailable {
-    pub max: u32,
-    pub now: u32,
-    /// Which, and why: `web/3: its node h2 is being drained`. The first few.
-    pub by: Vec<String>,
 }
 
 impl PlacerCore {

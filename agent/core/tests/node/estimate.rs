@@ -102,18 +102,12 @@ impl Node {
         (spec.band, spec.estimate) = (band, estimate);
         spec.limit = Resources::new(LIMIT[0], LIMIT[1]);
         let uid = Uid { cell: 1, index: 10 + u64::from(job.as_bytes()[0]), part: 0 };
-        let offer = Offer {
-            key: TaskKey { uid, index },
-            generation: Generation { cell: 1, activation: 3, seq: self.seq },
-            version: Version { cell: 1, number: 1 },
+        let offer = Offer::new(
+            TaskKey { uid, index },
+            Generation { cell: 1, activation: 3, seq: self.seq },
+            Version { cell: 1, number: 1 },
             spec,
-            remark: None,
-            moved: None,
-            beside: None,
-            profile: None,
-            victims: Vec::new(),
-            alternatives: None,
-        };
+        );
         self.tell(Event::Command(ToAgent::new(self.session, PlacerCommand::Offer(Box::new(offer)))));
     }
 

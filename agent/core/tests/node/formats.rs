@@ -38,18 +38,12 @@ fn offered() -> Vec<Action> {
         failures: 3,
         start_ms: 30_000,
     });
-    let offer = Offer {
-        key: TaskKey { uid: Uid { cell: 1, index: 7, part: 0 }, index: 2 },
-        generation: [1, 3, 4].into(),
-        version: Version { cell: 1, number: 1 },
+    let offer = Offer::new(
+        TaskKey { uid: Uid { cell: 1, index: 7, part: 0 }, index: 2 },
+        [1, 3, 4].into(),
+        Version { cell: 1, number: 1 },
         spec,
-        remark: None,
-        moved: None,
-        beside: None,
-        profile: None,
-        victims: Vec::new(),
-        alternatives: None,
-    };
+    );
     let order = PlacerCommand::Offer(Box::new(offer));
     let mut actions =
         core.handle(Event::Command(ToAgent::new(SessionId { placer: 1, agent: 2 }, order)), now);

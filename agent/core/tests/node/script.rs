@@ -388,18 +388,12 @@ impl Stage {
             "end-gate" => PlacerCommand::EndGate { key, generation: generation() },
             "keep" => PlacerCommand::Keep { key, generation: generation() },
             "forget" => PlacerCommand::Forget { key },
-            "amend" => PlacerCommand::UpdateInPlace(Box::new(Offer {
+            "amend" => PlacerCommand::UpdateInPlace(Box::new(Offer::new(
                 key,
-                generation: generation(),
-                version: Version { cell: 1, number: words[3].parse().unwrap() },
-                spec: offered(&words[4..]),
-                remark: None,
-                moved: None,
-                beside: None,
-                profile: None,
-                victims: Vec::new(),
-                alternatives: None,
-            })),
+                generation(),
+                Version { cell: 1, number: words[3].parse().unwrap() },
+                offered(&words[4..]),
+            ))),
             "restart" => PlacerCommand::Restart {
                 key,
                 generation: generation(),

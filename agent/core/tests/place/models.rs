@@ -84,42 +84,8 @@ impl NodeModel {
     pub(crate) fn take(&mut self, key: TaskKey) -> Option<Offer> {
         let offer = self.offers.remove(&key)?;
         let spec = &offer.spec;
-        let report = Report {
-            key,
-            job: spec.job.clone(),
-            kind: spec.kind,
-            band: spec.band,
-            priority: spec.priority,
-            generation: offer.generation,
-            version: offer.version,
-            state: State::Starting,
-            image: spec.image.clone(),
-            digest: spec.digest.clone(),
-            pid: None,
-            ports: spec.ports.iter().cloned().zip(20_000..).collect(),
-            address: None,
-            restarts: 0,
-            restart_at: spec.restart_at,
-            healthy: None,
-            ready: false,
-            settling_ms: None,
-            since_ms: 0,
-            reason: None,
-            exit: None,
-            limit: spec.limit.clone(),
-            reservation: spec.limit.clone(),
-            usage: Resources::default(),
-            pressure: None,
-            oom_kills: None,
-            watched: false,
-            machine_lost: false,
-            failures: 0,
-            successor: None,
-            replaces: None,
-            waits_for: Vec::new(),
-            preempted_by: None,
-            gate: None,
-        };
+        let ports = spec.ports.iter().cloned().zip(20_000..).collect();
+        let report = Report { ports, ..Report::starting(key, offer.generation, offer.version, spec) };
         self.tasks.insert(key, report);
         Some(offer)
     }

@@ -215,16 +215,5 @@ impl Placer {
 }
 
 fn offer(key: TaskKey, generation: Generation, version: Version, spec: TaskSpec) -> Box<Offer> {
-    Box::new(Offer {
-        key,
-        generation,
-        version,
-        spec,
-        remark: None,
-        moved: None,
-        beside: None,
-        profile: None,
-        victims: Vec::new(),
-        alternatives: None,
-    })
+    Box::new(Offer::new(key, generation, version, spec))
 }
