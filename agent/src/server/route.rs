@@ -29,22 +29,7 @@ pub(super) async fn route(
     let call = &forwarded.request.call;
     match call.clone() {
         // The placer answers these requests.
-        Call::Read(call) => {
-            let read = Read::of(&call, &stamp, forwarded.images.as_ref());
-            let mut document = gather::gather(services, &forwarded, &read).await?;
-            match &call {
-                ReadCall::Why { job, index: None } => {
-                    let job = change::key(&stamp, job);
-                    document = reach::add(services, &job, &stamp.principal.0, document).await;
-                }
-                ReadCall::Job { job } => {
-                    let (ledger, owner) = (services.cell.ledger.state(), change::key(&stamp, job).owner);
-                    document = access::redact(&ledger, &stamp.principal, &owner, document);
-                }
-                _ => {}
-            }
-            out.item(removed::noted(&services.identity, document)).await
-        }
+        Call::Read(call) => read(services, &forwarded, &stamp, &call, out).await,
         Call::Change(call) => {
             let here = || change::decide(services, &stamp, &call, forwarded.images.as_ref());
             out.item(forward::forward_with_retry(&services.cell, &forwarded, here).await?).await
@@ -97,4 +82,27 @@ pub(super) async fn route(
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) => Err(invalid("this request opens a stream".to_string()).into()),
     }
+}
+
+async fn read(
+    services: &Services,
+    forwarded: &ForwardedRequest,
+    stamp: &RequestStamp,
+    call: &ReadCall,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let read = Read::of(call, stamp, forwarded.images.as_ref());
+    let mut document = gather::gather(services, forwarded, &read).await?;
+    match call {
+        ReadCall::Why { job, index: None } => {
+            let job = change::key(stamp, job);
+            document = reach::add(services, &job, &stamp.principal.0, document).await;
+        }
+        ReadCall::Job { job } => {
+            let (ledger, owner) = (services.cell.ledger.state(), change::key(stamp, job).owner);
+            document = access::redact(&ledger, &stamp.principal, &owner, document);
+        }
+        _ => {}
+    }
+    out.item(removed::noted(&services.identity, document)).await
 }

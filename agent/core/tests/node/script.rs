@@ -272,15 +272,10 @@ impl Stage {
             "hello" => {
                 self.hellos += 1;
                 let [cell, index] = numbers(words[1]);
-                Event::Hello {
-                    hello: Hello {
-                        protocol: PROTOCOL.into(),
-                        placer: NodeId(1),
-                        activation: Activation { cell, index },
-                        nonce: self.hellos,
-                    },
-                    nonce: 100 + self.hellos,
-                }
+                let activation = Activation { cell, index };
+                let hello =
+                    Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: self.hellos };
+                Event::Hello { hello, nonce: 100 + self.hellos }
             }
             "closed" => Event::SessionClosed(*self.sessions.last().unwrap()),
             "stored" => {

@@ -146,6 +146,39 @@ impl Script {
                     self.entry(command);
                 }
             }
+            "at" => {
+                self.now = words[1].parse().unwrap();
+                if self.wake.is_some_and(|at| at <= self.now) {
+                    self.wake = None;
+                    self.event(PlacerEvent::TimerFired);
+                }
+            }
+            "tasks" => self.tasks(),
+            "jobs" => self.jobs(),
+            "nodes" => self.node_rows(),
+            "settled" => {
+                let text = match self.core.rollout_status(&job(words[1])) {
+                    None => "no such job".to_string(),
+                    Some(RolloutStatus::Complete) => "yes".to_string(),
+                    Some(RolloutStatus::InProgress(why)) => format!("not yet: {why}"),
+                    Some(RolloutStatus::Failed(why)) => format!("never: {why}"),
+                };
+                self.answers.push(text);
+            }
+            "why" => {
+                let (job, index) = target(words[1]);
+                let why = why(&self.core.forecast()?, &job, index, "me");
+                self.answers.extend(why.obstacles.iter().map(|o| o.text()));
+                self.answers.extend(why.fixes.iter().map(|f| format!("{}: {}", f.command, f.text)));
+            }
+            _ => self.session_line(&words, name)?,
+        }
+        Some(())
+    }
+
+    /// A line about the session or the membership of the node `name`.
+    fn session_line(&mut self, words: &[&str], name: String) -> Option<()> {
+        match words[0] {
             "open" => {
                 self.fresh += 1;
                 let session = SessionId { placer: self.fresh, agent: self.fresh };
@@ -158,6 +191,31 @@ impl Script {
                 self.event(PlacerEvent::SessionClosed { node: self.id(&name), session });
             }
             "full" => self.say(&name, self.nodes[&name].full())?,
+            "again" => {
+                let from = Box::new(self.last[&name].clone());
+                self.event(PlacerEvent::Report { node: self.id(&name), message: from });
+            }
+            "skip" => self.sessions.get_mut(&name)?.1 += 1,
+            "stray" => {
+                let session = SessionId { placer: 77, agent: 77 };
+                let from = Box::new(FromAgent {
+                    session,
+                    number: 0,
+                    report: self.nodes[&name].full(),
+                    profiles: Vec::new(),
+                });
+                self.event(PlacerEvent::Report { node: self.id(&name), message: from });
+            }
+            "dead" => self.event(PlacerEvent::MemberDead(self.id(&name))),
+            "alive" => self.event(PlacerEvent::MemberAlive(self.id(&name))),
+            _ => self.report_line(words, name)?,
+        }
+        Some(())
+    }
+
+    /// A line in which the node `name` answers or reports.
+    fn report_line(&mut self, words: &[&str], name: String) -> Option<()> {
+        match words[0] {
             "accept" => {
                 let key = self.key(&name, words[2])?;
                 let news = self.nodes.get_mut(&name).unwrap().accepted(key)?;
@@ -221,48 +279,6 @@ impl Script {
                 node.short = (mib > 0).then_some((DISK, mib << 20)).into_iter().collect();
                 let news = AgentReport::Delta(node.delta(&[]));
                 self.say(&name, news)?;
-            }
-            "again" => {
-                let from = Box::new(self.last[&name].clone());
-                self.event(PlacerEvent::Report { node: self.id(&name), message: from });
-            }
-            "skip" => self.sessions.get_mut(&name)?.1 += 1,
-            "stray" => {
-                let session = SessionId { placer: 77, agent: 77 };
-                let from = Box::new(FromAgent {
-                    session,
-                    number: 0,
-                    report: self.nodes[&name].full(),
-                    profiles: Vec::new(),
-                });
-                self.event(PlacerEvent::Report { node: self.id(&name), message: from });
-            }
-            "dead" => self.event(PlacerEvent::MemberDead(self.id(&name))),
-            "alive" => self.event(PlacerEvent::MemberAlive(self.id(&name))),
-            "at" => {
-                self.now = words[1].parse().unwrap();
-                if self.wake.is_some_and(|at| at <= self.now) {
-                    self.wake = None;
-                    self.event(PlacerEvent::TimerFired);
-                }
-            }
-            "tasks" => self.tasks(),
-            "jobs" => self.jobs(),
-            "nodes" => self.node_rows(),
-            "settled" => {
-                let text = match self.core.rollout_status(&job(words[1])) {
-                    None => "no such job".to_string(),
-                    Some(RolloutStatus::Complete) => "yes".to_string(),
-                    Some(RolloutStatus::InProgress(why)) => format!("not yet: {why}"),
-                    Some(RolloutStatus::Failed(why)) => format!("never: {why}"),
-                };
-                self.answers.push(text);
-            }
-            "why" => {
-                let (job, index) = target(words[1]);
-                let why = why(&self.core.forecast()?, &job, index, "me");
-                self.answers.extend(why.obstacles.iter().map(|o| o.text()));
-                self.answers.extend(why.fixes.iter().map(|f| format!("{}: {}", f.command, f.text)));
             }
             other => panic!("no such line: {other}"),
         }

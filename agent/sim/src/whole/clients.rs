@@ -155,34 +155,39 @@ fn choose_route(world: &World, nodes: &[NodeId]) -> Option<(NodeId, NodeId)> {
     Some((at, leader))
 }
 
+fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command {
+    let staged = world.agents.values().any(|agent| agent.placer.view.ledger().level >= NEWER);
+    let mut command = match world.history.submitted_again() {
+        Some(again) if staged && !submits && chance(100) => again,
+        // The accidents without a rule are rare, and rarer still while tasks wait for room.
+        _ if world.disabled_rule.is_some() => random_command(submits, staged, nodes),
+        _ => contending(random_command(submits, staged, nodes)),
+    };
+    if let Command::Submit { job, document, .. } = &mut command
+        && staged
+        && world.history.has_passed(job)
+        && chance(50)
+    {
+        document["task"]["env"]["DEFECT"] = json!("takes_machine_down");
+        world.awaits_losses = true;
+    } else if let Command::Submit { job, document, .. } = &mut command
+        && staged
+        && world.history.has_passed(job)
+        && chance(60)
+        && let Some(changed) = world.history.with_too_little_memory(job)
+    {
+        *document = changed;
+    }
+    command
+}
+
 /// Sends a random request, and repeats it until it is answered.
 pub(super) fn spawn_request(shared: &SharedWorld, submits: bool) {
     let (command, nodes, number) = {
         let mut world = shared.lock().unwrap();
         let number = world.next_number();
         let nodes = world.ids();
-        let staged = world.agents.values().any(|agent| agent.placer.view.ledger().level >= NEWER);
-        let mut command = match world.history.submitted_again() {
-            Some(again) if staged && !submits && chance(100) => again,
-            // The accidents without a rule are rare, and rarer still while tasks wait for room.
-            _ if world.disabled_rule.is_some() => random_command(submits, staged, &nodes),
-            _ => contending(random_command(submits, staged, &nodes)),
-        };
-        if let Command::Submit { job, document, .. } = &mut command
-            && staged
-            && world.history.has_passed(job)
-            && chance(50)
-        {
-            document["task"]["env"]["DEFECT"] = json!("takes_machine_down");
-            world.awaits_losses = true;
-        } else if let Command::Submit { job, document, .. } = &mut command
-            && staged
-            && world.history.has_passed(job)
-            && chance(60)
-            && let Some(changed) = world.history.with_too_little_memory(job)
-        {
-            *document = changed;
-        }
+        let command = choose_command(&mut world, submits, &nodes);
         (command, nodes, number)
     };
     if let Command::Drain { on: true, .. } = command {

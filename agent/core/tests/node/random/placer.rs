@@ -165,21 +165,7 @@ impl Placer {
                 self.next_index += 1;
                 PlacerCommand::Restart { key, generation, at: self.next_index, if_down: false }
             }
-            88..91 => {
-                // Sometimes with its current version, or with a change that needs a restart.
-                let copies: Vec<Report> = self.view.values().cloned().collect();
-                let copy = dice.pick(&copies)?;
-                let job = JOBS.iter().position(|name| **name == copy.job.name)?;
-                let mut spec = task_spec(job);
-                spec.retries = (copy.generation.seq % 2) as u32;
-                spec.limit.set(CPU, [200, 300, 400, 900][dice.below(4)]);
-                if dice.chance(10) {
-                    spec.env.insert("A".into(), "b".into());
-                }
-                let version = Version { cell: 1, number: copy.version.number + dice.below(3) as u64 };
-                let (key, generation) = (copy.key, copy.generation);
-                PlacerCommand::UpdateInPlace(offer(key, generation, version, spec))
-            }
+            88..91 => self.update_in_place(dice)?,
             91..93 => {
                 // Stopped and created again under the same name.
                 self.next_index += 1;
@@ -190,6 +176,22 @@ impl Placer {
         };
         self.sent.push(order.clone());
         Some(ToAgent::new(session, order))
+    }
+
+    /// Sometimes with its current version, or with a change that needs a restart.
+    fn update_in_place(&self, dice: &mut Dice) -> Option<PlacerCommand> {
+        let copies: Vec<Report> = self.view.values().cloned().collect();
+        let copy = dice.pick(&copies)?;
+        let job = JOBS.iter().position(|name| **name == copy.job.name)?;
+        let mut spec = task_spec(job);
+        spec.retries = (copy.generation.seq % 2) as u32;
+        spec.limit.set(CPU, [200, 300, 400, 900][dice.below(4)]);
+        if dice.chance(10) {
+            spec.env.insert("A".into(), "b".into());
+        }
+        let version = Version { cell: 1, number: copy.version.number + dice.below(3) as u64 };
+        let (key, generation) = (copy.key, copy.generation);
+        Some(PlacerCommand::UpdateInPlace(offer(key, generation, version, spec)))
     }
 
     /// The commands that let all tasks settle: repeated stops, and keeps for the only copies.

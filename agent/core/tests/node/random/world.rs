@@ -186,28 +186,7 @@ impl World {
                 let run = Run { job, batch, ports, limit, stage, told, killed, probed, healthy, removing };
                 self.runs.insert(start.run, run);
             }
-            Action::Update(amend) => {
-                let UpdateRun { run: id, version, from, to } = *amend;
-                let next = self
-                    .disk
-                    .get(&id.key)
-                    .and_then(|record| record.of(id.generation)?.pending_update.as_ref());
-                assert_eq!(
-                    next.map(|next| next.version),
-                    Some(version),
-                    "{id} is changed before that is on disk"
-                );
-                let refused = !self.settling && self.dice.chance(20);
-                let Some(run) = self.runs.get_mut(&id).filter(|run| run.lives()) else { return };
-                if self.settling {
-                    assert!(run.limit == from.limit || run.limit == to.limit, "{id} has {:?}", run.limit);
-                }
-                let result = if refused { Err("luck".to_string()) } else { Ok(()) };
-                if !refused {
-                    run.limit = to.limit;
-                }
-                self.news.push_back(Event::Run { run: id, event: RunEvent::Updated { version, result } });
-            }
+            Action::Update(update) => self.update_run(*update),
             Action::Signal { run, signal } => {
                 if let Some(run) = self.runs.get_mut(&run) {
                     run.told = true;
@@ -238,6 +217,23 @@ impl World {
             Action::SetTimer { mono_ms } => self.wake = Some(mono_ms),
             Action::RecordEvent(note) => *self.notes.entry(note.kind).or_insert(0) += 1,
         }
+    }
+
+    fn update_run(&mut self, update: UpdateRun) {
+        let UpdateRun { run: id, version, from, to } = update;
+        let next =
+            self.disk.get(&id.key).and_then(|record| record.of(id.generation)?.pending_update.as_ref());
+        assert_eq!(next.map(|next| next.version), Some(version), "{id} is changed before that is on disk");
+        let refused = !self.settling && self.dice.chance(20);
+        let Some(run) = self.runs.get_mut(&id).filter(|run| run.lives()) else { return };
+        if self.settling {
+            assert!(run.limit == from.limit || run.limit == to.limit, "{id} has {:?}", run.limit);
+        }
+        let result = if refused { Err("luck".to_string()) } else { Ok(()) };
+        if !refused {
+            run.limit = to.limit;
+        }
+        self.news.push_back(Event::Run { run: id, event: RunEvent::Updated { version, result } });
     }
 
     fn probed(&mut self, run: RunId, probed: bool) {
