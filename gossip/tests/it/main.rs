@@ -4,6 +4,7 @@
 mod ask_wire;
 #[path = "../cell/mod.rs"]
 mod cell;
+mod client_wire;
 mod corpus;
 mod driver;
 #[path = "../golden/mod.rs"]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use wire::{AttachCall, Call, ChangeCall, JobName, Request};
 
-use crate::wire::{name, requests};
+use crate::client_wire::{name, requests};
 
 /// Every text, list and table of a request is refused if it is too long.
 #[test]

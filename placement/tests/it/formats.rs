@@ -5,15 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::golden;
 use placement::{
-    ids::{Activation, CellId, Generation, JobKey, NodeId, Principal, RequestId, TaskKey, Uid, Version},
-    job::{Band, Job, Kind},
+    ids::{CellId, JobKey, NodeId, Principal, RequestId, Uid, Version},
     ledger::{
-        Answer, Command, Completion, Entry, Expect, Ledger, Refusal, RequestStamp, Role, UpdateStep,
-        UpdateVerb,
+        Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role, UpdateStep, UpdateVerb,
     },
-    node::{Allocations, FailureRecord, NodeInfo},
-    resources::Resources,
-    task::{Cause, Exit, GateReport, GateVerdict, Report, State},
+    task::{Cause, Exit},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -30,7 +26,7 @@ pub(crate) fn frozen<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Deb
 }
 
 /// Parses the value with an unknown field in each of these objects.
-fn with_later_fields<T: DeserializeOwned + PartialEq + std::fmt::Debug>(
+pub(crate) fn with_later_fields<T: DeserializeOwned + PartialEq + std::fmt::Debug>(
     written: &Value,
     at: &[&str],
     value: &T,
@@ -55,11 +51,11 @@ fn keeps_later_fields<T: Serialize + DeserializeOwned>(written: &Value, at: &[&s
     assert_eq!(serde_json::to_value(&read).unwrap(), later);
 }
 
-fn key() -> JobKey {
+pub(crate) fn key() -> JobKey {
     JobKey { owner: "ann".into(), name: "etl".into() }
 }
 
-fn exit(code: i32) -> Exit {
+pub(crate) fn exit(code: i32) -> Exit {
     Exit { code: Some(code), signal: None, cause: Cause::Exited }
 }
 
@@ -223,135 +219,6 @@ fn a_snapshot_of_the_ledger() {
     }
     assert_eq!(read.roster[&NodeId(0xA1)].unknown_fields["later"], json!(7));
     assert_eq!(read.jobs[&key()].unknown_fields["later"], json!(7));
-}
-
-#[test]
-fn what_a_node_is_given_and_reports() {
-    let document = json!({
-        "name": "web", "band": "production",
-        "update": {"gate": {"http": "/metrics", "port": "http", "metric": "errors{code=~\"5..\"}", "of": "requests", "above": "5%"}},
-        "task": {
-            "image": "hello:1", "command": ["/hello"], "env": {"A": "${PORT_http}"}, "ports": ["http"],
-            "health": {"http": "/healthz", "port": "http"},
-        },
-    });
-    let images = [("hello:1".to_string(), "sha256:0f".to_string())].into();
-    let spec = Job::from_document(&document).unwrap().task_spec(2, &key(), &images, 8).unwrap();
-    let written = frozen("task_spec", &spec);
-    with_later_fields(&written, &["", "/job", "/health", "/gate"], &spec);
-    // Fields with a default may be missing.
-    let mut least = written;
-    for field in ["command", "env", "ports", "health", "restart_at", "retries", "gate"] {
-        least.as_object_mut().unwrap().remove(field);
-    }
-    assert!(serde_json::from_value::<placement::task::TaskSpec>(least).is_ok());
-
-    let report = Report {
-        key: TaskKey { uid: Uid { cell: 1, index: 4, part: 0 }, index: 2 },
-        job: key(),
-        kind: Kind::Service,
-        band: Band::Production,
-        priority: 250,
-        generation: Generation { cell: 1, activation: 3, seq: 9 },
-        version: Version { cell: 1, number: 2 },
-        state: State::Running,
-        image: "hello:1".into(),
-        digest: "sha256:0f".into(),
-        pid: Some(4711),
-        ports: [("http".to_string(), 20001)].into(),
-        address: None,
-        restarts: 1,
-        restart_at: 8,
-        healthy: Some(true),
-        ready: true,
-        settling_ms: None,
-        since_ms: 1_700_000_000_000,
-        reason: None,
-        exit: None,
-        limit: Resources::new(100, 128 << 20),
-        reservation: Resources::new(100, 128 << 20),
-        usage: Resources::default(),
-        pressure: None,
-        oom_kills: None,
-        watched: false,
-        machine_lost: false,
-        failures: 0,
-        successor: None,
-        replaces: None,
-        waits_for: Vec::new(),
-        preempted_by: None,
-        gate: Some(GateReport { verdict: GateVerdict::Above, text: "errors is 9, above 3".into() }),
-    };
-    let written = frozen("report", &report);
-    with_later_fields(&written, &["", "/job", "/version"], &report);
-}
-
-#[test]
-fn names_and_amounts() {
-    let mut allocations = Allocations::default();
-    allocations.add(Band::Batch, &Resources::new(250, 64 << 20), &Resources::new(100, 32 << 20));
-    let causes = [
-        Cause::Exited,
-        Cause::Stopped,
-        Cause::Unhealthy,
-        Cause::OomLimit,
-        Cause::Reclaimed,
-        Cause::OomHost,
-        Cause::Preempted,
-        Cause::Disk,
-        Cause::NodeLost,
-        Cause::ShimLost,
-    ];
-    let states = [
-        State::Pending,
-        State::Starting,
-        State::Running,
-        State::Stopping,
-        State::Succeeded,
-        State::Failed,
-        State::Lost,
-        State::Unknown,
-    ];
-    let bad = FailureRecord {
-        key: TaskKey { uid: Uid { cell: 1, index: 4, part: 0 }, index: 2 },
-        generation: Generation { cell: 1, activation: 3, seq: 9 },
-        version: Version { cell: 1, number: 2 },
-        restart_at: 0,
-        count: 3,
-        reason: "exited with code 1".into(),
-        until_ms: 1_750_000_600_000,
-        reclaimed: false,
-        external: false,
-        everywhere: false,
-    };
-    let node = NodeInfo {
-        id: NodeId(0xA1),
-        name: "h1".into(),
-        addr: "10.0.0.1:7411".into(),
-        version: "0.1.0".into(),
-        ledger_level: 1,
-        labels: [("arch".to_string(), "x86_64".to_string())].into(),
-        capacity: Resources::new(4000, 8 << 30),
-        images: Default::default(),
-        volumes: Default::default(),
-        failures: vec![bad],
-    };
-    let refusal = Refusal::new("conflict", "web is at version 2, not at 1", Some("look again"));
-    let all = json!({
-        "node_id": NodeId(0xA1), "cell_id": CellId("c0ffee".into()), "uid": Uid { cell: 1, index: 4, part: 0 },
-        "task_key": TaskKey { uid: Uid { cell: 1, index: 4, part: 0 }, index: 2 }, "job": key(),
-        "generation": Generation { cell: 1, activation: 3, seq: 9 }, "activation": Activation { cell: 1, index: 3 },
-        "version": Version { cell: 1, number: 2 }, "bands": Band::ALL, "kinds": [Kind::Service, Kind::Batch],
-        "causes": causes, "states": states, "exit": exit(137), "allocations": allocations, "node": node, "refusal": refusal,
-        "constraint": "zone in (a,b)".parse::<placement::job::Constraint>().unwrap(),
-    });
-    frozen("nouns", &all);
-    assert_eq!(serde_json::from_value::<[Cause; 10]>(all["causes"].clone()).unwrap(), causes);
-    assert_eq!(serde_json::from_value::<[State; 8]>(all["states"].clone()).unwrap(), states);
-    assert_eq!(serde_json::from_value::<[Band; 4]>(all["bands"].clone()).unwrap(), Band::ALL);
-    assert_eq!(serde_json::from_value::<Allocations>(all["allocations"].clone()).unwrap(), allocations);
-    assert_eq!(serde_json::from_value::<NodeInfo>(all["node"].clone()).unwrap(), node);
-    assert_eq!(serde_json::from_value::<Refusal>(all["refusal"].clone()).unwrap(), refusal);
 }
 
 #[test]

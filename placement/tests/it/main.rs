@@ -16,6 +16,7 @@ mod ledger;
 mod ledger_bounds;
 mod ledger_properties;
 mod node_avoidance;
+mod node_formats;
 mod owners;
 mod plan;
 mod plan_copies;

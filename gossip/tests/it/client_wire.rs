@@ -1,0 +1,186 @@
+//! An example of each request and reply. `wire.rs` compares them with the golden file.
+
+use placement::{
+    ids::{NodeId, Principal, RequestId},
+    ledger::{Refusal, Role, UpdateVerb},
+    resources::Resources,
+};
+use serde_json::json;
+use wire::{
+    AttachCall, Call, ChangeCall, JobName, LogPosition, LogStream, PROTOCOL, ReadCall, ReadVersion, Reply,
+    Request, RunJob, Secret, TerminalSize,
+};
+
+use crate::wire::{KEY, VERSION};
+
+pub(crate) fn name() -> JobName {
+    JobName { owner: None, name: "web".into() }
+}
+
+pub(crate) fn requests() -> Vec<Request> {
+    let calls = vec![
+        Call::Read(ReadCall::Nodes),
+        Call::Read(ReadCall::Jobs),
+        Call::Read(ReadCall::Job { job: JobName { owner: Some("ann".into()), name: "web".into() } }),
+        Call::Read(ReadCall::Tasks { job: None }),
+        Call::Read(ReadCall::Task { job: name(), index: 1 }),
+        Call::Read(ReadCall::Why { job: name(), index: Some(1) }),
+        Call::Events { job: None, node: Some("n1".into()), since_ms: Some(5), follow: true },
+        Call::Change(ChangeCall::Run {
+            document: json!({"name": "web", "task": {"image": "hello:1"}, "later": true}),
+            owner: None,
+            create: false,
+            read: Some(ReadVersion { uid: KEY.uid, version: VERSION, revision: 4 }),
+            keep_images: false,
+            again: false,
+            force: false,
+        }),
+        Call::Change(ChangeCall::Stop { job: name(), index: None }),
+        Call::Change(ChangeCall::Update { job: name(), verb: UpdateVerb::Promote }),
+        Call::Change(ChangeCall::Update { job: name(), verb: UpdateVerb::Rollback { to: Some(4) } }),
+        Call::Change(ChangeCall::RunAll {
+            owner: None,
+            jobs: vec![RunJob { document: json!({"name": "web"}), read: None, origin: None }],
+            again: true,
+            force: false,
+        }),
+        Call::Read(ReadCall::History { job: name() }),
+        Call::Read(ReadCall::Diff {
+            documents: vec![json!({"name": "web"})],
+            owner: None,
+            keep_images: false,
+        }),
+        Call::Read(ReadCall::Fit),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Crash { nodes: vec!["rack=r1".into()] })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Drain { nodes: vec!["n2".into()] })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Add {
+            count: 2,
+            like: Some("n1".into()),
+            capacity: Resources::new(2000, 1 << 30),
+            labels: [("rack".into(), "r1".into())].into(),
+        })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Run {
+            documents: vec![json!({"name": "web"})],
+            owner: None,
+        })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::More { job: name() })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::MoreOf {
+            document: json!({"name": "web"}),
+            owner: None,
+        })),
+        Call::Change(ChangeCall::Restart { job: name(), index: Some(0) }),
+        Call::Change(ChangeCall::Delete { job: name() }),
+        Call::Change(ChangeCall::Scale { job: name(), count: 3 }),
+        Call::Watch { job: name() },
+        Call::Endpoints { job: Some(name()), follow: true },
+        Call::Logs {
+            job: name(),
+            index: 0,
+            follow: true,
+            previous: false,
+            tail: Some(10),
+            from: Some(LogPosition { run: "1.7.2-1.3.5-0".into(), stdout: 10, stderr: 0 }),
+            since_ms: None,
+        },
+        Call::Attach(AttachCall::Exec {
+            job: name(),
+            index: 0,
+            command: vec!["sh".into(), "-c".into(), "id".into()],
+            env: [("TERM".to_owned(), "xterm".to_owned())].into(),
+            user: Some("0".into()),
+            workdir: Some("/tmp".into()),
+            terminal: Some(TerminalSize { rows: 24, columns: 80 }),
+        }),
+        Call::Attach(AttachCall::Forward { job: name(), index: 0, port: "http".into(), check: false }),
+        Call::Attach(AttachCall::Forward { job: name(), index: 0, port: "http".into(), check: true }),
+        Call::Attach(AttachCall::CopyOut {
+            job: name(),
+            index: 0,
+            path: "/etc/hosts".into(),
+            previous: false,
+        }),
+        Call::Attach(AttachCall::CopyOut { job: name(), index: 0, path: "/var/log".into(), previous: true }),
+        Call::Attach(AttachCall::CopyIn { job: name(), index: 0, path: "/tmp".into(), all: true }),
+        Call::Logs {
+            job: name(),
+            index: 0,
+            follow: false,
+            previous: true,
+            tail: None,
+            from: None,
+            since_ms: Some(1_790_000_000_000),
+        },
+        Call::ImageLoad { path: "/a.tar".into(), name: Some("a:1".into()) },
+        Call::ImageLs,
+        Call::ImageRm { reference: "a:1".into() },
+        Call::ImagePull { reference: "a:1".into() },
+        Call::ImagePrune { unused_ms: 604_800_000 },
+        Call::ImageLogin {
+            registry: "r.example.org".into(),
+            user: "ann".into(),
+            password: Secret("p".into()),
+        },
+        Call::ImageLogout { registry: "r.example.org".into() },
+        Call::VolumeRm { job: name(), index: 2, name: Some("data".into()), on: None },
+        Call::Doctor,
+        Call::Read(ReadCall::Cell),
+        Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000), host_network: None }),
+        Call::Change(ChangeCall::Token {
+            hash: "ab".repeat(32),
+            role: Role::User,
+            name: Some("ann".into()),
+            uses: 1,
+            ttl_ms: 86_400_000,
+        }),
+        Call::Change(ChangeCall::Grant {
+            principal: Principal("ann".into()),
+            give: ["admin.jobs".to_string()].into(),
+            take: ["host.path:/etc".to_string()].into(),
+        }),
+        Call::Read(ReadCall::Principals),
+        Call::Change(ChangeCall::Label {
+            node: "n1".into(),
+            labels: [("rack".to_owned(), Some("r1".to_owned())), ("disk".to_owned(), None)].into(),
+        }),
+        Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: false, force: false }),
+        Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: true, force: false }),
+        Call::NodePrune { node: Some("n2".into()) },
+        Call::Change(ChangeCall::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: None }),
+        Call::Change(ChangeCall::Drain {
+            node: "n2".into(),
+            on: true,
+            leaves: false,
+            deadline_ms: Some(5000),
+        }),
+        Call::Leave { deadline_ms: Some(60_000) },
+    ];
+    let request = |call| Request {
+        protocol: PROTOCOL.into(),
+        principal: Some(Principal("root".into())),
+        id: RequestId("0123456789abcdef0123456789abcdef".into()),
+        call,
+    };
+    calls.into_iter().map(request).collect()
+}
+
+pub(crate) fn replies() -> Vec<Reply> {
+    vec![
+        Reply::Item(json!({"name": "web"})),
+        Reply::Progress { what: "loading".into(), done: 1, total: 2 },
+        Reply::Log {
+            run: "1.7.2-1.3.5-0".into(),
+            stream: LogStream::Stderr,
+            offset: 7,
+            text: "a\n".into(),
+            bytes: Vec::new(),
+            lost: 3,
+        },
+        Reply::End,
+        Reply::Error(Refusal {
+            code: "conflict".into(),
+            message: "it is version 4 now".into(),
+            hint: Some("read it again".into()),
+        }),
+        Reply::NotPlacer { placer: Some(NodeId(0xab)) },
+    ]
+}
