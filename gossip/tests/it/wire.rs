@@ -12,6 +12,7 @@ use placement::{
     ids::{Activation, Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Band, Health, Kind, Probe},
     node::{Allocations, NodeInfo},
+    preemption::Victim,
     resources::Resources,
     task::{Cause, Exit, Report, State, TaskSpec},
 };
@@ -217,6 +218,26 @@ fn welcomes() -> Vec<Welcome> {
     vec![Welcome::Open { session: SESSION, epoch: 2 }, Welcome::Promised(Activation { cell: 1, index: 4 })]
 }
 
+/// An offer that names victims, and the report of the preemptor and of a victim.
+fn preemption() -> Vec<String> {
+    let key = |index| TaskKey { uid: Uid { index: 6, ..KEY.uid }, index };
+    let victim = |index, deferred| Victim { key: key(index), generation: GENERATION, deferred };
+    let victims = vec![victim(0, false), victim(1, true)];
+    let offer = Offer {
+        victims: victims.clone(),
+        alternatives: Some("no other node has room".into()),
+        ..Offer::new(KEY, GENERATION, VERSION, spec())
+    };
+    let tasks = vec![
+        Report { waits_for: victims, ..Report::starting(KEY, GENERATION, VERSION, &spec()) },
+        Report { key: key(0), state: State::Stopping, preempted_by: Some(job()), ..report() },
+    ];
+    let report = AgentReport::Delta(Delta { tasks, ..Delta::default() });
+    let sent = ToAgent::new(SESSION, PlacerCommand::Offer(Box::new(offer)));
+    let answer = FromAgent { session: SESSION, number: 1, report, profiles: Vec::new() };
+    [lines(vec![sent]), lines(vec![answer])].concat()
+}
+
 /// One line of JSON for each kind of message.
 fn all() -> Vec<String> {
     let old = [
@@ -227,6 +248,7 @@ fn all() -> Vec<String> {
         lines(commands()),
         lines(reports()),
         lines(state_syncs()),
+        preemption(),
     ];
     old.concat()
 }

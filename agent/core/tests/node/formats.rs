@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use agent_core::{
     event::{Action, Event, RunId, StoreChange},
     node::NodeCore,
-    record::{CheckResults, Stopping, TaskRecord, Trial},
+    record::{CheckResults, Preemption, Stopping, TaskRecord, Trial},
 };
 use placement::{
-    ids::{Activation, NodeId, TaskKey, Uid, Version},
+    ids::{Activation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Health, Kind, Probe},
+    preemption::Victim,
     task::{Cause, Exit, State, Successor},
     time::Now,
 };
@@ -97,6 +98,21 @@ fn record_with_successor_golden() {
     }));
     record.newer = Some(Box::new(newer));
     golden("record_with_successor.json", &record);
+}
+
+/// The fields of a preemptor that waits, and of a victim.
+#[test]
+fn record_with_preemption_golden() {
+    let mut record = record();
+    let key = TaskKey { uid: Uid { cell: 1, index: 6, part: 0 }, index: 0 };
+    record.preemption = Some(Box::new(Preemption {
+        victims: vec![Victim { key, generation: [1, 3, 2].into(), deferred: true }],
+        shortage: "too little memory".into(),
+        alternatives: Some("no other node has room".into()),
+    }));
+    let preempted_by = Some(JobKey { owner: "bob".into(), name: "db".into() });
+    record.stopping = Some(Stopping { reason: "preempted".into(), sigterm_ms: None, preempted_by });
+    golden("record_with_preemption.json", &record);
 }
 
 fn golden(name: &str, record: &TaskRecord) {
