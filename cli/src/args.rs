@@ -5,6 +5,7 @@ mod agent;
 pub(crate) mod attach;
 pub(crate) mod cell;
 mod image;
+pub(crate) mod node_values;
 mod overview;
 mod render;
 mod run;

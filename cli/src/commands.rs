@@ -41,10 +41,11 @@ use wire::{Call, ChangeCall};
 
 use crate::{
     args::{self, Cli, Global, Verb},
+    endpoint::Endpoint,
     failure::Failure,
     names::JobDisplay,
     output::Output,
-    session::{Endpoint, Session},
+    session::Session,
 };
 
 /// Runs the command.

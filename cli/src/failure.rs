@@ -11,15 +11,13 @@ use placement::ledger::Refusal;
 use serde_json::{Value, json};
 
 use crate::{
-    commands::{
-        agent::ConfigError,
-        simulate::{cell_files::CellFileError, trace::TraceFileError},
-    },
+    cell_files::CellFileError,
     context::ContextError,
+    endpoint::{Endpoint, FailedAttempts, SendError},
     jobfile::JobFileError,
-    output::printable,
-    session::{Endpoint, FailedAttempts, SendError},
-    token::TokenError,
+    printable::printable,
+    token::{TOKEN_VARIABLE, TokenError},
+    trace::TraceFileError,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +86,27 @@ pub(crate) enum Failure {
     CommandExited(u8),
     #[error("interrupted: {goes_on}")]
     Interrupted { goes_on: String, hint: String },
+}
+
+/// Why the agent's configuration is not valid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("cannot read {path}: {source}")]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{path}: {why}")]
+    Syntax { path: PathBuf, why: toml::de::Error },
+    #[error("{path}: {why}")]
+    Value { path: PathBuf, why: String },
+    #[error("no data directory: give --data DIR, or data = \"DIR\" in {path}")]
+    NoData { path: PathBuf },
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error(
+        "joining a cell needs a token (--token TOKEN, --token @FILE or {TOKEN_VARIABLE}): create one with `covey token` on a node of the cell"
+    )]
+    NoToken,
+    #[error("--token is only used to join a cell: name one of its nodes with --join HOST:PORT")]
+    NoJoin,
 }
 
 /// `waited_s`: how long the client tried to reconnect; 0 if the request cannot be repeated.

@@ -17,7 +17,7 @@ use std::{
 use placement::job::{DocumentError, Job};
 use serde_json::Value;
 
-use crate::output::printable;
+use crate::printable::printable;
 
 pub use self::{excerpt::Excerpt, overrides::DocumentOverride, toml::to_toml};
 

@@ -11,17 +11,21 @@ macro_rules! say {
 
 mod address;
 mod args;
+mod cell_files;
 mod commands;
 mod configuration;
 mod context;
 mod document;
+mod endpoint;
 mod failure;
 pub mod jobfile;
 mod names;
 mod output;
+mod printable;
 mod session;
 mod times;
 mod token;
+mod trace;
 
 use std::{ffi::OsString, process::ExitCode};
 

@@ -26,7 +26,6 @@ mod whatif;
 mod why;
 
 use std::{
-    borrow::Cow,
     io::{self, Write},
     sync::OnceLock,
 };
@@ -62,6 +61,7 @@ pub(crate) use self::{
     whatif::{more, whatif},
     why::{fit, why, why_job, why_no_tasks},
 };
+pub(crate) use crate::printable::printable;
 use crate::{document, failure::Failure};
 
 /// The user whose jobs are shown without their owner: the one that has logged in; `root` on the local socket, where it is not set.
@@ -119,16 +119,6 @@ impl Output {
         let mut out = io::stdout().lock();
         out.write_all(bytes)?;
         Ok(out.flush()?)
-    }
-}
-
-/// Replaces control characters. Texts that come from other users must not control the terminal.
-pub(crate) fn printable(text: &str) -> Cow<'_, str> {
-    if text.chars().any(char::is_control) {
-        let visible = |c: char| if c == '\n' || c == '\t' { ' ' } else { '\u{fffd}' };
-        Cow::Owned(text.chars().map(|c| if c.is_control() { visible(c) } else { c }).collect())
-    } else {
-        Cow::Borrowed(text)
     }
 }
 

@@ -1,7 +1,5 @@
 //! Requests to an agent. They survive a restart of the agent, and the failure of a node.
 
-mod endpoint;
-
 use std::{
     cell::Cell,
     fs::File,
@@ -19,8 +17,10 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use wire::{Call, PROTOCOL, Reply, Request};
 
-pub(crate) use self::endpoint::{Endpoint, FailedAttempts, RemoteCell, SendError};
-use crate::failure::Failure;
+use crate::{
+    endpoint::{Endpoint, SendError},
+    failure::Failure,
+};
 
 /// How long to reconnect after a broken connection. A restart of the agent takes a second or two.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);

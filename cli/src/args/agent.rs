@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::{
     address::{HostPort, parse_advertise, parse_listen},
-    commands::agent::{Capacity, Label, OvercommitPreset},
+    args::node_values::{Capacity, Label, OvercommitPreset},
 };
 
 /// Run this node's agent in the foreground

@@ -5,7 +5,7 @@ use placement::whatif::MAX_NEW_NODES;
 
 use super::{number, number_within};
 use crate::{
-    commands::agent::{Capacity, Label},
+    args::node_values::{Capacity, Label},
     jobfile::DocumentOverride,
 };
 

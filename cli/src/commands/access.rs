@@ -7,9 +7,11 @@ use wire::{
     documents::{List, cell},
 };
 
-use super::agent::config::Capacity;
 use crate::{
-    args::access::{Bounds, Quota, SetQuota, TokenVerb, User},
+    args::{
+        access::{Bounds, Quota, SetQuota, TokenVerb, User},
+        node_values::Capacity,
+    },
     document,
     failure::Failure,
     output::{self, Output},

@@ -1,6 +1,6 @@
 //! `covey agent`: the agent in the foreground.
 
-pub(super) mod config;
+mod config;
 
 use std::{env, io, path::PathBuf, thread};
 
@@ -11,7 +11,6 @@ use agent::{
 use tracing_subscriber::EnvFilter;
 
 pub(super) use self::config::default_estimate;
-pub(crate) use self::config::{Capacity, ConfigError, Label, OvercommitPreset};
 use crate::{args, failure::Failure, token};
 
 /// Runs until SIGTERM or SIGINT.

@@ -23,9 +23,9 @@ use wire::{
 use crate::{
     args::cell,
     context::{Context, ContextError, ContextStore, LOCAL},
+    endpoint::{Endpoint, FailedAttempts, RemoteCell},
     failure::Failure,
     output::{self, ContextCredentials, ContextItem, Output, printable},
-    session::{Endpoint, FailedAttempts, RemoteCell},
     token::{self, TOKEN_VARIABLE},
 };
 

@@ -1,9 +1,7 @@
 //! `covey simulate`: offline simulations.
 
-pub(crate) mod cell_files;
 mod overcommit;
 mod placement;
-pub(crate) mod trace;
 
 use indicatif::{ProgressBar, ProgressStyle};
 

@@ -1,6 +1,6 @@
 //! The agent's configuration, from its options and its configuration file.
 
-use std::{collections::BTreeMap, fs, io, net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Duration};
 
 use agent::{
     config::{Config, LISTEN, PrivateNetwork, SOCKET},
@@ -8,47 +8,19 @@ use agent::{
 };
 use estimate::{Preset, Settings as Estimates};
 use oci::network::{InvalidSubnet, Subnet};
-use placement::{
-    job::{name::is_node_label, quantity},
-    resources::{CPU, DISK, MEMORY, Resources},
-};
+use placement::resources::Resources;
 use serde::Deserialize;
 
 use crate::{
     address::{self, HostPort},
-    args,
+    args::{
+        self,
+        node_values::{Capacity, Label, OvercommitPreset, parse_resource},
+    },
+    failure::ConfigError,
     times::DurationArg,
-    token::{self, TOKEN_VARIABLE, TokenError},
+    token::{self, TOKEN_VARIABLE},
 };
-
-/// `KEY=VALUE`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Label(pub(crate) String, pub(crate) String);
-
-/// `cpu=2,memory=4GiB`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Capacity(pub(crate) Resources);
-
-/// Why a configuration is not valid.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
-    #[error("cannot read {path}: {source}")]
-    Read { path: PathBuf, source: io::Error },
-    #[error("{path}: {why}")]
-    Syntax { path: PathBuf, why: toml::de::Error },
-    #[error("{path}: {why}")]
-    Value { path: PathBuf, why: String },
-    #[error("no data directory: give --data DIR, or data = \"DIR\" in {path}")]
-    NoData { path: PathBuf },
-    #[error(transparent)]
-    Token(#[from] TokenError),
-    #[error(
-        "joining a cell needs a token (--token TOKEN, --token @FILE or {TOKEN_VARIABLE}): create one with `covey token` on a node of the cell"
-    )]
-    NoToken,
-    #[error("--token is only used to join a cell: name one of its nodes with --join HOST:PORT")]
-    NoJoin,
-}
 
 /// The configuration file, as it is written.
 #[derive(Debug, Default, Deserialize)]
@@ -87,10 +59,6 @@ struct EstimateTable {
     hold: Option<String>,
     horizon: Option<String>,
 }
-
-/// How far the node overcommits limits that its tasks do not use. `None`: not at all.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct OvercommitPreset(Option<Preset>);
 
 /// Table `registry`: where images are pulled from.
 #[derive(Debug, Default, Deserialize)]
@@ -292,19 +260,6 @@ pub(in crate::commands) fn default_estimate() -> Option<Estimates> {
     EstimateTable::default().settings(None).unwrap_or_default()
 }
 
-impl FromStr for OvercommitPreset {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        Ok(OvercommitPreset(match text {
-            "off" => None,
-            "conservative" => Some(Preset::Conservative),
-            "normal" => Some(Preset::Normal),
-            "aggressive" => Some(Preset::Aggressive),
-            other => return Err(format!("must be conservative, normal, aggressive or off, not `{other}`")),
-        }))
-    }
-}
-
 fn parse_hosts<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<HostPort>, String> {
     texts.map(|text| text.trim().parse()).collect()
 }
@@ -312,55 +267,6 @@ fn parse_hosts<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<HostPort>
 fn read(path: &PathBuf) -> Result<ConfigFile, ConfigError> {
     let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
     toml::from_str(&text).map_err(|why| ConfigError::Syntax { path: path.clone(), why })
-}
-
-impl Label {
-    fn new(key: &str, value: &str) -> Result<Self, String> {
-        match [key, value].into_iter().find(|part| !is_node_label(part)) {
-            None => Ok(Label(key.to_owned(), value.to_owned())),
-            Some(part) => Err(format!(
-                "`{part}` is not valid in a label; use KEY=VALUE with letters, digits and . _ - / : +"
-            )),
-        }
-    }
-}
-
-impl FromStr for Label {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (key, value) = text.split_once('=').unwrap_or((text, ""));
-        Label::new(key, value)
-    }
-}
-
-impl FromStr for Capacity {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let mut capacity = Resources::default();
-        for part in text.split(',') {
-            let (name, amount) = part
-                .split_once('=')
-                .ok_or("must have the form NAME=AMOUNT,…, for example cpu=2,memory=4GiB")?;
-            let (name, amount) = parse_resource(name, amount)?;
-            capacity.set(&name, amount);
-        }
-        Ok(Capacity(capacity))
-    }
-}
-
-/// Parses an amount: `cpu`, `memory` and `disk` as in a job file, any other resource as a whole number.
-fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), String> {
-    let (name, amount) = match name {
-        "cpu" => (CPU, quantity::parse_cpu(amount)),
-        "memory" => (MEMORY, quantity::parse_bytes(amount)),
-        "disk" => (DISK, quantity::parse_bytes(amount)),
-        other if is_node_label(other) => {
-            let count = amount.parse().map_err(|_| format!("`{other}`: `{amount}` is not a whole number"))?;
-            return Ok((other.to_owned(), count));
-        }
-        other => return Err(format!("`{other}` is not a valid name for a resource")),
-    };
-    amount.map(|amount| (name.to_owned(), amount)).map_err(|why| why.to_string())
 }
 
 #[cfg(test)]

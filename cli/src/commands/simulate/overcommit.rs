@@ -9,14 +9,12 @@ use std::{
 use estimate::{CPU, Policy, Replay, replay};
 use serde_json::json;
 
-use super::{
-    bar,
-    trace::{TraceFileError, read},
-};
+use super::bar;
 use crate::{
     args::simulate::Overcommit,
     failure::Failure,
     output::{self, Output, PolicyScore},
+    trace::{TraceFileError, read},
 };
 
 pub(in crate::commands) fn overcommit(args: &Overcommit, out: &mut Output) -> Result<(), Failure> {

@@ -5,12 +5,10 @@ use std::{path::Path, time::Instant};
 use placement::simulate::{compact, place};
 use serde_json::json;
 
-use super::{
-    bar,
-    cell_files::{self, CellFileError},
-};
+use super::bar;
 use crate::{
     args::simulate::Placement,
+    cell_files::{self, CellFileError},
     failure::Failure,
     output::{self, Output, Packing},
 };

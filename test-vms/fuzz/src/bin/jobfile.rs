@@ -10,7 +10,7 @@ mod command_line {
 use command_line::jobfile;
 
 /// What `jobfile` uses of the rest of the client.
-mod output {
+mod printable {
     pub fn printable(text: &str) -> std::borrow::Cow<'_, str> {
         text.into()
     }

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use clap::Parser;
+use placement::resources::{CPU, MEMORY};
 
 use super::*;
 use crate::args::{Cli, Verb};

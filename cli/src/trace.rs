@@ -57,7 +57,7 @@ pub(crate) enum BadLine {
 }
 
 /// Reads a trace, and shows the progress in `bar`.
-pub(super) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, TraceFileError> {
+pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, TraceFileError> {
     let unreadable = |source| TraceFileError::Read { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
     bar.set_length(file.metadata().map_err(unreadable)?.len());

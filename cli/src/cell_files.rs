@@ -33,7 +33,7 @@ pub(crate) enum CellFileError {
 /// One line, by the names of the columns.
 type Fields<'a> = BTreeMap<&'a str, &'a str>;
 
-pub(super) fn nodes(path: &Path) -> Result<Vec<Node>, CellFileError> {
+pub(crate) fn nodes(path: &Path) -> Result<Vec<Node>, CellFileError> {
     read(path, &[], |name, capacity, labels| {
         let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
         Ok(Node {
@@ -44,7 +44,7 @@ pub(super) fn nodes(path: &Path) -> Result<Vec<Node>, CellFileError> {
     })
 }
 
-pub(super) fn tasks(path: &Path) -> Result<Vec<Task>, CellFileError> {
+pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, CellFileError> {
     read(path, &["band", "priority"], |name, limit, mut fields| {
         let band = fields.remove("band").unwrap_or_default();
         let band: Band =
