@@ -55,9 +55,9 @@ const MIN_INTERVAL_PER_TASK: Duration = Duration::from_millis(8);
 const MEMORY_INTERVAL_MS: u64 = 30_000;
 /// Interval between pressure measurements of a run that has used CPU, in milliseconds.
 const PRESSURE_INTERVAL_MS: u64 = 10_000;
-const NO_PRESSURE: &str = "this kernel does not tell who waits for CPU, memory or IO (PSI): that is not shown, and want of \
-                           memory is noticed later. It can with CONFIG_PSI and, where that is off at first, with psi=1 on its \
-                           command line";
+const NO_PRESSURE: &str = "this kernel does not report pressure (PSI): it is not shown, and a shortage of memory is \
+                           detected later. PSI needs CONFIG_PSI and, if it is off by default, psi=1 on the \
+                           kernel's command line";
 
 /// The last measurement of a run.
 struct Seen {
