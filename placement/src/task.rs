@@ -1,16 +1,19 @@
 //! A task is one index of a job. Its states, its specification, and how a run ended.
 
+mod oom;
+
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::oom::OomKills;
 use crate::{
     ids::{Generation, JobKey, TaskKey, Version},
     job::{
-        Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Kind, container::Container, update::Gate,
+        Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Job, Kind, UnresolvedImage,
+        container::Container, update::Gate,
     },
-    oom::OomKills,
     preemption::Victim,
     resources::Resources,
 };
@@ -208,6 +211,47 @@ fn is_usual_settle(ms: &u64) -> bool {
     *ms == DEFAULT_SETTLE_MS
 }
 
+impl Job {
+    /// The specification that a node needs to run an index. `images` maps references to digests, from the submission.
+    /// `restart_at` is the ledger index of the last requested restart, 0 for none.
+    pub fn task_spec(
+        &self,
+        index: u32,
+        key: &JobKey,
+        images: &BTreeMap<String, String>,
+        restart_at: u64,
+    ) -> Result<TaskSpec, UnresolvedImage> {
+        let mut task = self.template(index).clone();
+        if task.container.network.is_host() {
+            task.container.container_ports.clear();
+        }
+        let digest = images.get(&task.image).ok_or_else(|| UnresolvedImage { image: task.image.clone() })?;
+        Ok(TaskSpec {
+            job: key.clone(),
+            kind: self.kind,
+            band: self.band,
+            priority: self.priority,
+            digest: digest.clone(),
+            image: task.image,
+            command: task.command,
+            env: task.env,
+            limit: task.limit,
+            ports: task.ports,
+            grace_ms: task.grace_ms,
+            settle_ms: task.settle_ms,
+            health: task.health,
+            ready: task.ready,
+            startup: task.startup,
+            container: task.container,
+            estimate: task.estimate,
+            restart_at,
+            retries: self.retries,
+            watch_ms: self.update.watch_ms,
+            gate: self.update.gate.clone(),
+        })
+    }
+}
+
 impl TaskSpec {
     pub fn check(&self, check: Check) -> Option<&Health> {
         match check {
@@ -290,6 +334,48 @@ pub struct Report {
     /// It is ending for a task of this job, and will leave the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<JobKey>,
+}
+
+impl Report {
+    /// The report of a copy that was just accepted, and has no ports yet.
+    pub fn starting(key: TaskKey, generation: Generation, version: Version, spec: &TaskSpec) -> Report {
+        Report {
+            key,
+            job: spec.job.clone(),
+            kind: spec.kind,
+            band: spec.band,
+            priority: spec.priority,
+            generation,
+            version,
+            state: State::Starting,
+            image: spec.image.clone(),
+            digest: spec.digest.clone(),
+            pid: None,
+            ports: BTreeMap::new(),
+            address: None,
+            restarts: 0,
+            restart_at: spec.restart_at,
+            healthy: None,
+            ready: false,
+            settling_ms: None,
+            since_ms: 0,
+            reason: None,
+            exit: None,
+            limit: spec.limit.clone(),
+            reservation: spec.limit.clone(),
+            usage: Default::default(),
+            pressure: None,
+            oom_kills: None,
+            watched: false,
+            machine_lost: false,
+            gate: None,
+            failures: 0,
+            successor: None,
+            replaces: None,
+            waits_for: Default::default(),
+            preempted_by: None,
+        }
+    }
 }
 
 /// What a task's own metric says about its version (`update.gate`).

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::{Error, Tree, pids_in, remove_tree};
-use crate::bundle::Process;
-use crate::{container, pidfd};
+use crate::pidfd::{self, Process};
 
 /// Prefix of the name of each node's tree; the node's id follows, in 16 hex digits.
 const TREE_PREFIX: &str = "covey-";
@@ -85,8 +84,8 @@ impl OtherNode {
     /// is gone for good.
     pub fn terminate(&self, grace: Duration) -> Result<(), Error> {
         let inits = self.shims().into_iter().flat_map(children);
-        for init in inits.filter_map(Process::from_pid) {
-            let _ = container::signal(&init, libc::SIGTERM);
+        for init in inits.filter_map(|pid| Process::from_pid(pid)?.open_pidfd().ok()?) {
+            let _ = pidfd::signal(&init, libc::SIGTERM);
         }
         let until = Instant::now() + grace;
         while Instant::now() < until && !self.processes().is_empty() {
@@ -95,7 +94,6 @@ impl OtherNode {
         self.kill(OtherNode::processes)?;
         // Waiters that have not ended yet, and the DNS responder, which outlives its agent.
         self.kill(OtherNode::shims)?;
-        self.end_helpers();
         self.dirs.iter().try_for_each(|dir| remove_tree(dir))
     }
 
@@ -114,25 +112,6 @@ impl OtherNode {
             let still = list(self);
             for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
                 let _ = pidfd::signal(fd, libc::SIGKILL);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// End the processes that outlive the containers: shims that have not noticed the end yet, and the DNS responder.
-    fn end_helpers(&self) {
-        let until = Instant::now() + KILL_TIMEOUT;
-        while Instant::now() < until {
-            let left = self.shims();
-            if left.is_empty() {
-                return;
-            }
-            for pid in left {
-                let Ok(process) = pidfd::open(pid) else { continue };
-                // Another process may have reused the pid before it was opened.
-                if self.shims().contains(&pid) {
-                    let _ = pidfd::signal(&process, libc::SIGKILL);
-                }
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -1,10 +1,13 @@
 //! Processes that the OOM killer killed while their task continues.
 
-use placement::{oom::OomKills, resources::MEMORY, task::Cause};
+use placement::{
+    resources::MEMORY,
+    task::{Cause, OomKills},
+};
 use wire::diagnosis::OomKilled;
 
 use super::NodeCore;
-use crate::event::CopyId;
+use crate::record::CopyId;
 
 /// A run records at most one event in this time.
 const EVENT_INTERVAL_MS: u64 = 10 * 60_000;

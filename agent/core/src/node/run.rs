@@ -11,8 +11,9 @@ use super::{
     task::{Goal, Stage},
 };
 use crate::{
-    event::{Action, ContainerExit, CopyId, Fault, RunEvent, RunId},
+    event::{Action, ContainerExit, Fault, RunEvent, RunId},
     history::RunExit,
+    record::CopyId,
 };
 
 /// Errors quote texts of the job, and the reasons of all tasks must fit in one report.

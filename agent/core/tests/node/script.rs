@@ -272,15 +272,10 @@ impl Stage {
             "hello" => {
                 self.hellos += 1;
                 let [cell, index] = numbers(words[1]);
-                Event::Hello {
-                    hello: Hello {
-                        protocol: PROTOCOL.into(),
-                        placer: NodeId(1),
-                        activation: Activation { cell, index },
-                        nonce: self.hellos,
-                    },
-                    nonce: 100 + self.hellos,
-                }
+                let activation = Activation { cell, index };
+                let hello =
+                    Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: self.hellos };
+                Event::Hello { hello, nonce: 100 + self.hellos }
             }
             "closed" => Event::SessionClosed(*self.sessions.last().unwrap()),
             "stored" => {
@@ -388,18 +383,12 @@ impl Stage {
             "end-gate" => PlacerCommand::EndGate { key, generation: generation() },
             "keep" => PlacerCommand::Keep { key, generation: generation() },
             "forget" => PlacerCommand::Forget { key },
-            "amend" => PlacerCommand::UpdateInPlace(Box::new(Offer {
+            "amend" => PlacerCommand::UpdateInPlace(Box::new(Offer::new(
                 key,
-                generation: generation(),
-                version: Version { cell: 1, number: words[3].parse().unwrap() },
-                spec: offered(&words[4..]),
-                remark: None,
-                moved: None,
-                beside: None,
-                profile: None,
-                victims: Vec::new(),
-                alternatives: None,
-            })),
+                generation(),
+                Version { cell: 1, number: words[3].parse().unwrap() },
+                offered(&words[4..]),
+            ))),
             "restart" => PlacerCommand::Restart {
                 key,
                 generation: generation(),
