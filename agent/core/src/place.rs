@@ -330,7 +330,11 @@ impl Active {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
             match wanted.record.open_update() {
                 Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
-                None => sent.update == 0 && !wanted.passed,
+                None => {
+                    // The begin of a new job has the same numbers as the step by which its version passes.
+                    let was_queued = self.ledger.jobs.get(&wanted.key).is_some_and(|was| was.queued);
+                    sent.update == 0 && !wanted.passed && was_queued == wanted.record.queued
+                }
             }
         });
         for (id, node) in self.view.nodes.iter_mut().filter(|(_, node)| !node.refusals.is_empty()) {

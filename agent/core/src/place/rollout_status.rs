@@ -98,7 +98,7 @@ impl Active {
                 false => RolloutStatus::Complete,
             };
         };
-        if let Some(why) = self.gave_up(wanted, &open) {
+        if let Some(why) = self.gave_up(wanted, &open).or_else(|| failed_successor(wanted, job, &open)) {
             return RolloutStatus::Failed(why);
         }
         let about = open.iter().find_map(|row| lacks_place(row)).or_else(|| first.reason.clone());
@@ -133,6 +133,17 @@ impl Active {
         let nodes = self.view.nodes.values().filter(|n| n.status != placement::view::NodeStatus::Gone);
         nodes.flat_map(|n| n.tasks.values()).filter(|t| t.job == wanted.key && !t.state.is_final()).count()
     }
+}
+
+/// The first of these tasks whose successors fail. Without an update nothing takes their version back.
+fn failed_successor(wanted: &DesiredJob, job: &Job, open: &[&TaskRow]) -> Option<String> {
+    open.iter().find_map(|row| {
+        let (index, next) = (row.key.index, row.report.as_ref()?.successor.as_ref()?);
+        let is_wanted = next.version == wanted.version(index) && next.restart_at >= wanted.restart_at(index);
+        let why = next.reason.as_deref().unwrap_or("it ended");
+        (is_wanted && next.failures > job.update.retries)
+            .then(|| format!("the successor of index {index} failed {} times in a row: {why}", next.failures))
+    })
 }
 
 fn settling(row: &TaskRow) -> Option<String> {

@@ -99,7 +99,8 @@ impl Cell {
 
     fn submit_document(&mut self, document: serde_json::Value) {
         let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-        let (job, expect) = (web(), Expect::Any);
+        let (job, expect) =
+            (JobKey { name: document["name"].as_str().unwrap().into(), ..web() }, Expect::Any);
         self.entry(Command::Submit { job, document, images, expect, again: false, force: false });
         self.event(PlacerEvent::Ledger(Arc::new(self.ledger.clone())));
     }
@@ -243,4 +244,16 @@ fn lists_count_pending_tasks_that_they_leave_out() {
     let rows = cell.core.tasks();
     assert_eq!((rows.len(), cell.core.jobs()[0].pending), (10_000, 100_000));
     assert!(rows[9_999].reason.as_ref().unwrap().starts_with("and 90000 more, not listed: cpu"));
+}
+
+#[test]
+fn a_job_that_starts_after_another_passes_as_soon_as_it_is_ready() {
+    let mut cell = Cell::new();
+    cell.submit_document(json!({"name": "db", "task": {"image": "hello:1"}}));
+    cell.submit_document(json!({"name": "web", "after": ["db"], "task": {"image": "hello:1"}}));
+    let late = cell.now + 2 * (START_MS + SETTLE_MS) + 10 * STEP_MS;
+    while !cell.ledger.jobs[&web()].versions[0].passed {
+        cell.step();
+        assert!(cell.now < late, "an update would have no version to go back to");
+    }
 }
