@@ -71,6 +71,16 @@ impl VolumeAffinity {
         VolumeAffinity { node: here.map(|(_, _, at, _)| at), volume, data_loss: lost }
     }
 
+    /// The remark for a task without known data, if nodes are gone that have never told this placer their volumes.
+    pub(crate) fn possible_loss<'n>(
+        mut gone: impl Iterator<Item = &'n NodeView>,
+        task: &Template,
+    ) -> Option<String> {
+        task.container.volumes.iter().find(|volume| matches!(volume.source, Source::Name(_)))?;
+        let node = &gone.find(|node| node.info.is_none())?.name;
+        Some(format!("its volumes start empty: their data may be on {node}, which is gone"))
+    }
+
     /// Whether the index may start on this candidate.
     pub fn allows(&self, at: usize) -> bool {
         self.node.is_none_or(|node| node == at)

@@ -58,6 +58,13 @@ impl<'a> Request<'a> {
                 request.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
             }
             request.data_loss = volumes.data_loss;
+            if volumes.node.is_none()
+                && request.data_loss.is_none()
+                && cell.view.older_jobs.contains(&wanted.key)
+            {
+                let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
+                request.data_loss = VolumeAffinity::possible_loss(gone, task);
+            }
         }
         if let Some(row) = failed_on {
             request.scope.get_or_insert_with(|| RowSet::all(table)).remove(table.place(row));

@@ -101,3 +101,15 @@ fn without_hope_it_starts_anew_and_says_so() {
     let plan = world.plan();
     assert_eq!((plan.offers[0].node.0, plan.offers[0].remark.as_deref()), (3, None));
 }
+
+#[test]
+fn a_new_placer_says_that_a_node_which_never_reported_may_have_the_data() {
+    let mut world = three();
+    with_volume(&mut world, &[]);
+    world.node(2).status = NodeStatus::Gone;
+    world.node(2).info = None;
+    assert_eq!(world.plan().offers[0].remark, None, "the job is newer than the placer");
+    world.view.older_jobs.insert(job("me", "db"));
+    let lost = "its volumes start empty: their data may be on n2, which is gone";
+    assert_eq!(world.plan().offers[0].remark.as_deref(), Some(lost));
+}
