@@ -107,6 +107,10 @@ pub enum Infeasible {
         index: u32,
         limit: u32,
     },
+    /// The same in a drain, if that index has no place.
+    DrainWaitsForPlace {
+        index: u32,
+    },
 }
 
 impl Infeasible {
@@ -122,7 +126,7 @@ impl Infeasible {
         }
     }
 
-    /// Whether it ends by itself soon.
+    /// Whether it ends by itself soon, or with the obstacles of another task.
     pub fn is_passing(&self) -> bool {
         matches!(
             self,
@@ -131,6 +135,7 @@ impl Infeasible {
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
                 | Infeasible::DisruptionLimit { .. }
+                | Infeasible::DrainWaitsForPlace { .. }
         )
     }
 }
@@ -223,6 +228,11 @@ impl fmt::Display for Obstacle {
             Infeasible::Volume { volume } => write!(f, "the data of its volume {volume} is on {nodes}"),
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
+            Infeasible::DrainWaitsForPlace { index } => write!(
+                f,
+                "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
+                 `covey drain {nodes} --deadline 10m` stops it anyway"
+            ),
             Infeasible::DisruptionLimit { index, limit } => {
                 write!(f, "its copy on {nodes} is replaced after index {index} has settled: ")?;
                 match limit {

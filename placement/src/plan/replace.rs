@@ -76,10 +76,16 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
         return;
     }
     let stuck = match blocker {
-        Some(index) => Err(Arc::new(Vec::from([Obstacle::on(
-            Infeasible::DisruptionLimit { index, limit },
-            &copy.node.name,
-        )]))),
+        Some(index) => {
+            let pending = plan.pending.get(&wanted.task(index)).filter(|pending| !pending.unknown);
+            let has_no_place =
+                pending.is_some_and(|task| task.obstacles.iter().any(|why| !why.reason.is_passing()));
+            let reason = match copy.node.draining && has_no_place {
+                true => Infeasible::DrainWaitsForPlace { index },
+                false => Infeasible::DisruptionLimit { index, limit },
+            };
+            Err(Arc::new(Vec::from([Obstacle::on(reason, &copy.node.name)])))
+        }
         None => reserve_for_successor(now, copy, Target::HereFirst, nodes),
     };
     match stuck {

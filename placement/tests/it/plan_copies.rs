@@ -130,6 +130,15 @@ fn a_new_version_halts_where_it_does_not_get_well() {
 }
 
 #[test]
+fn a_drain_says_that_it_waits_for_a_task_without_a_place() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    world.submit("me", "web", json!({"count": 2, "task.memory": "3GiB"})).settle();
+    world.node(1).draining = true;
+    let text = world.plan().blocked[&world.key("me", "web", 0)][0].text();
+    assert!(text.starts_with("index 1 has no place") && text.contains("drain n1 --deadline"), "{text}");
+}
+
+#[test]
 fn nothing_is_stopped_for_a_version_that_fits_nowhere() {
     let mut world = World::new(&[("n1", 4, 4)]);
     world.submit("me", "web", json!({"count": 2, "task.memory": "1GiB"})).settle();
