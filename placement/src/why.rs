@@ -262,7 +262,7 @@ fn of_index(
     if let Some(stuck) = now.blocked.get(&key) {
         obstacles.extend(stuck.iter().cloned());
     }
-    obstacles.extend(copy.and_then(|(node, copy)| failing_successor(node, copy, name)));
+    obstacles.extend(copy.and_then(|(node, copy)| failing_successor(wanted, node, copy, name)));
     obstacles.extend(waiting_update(wanted).map(|text| Obstacle::everywhere(Infeasible::Job(text))));
     obstacles
 }
@@ -286,8 +286,11 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
 }
 
 /// The obstacle of a copy that stays because no successor becomes ready.
-fn failing_successor(node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
-    let next = copy.successor.as_ref().filter(|next| next.failures > 0)?;
+fn failing_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
+    let next = copy
+        .successor
+        .as_ref()
+        .filter(|next| next.failures > 0 && next.version == wanted.version(copy.key.index))?;
     let reason = next.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
     let text = format!(
         "its successor in version {} has failed{reason} (`covey logs --previous {name}/{}` shows its last output)",

@@ -27,14 +27,20 @@ pub(super) async fn add(services: &Services, job: &JobKey, asker: &str, mut docu
     let ledger = services.cell.state();
     let Some(record) = ledger.jobs.get(job).filter(|record| !record.stopped) else { return document };
     let listed = services.local_services.borrow().list.get(job).cloned();
-    let is_service = Job::from_document(&record.document).is_ok_and(|job| job.kind == Kind::Service);
+    let service_job = Job::from_document(&record.document).ok().filter(|job| job.kind == Kind::Service);
+    // While tasks have obstacles, the question is about those.
+    let is_well = |task: &Value| task["obstacles"].as_array().is_none_or(Vec::is_empty);
+    let well_job = service_job.filter(|_| document["items"].as_array().into_iter().flatten().all(is_well));
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let mut problems = match &listed {
         Some(service) => of_service(service, &name),
-        None if is_service => vec![without_ports(&name)],
+        None if well_job.is_some() => vec![without_ports(&name)],
         None => Vec::new(),
     };
     if let Some(service) = listed {
+        if service.endpoints.is_empty() && well_job.is_some_and(|job| job.task.container.network.is_host()) {
+            problems.extend(service.ports.keys().next().map(|port| not_listening(&name, port)));
+        }
         problems.extend(of_nodes(&examine_nodes(services, &service).await));
     }
     if let Value::Object(document) = &mut document {
@@ -48,6 +54,14 @@ fn without_ports(name: &str) -> NameProblem {
         text: format!("{name} has no ports, so nobody can connect to it by its name"),
         nodes: Vec::new(),
         hint: "if they should: name its ports in the job file, such as ports = [\"http\"]".into(),
+    }
+}
+
+fn not_listening(name: &str, port: &str) -> NameProblem {
+    NameProblem {
+        text: format!("{name} uses the network of its node, so it must listen on ${{PORT_{port}}}"),
+        nodes: Vec::new(),
+        hint: format!("for a program with a fixed port: covey set {name} task.network=private"),
     }
 }
 

@@ -59,12 +59,15 @@ pub(crate) fn why_job(job: &WhyJob) -> String {
 fn why_tasks(list: &List<Why>) -> String {
     let (well, ill): (Vec<_>, Vec<_>) =
         list.items.iter().partition(|task| runs_or_succeeded(task) && task.obstacles.is_empty());
-    // Tasks with the same reasons are shown once.
-    let groups = ill.chunk_by(|one, other| {
-        (&one.state, &one.reason, &one.obstacles, &one.fixes)
-            == (&other.state, &other.reason, &other.obstacles, &other.fixes)
+    let groups = ill.chunk_by(|one, other| match one.obstacles.is_empty() {
+        true => other.obstacles.is_empty() && one.fixes == other.fixes && state(one) == state(other),
+        false => (&one.obstacles, &one.fixes) == (&other.obstacles, &other.fixes),
     });
-    let mut text: String = groups.map(|group| why_task(group[0], group.len() - 1)).collect();
+    let mut text: String = groups.map(why_group).collect();
+    // For instance, that its volume has started empty.
+    let (remarked, well): (Vec<_>, Vec<_>) =
+        well.into_iter().partition(|task| task.state.is(State::Running) && !reason(task).is_empty());
+    text.push_str(&states(&remarked));
     text.push_str(&match (well.len(), text.is_empty()) {
         (0, true) => "the job has no tasks\n".to_owned(),
         (0, false) => String::new(),
@@ -89,28 +92,47 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
 
 /// One task.
 pub(crate) fn why(task: &Why) -> String {
-    why_task(task, 0)
+    why_group(&[task])
 }
 
 fn runs_or_succeeded(task: &Why) -> bool {
     task.state.is(State::Running) || task.state.is(State::Succeeded)
 }
 
-/// Describes a task, and `more` tasks of the job with the same reasons.
-fn why_task(why: &Why, more: usize) -> String {
-    let (obstacles, fixes) = (&why.obstacles, &why.fixes);
-    // The reason is often the text of the first obstacle: then it is not repeated.
-    let reason =
-        why.reason.as_ref().filter(|why| !why.is_empty() && !obstacles.iter().any(|o| o.text == **why));
-    let reason = reason.map_or(String::new(), |reason| format!(": {}", printable(reason)));
-    let (task, state) = (full_name(&why.owner, &why.job, Some(why.index)), text(&why.state));
-    let mut text = match more {
-        0 => format!("{task} is {state}{reason}\n"),
-        more => format!("{task} and {more} more are {state}{reason}\n"),
+/// The reason for the state of a task, without its obstacles: they are listed below it.
+fn reason(task: &Why) -> &str {
+    let whole = task.reason.as_deref().unwrap_or_default();
+    let end = task.obstacles.iter().filter_map(|obstacle| whole.find(&obstacle.text)).min();
+    end.map_or(whole, |end| whole[..end].trim_end_matches([':', ';', ' ']))
+}
+
+fn state(task: &Why) -> String {
+    match reason(task) {
+        "" => text(&task.state),
+        reason => format!("{}: {}", text(&task.state), printable(reason)),
+    }
+}
+
+/// One line for all neighbours with the same state and reason.
+fn states(tasks: &[&Why]) -> String {
+    let line = |same: &[&Why]| {
+        let (name, state) = (full_name(&same[0].owner, &same[0].job, Some(same[0].index)), state(same[0]));
+        match same.len() - 1 {
+            0 => format!("{name} is {state}\n"),
+            more => format!("{name} and {more} more are {state}\n"),
+        }
     };
+    tasks.chunk_by(|one, other| state(one) == state(other)).map(line).collect()
+}
+
+/// Describes tasks that have the same obstacles and fixes.
+fn why_group(tasks: &[&Why]) -> String {
+    let Some(why) = tasks.first() else { return String::new() };
+    let (obstacles, fixes) = (&why.obstacles, &why.fixes);
+    let mut text = states(tasks);
     if obstacles.is_empty() && runs_or_succeeded(why) {
         text.push_str("  no problems\n");
-    } else if obstacles.is_empty() && reason.is_empty() {
+    } else if obstacles.is_empty() && reason(why).is_empty() {
         text.push_str("  the reason is not known yet; try again in a moment\n");
     }
     for obstacle in obstacles {

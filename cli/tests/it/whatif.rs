@@ -47,6 +47,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_eq!(node.json(&["whatif", "add", "--json"])["tasks"][0]["to"], "new#1");
     assert_says(&node, "set web priority=111 --dry-run", "web/0 would evict low/0");
     assert_says(&node, "set web task.memory=lots", "task.memory=lots: ");
+    assert!(!says(&node, "why web").contains("has no ports"));
     assert_says(&node, "set web name=other", "the name of a job cannot change");
     assert_eq!(
         node.json(&["why", "web/0", "--json"])["fixes"][0]["command"],

@@ -87,6 +87,21 @@ fn why_says_what_keeps_others_from_a_jobs_name() {
 }
 
 #[test]
+fn why_says_obstacles_and_fixes_once_and_shows_remarks() {
+    let victim = |index: u32| {
+        json!({"job": "web", "owner": "root", "index": index, "state": "pending",
+            "reason": format!("preempted by big/{index}; no memory"), "obstacles": [{"text": "no memory", "nodes": []}],
+            "fixes": [{"command": "", "text": "add a node", "cost": 1}]})
+    };
+    let empty = json!({"job": "web", "owner": "root", "index": 2, "state": "running", "reason": "no data"});
+    let answer = json!({"items": [victim(0), victim(1), empty]});
+    let fake = FakeAgent::new(move |_, _| vec![item(answer.clone()), end()]);
+    let wanted = "web/0 is pending: preempted by big/0\nweb/1 is pending: preempted by big/1\n  no memory\n\
+                  possible fixes, cheapest first:\n  add a node\nweb/2 is running: no data\n";
+    assert_eq!(fake.covey(&["why", "web"]).out, wanted);
+}
+
+#[test]
 fn port_forward_says_nothing_if_the_user_may_not() {
     let task =
         json!({"job": "web", "owner": "ann", "index": 0, "state": "running", "ports": {"http": 20000}});

@@ -120,4 +120,5 @@ fn a_successor_is_cancelled_when_its_version_is_taken_back() {
     step(&mut world);
     world.settle_without_offers();
     assert_eq!(update(&world).0, UpdateState::Back);
+    assert_eq!(world.why("me", "web", None).obstacles, [], "nobody wants that version any more");
 }

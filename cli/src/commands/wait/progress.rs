@@ -15,7 +15,10 @@ use wire::{
     },
 };
 
-use crate::output::{describe_exit, printable};
+use crate::{
+    names::JobDisplay,
+    output::{describe_exit, printable},
+};
 
 /// The version of a job that `run --wait` waits for.
 pub(in crate::commands) struct Target {
@@ -123,7 +126,7 @@ impl Progress {
             _ if let Some(update) = gone => Verdict::Never(Some(printable(&update.text).into_owned())),
             Some(SettledState::Yes) if target.is_current(job.version) => {
                 let plural = if count == 1 { "" } else { "s" };
-                Verdict::Settled(format!("{count} task{plural} {reached}"))
+                Verdict::Settled(format!("{count} task{plural} {reached}{}", closed_ports(details, target)))
             }
             Some(SettledState::Never) if target.is_current(job.version) => Verdict::Never(reason()),
             _ => Verdict::InProgress,
@@ -167,6 +170,18 @@ impl Progress {
             counts,
             unready: other.into_iter().map(|task| unready_task(target, task)).collect(),
         }
+    }
+}
+
+/// Without health checks a service settles although nobody can connect to it. Then this is a note, otherwise empty.
+fn closed_ports(details: &JobDetails, target: &Target) -> String {
+    let is_closed = |task: &Task| task.state.is(State::Running) && !task.ports.is_empty() && !task.ready;
+    match target.kind == Kind::Service && details.tasks.iter().any(is_closed) {
+        true => format!(
+            "\nnote: not all ports accept connections yet; see `covey why {}`",
+            JobDisplay(&target.job)
+        ),
+        false => String::new(),
     }
 }
 
