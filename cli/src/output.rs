@@ -72,6 +72,10 @@ pub(crate) fn set_current_user(principal: &str) {
     let _ = CURRENT_USER.set(principal.to_owned());
 }
 
+pub(crate) fn current_user() -> &'static str {
+    CURRENT_USER.get().map_or("root", String::as_str)
+}
+
 /// Standard output. Colours are only written to a terminal, and not if `NO_COLOR` is set.
 pub(crate) struct Output {
     json: bool,
@@ -178,7 +182,7 @@ fn joined<'a>(names: impl IntoIterator<Item = &'a String>, separator: &str) -> S
 
 /// A job or task: `JOB` or `JOB/INDEX`, with `OWNER/` in front if it belongs to another user.
 fn full_name(owner: &str, job: &str, index: Option<u32>) -> String {
-    let me = CURRENT_USER.get().map_or("root", String::as_str);
+    let me = current_user();
     let job =
         if owner.is_empty() || owner == me { text(job) } else { format!("{}/{}", text(owner), text(job)) };
     match index {

@@ -48,10 +48,10 @@ pub(super) async fn decide(
         &Action::of_change(call, &stamp.principal.0),
     )?;
     match call {
-        ChangeCall::Run { document, owner, create, read, keep_images, again, force } => {
+        ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
             let (owner, read, keep_images) = (owner.as_ref(), *read, *keep_images);
-            let (again, force) = (*again, *force);
-            let wish = Wish { owner, create: *create, read, keep_images, again, force };
+            let (keep_origin, again, force) = (*keep_origin, *again, *force);
+            let wish = Wish { owner, create: *create, read, keep_images, keep_origin, again, force };
             run(services, stamp, document, wish, images.cloned().unwrap_or_default()).await
         }
         ChangeCall::RunAll { jobs, owner, again, force } => {
@@ -161,6 +161,7 @@ struct Wish<'a> {
     create: bool,
     read: Option<ReadVersion>,
     keep_images: bool,
+    keep_origin: bool,
     again: bool,
     force: bool,
 }
@@ -189,15 +190,19 @@ async fn run(
     };
     let was = there.map(|r| (r.uid, r.version));
     let by = &stamp.principal.0;
-    let command = Command::Submit {
-        job: key.clone(),
-        document: document.clone(),
-        images,
-        expect,
-        again: wish.again,
-        force: wish.force,
+    // Only `SubmitAll` stores an origin, but it would not run a finished job again.
+    let kept = ledger.jobs.get(&key).filter(|record| wish.keep_origin && !record.is_finished());
+    let (job, document, Wish { again, force, .. }) = (key.clone(), document.clone(), wish);
+    let command = match kept.and_then(|record| record.origin().cloned()) {
+        None => Command::Submit { job, document, images, expect, again, force },
+        origin => Command::SubmitAll {
+            jobs: vec![Submission { job, document, images, expect, origin }],
+            again,
+            force,
+        },
     };
     let (done, changed) = propose(services, stamp, command).await?;
+    let done = done.or_else(|| services.cell.ledger.state().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
         return Err(invalid(format!("the ledger did not say which version of {key} counts now")).into());
     };

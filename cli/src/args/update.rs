@@ -40,12 +40,15 @@ fn version(text: &str) -> Result<u64, &'static str> {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey diff web.toml")]
 pub(crate) struct Diff {
-    /// Job files; - for standard input
+    /// Job files or configurations; - for standard input
     #[arg(value_name = "FILE", required = true)]
     pub(crate) files: Vec<String>,
     /// Override a value, for example task.memory=64MiB; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<DocumentOverride>,
+    /// Owner of the jobs, such as a team [default: you]
+    #[arg(long, value_name = "OWNER", value_parser = super::cell::parse_user_name)]
+    pub(crate) owner: Option<String>,
 }
 
 /// Change single values of a job, without its file

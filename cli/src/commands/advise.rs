@@ -83,6 +83,7 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
             create: false,
             read,
             keep_images: true,
+            keep_origin: true,
             again: false,
             force: false,
         }))

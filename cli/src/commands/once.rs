@@ -50,8 +50,16 @@ pub(super) async fn once(args: args::Run, session: &Session, out: &mut Output) -
     // Before the job exists, so that it is removed in each case.
     let mut signals = Signals::new()?;
     let (create, read, keep_images, again, force) = (true, None, false, false, false);
-    let call =
-        ChangeCall::Run { document: job.document, owner: None, create, read, keep_images, again, force };
+    let call = ChangeCall::Run {
+        document: job.document,
+        owner: None,
+        create,
+        read,
+        keep_images,
+        keep_origin: false,
+        again,
+        force,
+    };
     session.ask(Call::Change(call)).await?;
     let ended = match attend(&task, &mut signals, session, out).await {
         Ok(()) => result(&task, session, out).await,

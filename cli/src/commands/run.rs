@@ -47,6 +47,7 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
             create,
             read,
             keep_images: false,
+            keep_origin: false,
             again,
             force,
         },

@@ -40,7 +40,16 @@ pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Ou
         return out.print(&session.ask(Call::Read(call)).await?, output::diff);
     }
     let (read, again, force) = (there.read, args.again, args.force);
-    let call = ChangeCall::Run { document, owner, create: false, read, keep_images, again, force };
+    let call = ChangeCall::Run {
+        document,
+        owner,
+        create: false,
+        read,
+        keep_images,
+        keep_origin: true,
+        again,
+        force,
+    };
     let done = session.ask(Call::Change(call)).await?;
     if !(args.wait && out.is_json()) {
         out.print(&done, |done| report(&name, done))?;
@@ -59,7 +68,7 @@ fn check(there: &JobDetails, name: &str, again: bool) -> Result<(), Refusal> {
     }
     if !there.document.is_object() {
         let owner = &there.job.owner;
-        let hint = format!("an admin can grant it: covey grant USER jobs:{owner}");
+        let hint = format!("an admin can grant it: covey grant {} jobs:{owner}", output::current_user());
         return Err(Refusal::new(
             "denied",
             format_args!("you may not change the jobs of `{owner}`"),

@@ -60,6 +60,14 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, "stop web", "stopping");
     assert_says(&node, "set web count=1", "web has ended");
     assert_says(&node, "set web count=1 --again", "created web");
+
+    let file = file.replace(".toml", ".star");
+    std::fs::write(&file, "job(name = 'idle', count = 0, task = dict(image = 'file:///bin/busybox'))\n")
+        .unwrap();
+    assert_says(&node, &format!("run {file} --owner shop"), "created idle");
+    assert_says(&node, &format!("diff {file} --owner shop"), "shop/idle v1 is unchanged");
+    assert_says(&node, "set shop/idle task.memory=32MiB", "v1 → v2");
+    assert_says(&node, "job shop/idle", "web.star");
 }
 
 #[test]

@@ -47,6 +47,7 @@ fn only_the_limits_change_and_no_task_restarts() {
         create: false,
         read: Some(read),
         keep_images: true,
+        keep_origin: true,
         ..
     }) = &fake.calls()[2]
     else {

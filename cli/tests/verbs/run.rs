@@ -48,6 +48,7 @@ fn a_new_job_is_created() {
         create: false,
         read: None,
         keep_images: false,
+        keep_origin: false,
         again: false,
         force: false,
     }) = &requests[1].call

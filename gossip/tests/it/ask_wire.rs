@@ -38,6 +38,7 @@ fn passed() -> Vec<ForwardedRequest> {
         create: false,
         read: None,
         keep_images: false,
+        keep_origin: false,
         again: false,
         force: false,
     });

@@ -75,6 +75,7 @@ fn a_refusal_names_the_field_its_length_and_the_bound() {
         create: true,
         read: None,
         keep_images: false,
+        keep_origin: false,
         again: false,
         force: false,
     });

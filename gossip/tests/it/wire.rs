@@ -69,6 +69,7 @@ pub(crate) fn requests() -> Vec<Request> {
             create: false,
             read: Some(ReadVersion { uid: KEY.uid, version: VERSION, revision: 4 }),
             keep_images: false,
+            keep_origin: false,
             again: false,
             force: false,
         }),

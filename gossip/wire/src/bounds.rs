@@ -124,6 +124,7 @@ impl Call {
                 create: _,
                 read: _,
                 keep_images: _,
+                keep_origin: _,
                 again: _,
                 force: _,
             }) => {

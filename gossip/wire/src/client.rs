@@ -199,6 +199,9 @@ pub enum ChangeCall {
         /// Image names keep the digests that they have in the present version.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep_images: bool,
+        /// The job still belongs to the configuration that its present version comes from.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keep_origin: bool,
         /// Also a version that was taken back before.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         again: bool,

@@ -26,6 +26,7 @@ fn run(document: serde_json::Value) -> Call {
         create: true,
         read: None,
         keep_images: false,
+        keep_origin: false,
         again: false,
         force: false,
     })
