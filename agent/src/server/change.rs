@@ -7,7 +7,7 @@ use host::clock;
 use ledger::{ProposeError, Role};
 use placement::{
     ids::JobKey,
-    job::{Job, name::is_label},
+    job::{Job, document::MAX_JOB_TASKS, name::is_label},
     ledger::{
         Answer, Command, Entry, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, Submission,
         UpdateVerb,
@@ -22,9 +22,6 @@ use wire::{
 };
 
 use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota};
-
-/// The most tasks of one job: one answer must be able to show all of them.
-pub(super) const MAX_JOB_TASKS: u32 = 10_000;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
     if count <= MAX_JOB_TASKS {

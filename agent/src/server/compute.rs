@@ -11,6 +11,7 @@ use agent_core::place::{TaskRow, preview_job};
 use placement::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId},
+    job::document::MAX_JOB_TASKS,
     job::{Job, document::set_count},
     ledger::{Command, Expect, Refusal, RequestStamp, Submission},
     whatif::{self, Prediction, Scenario, out_of_time},
@@ -32,7 +33,7 @@ use wire::{
 };
 
 use super::{
-    change::{MAX_JOB_TASKS, check_count, key, owner_of},
+    change::{check_count, key, owner_of},
     member,
     read::{Seen, list, no_such_job, no_such_task, one},
 };

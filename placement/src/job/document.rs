@@ -33,7 +33,9 @@ use super::{
     update::UpdatePolicy,
 };
 
-/// The largest count of a job.
+/// The most tasks that a user may ask for in one job: one answer must be able to show all of them.
+pub const MAX_JOB_TASKS: u32 = 10_000;
+/// The largest count that the ledger accepts.
 pub const MAX_COUNT: u32 = 100_000;
 /// Maximum size of the text in a document, keys included: it is a ledger entry, and every node stores several versions
 /// of it.
@@ -55,8 +57,12 @@ impl Job {
     /// Parses a document that a user submits. Beyond `from_document` it checks limits that were added later: documents that
     /// the ledger already has must stay readable.
     pub fn from_submission(document: &Value) -> Result<Job, DocumentError> {
-        let job = Job::from_document(document)?;
         let root = Field::root(document);
+        // First, so that the error names this limit and not `MAX_COUNT`.
+        if let Some(count) = root.table(&JOB).ok().and_then(|table| table.get("count")) {
+            count.integer_u32(0..=MAX_JOB_TASKS)?;
+        }
+        let job = Job::from_document(document)?;
         arguments::check(&root)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
         Ok(job)
