@@ -135,6 +135,7 @@ pub(super) async fn token(
         cell: cell.map(|cell| cell.id.clone()),
         cell_name: cell.map(|cell| cell.name.clone()),
         role: role.into(),
+        is_team: name.as_deref().is_some_and(|name| quota::is_team(&ledger, name)),
         name,
         uses,
         expires,

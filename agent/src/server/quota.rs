@@ -63,19 +63,28 @@ pub(super) async fn set_bounds(
     Ok(json!(bounds(&services.cell.state(), owner)))
 }
 
+/// Whether the name is no user's, and has jobs or users who may submit some.
+pub(super) fn is_team(ledger: &Ledger, name: &str) -> bool {
+    let right = format!("{}{name}", grants::JOBS);
+    ledger.role(&Principal(name.into())).is_none()
+        && (ledger.jobs_of(name).next().is_some()
+            || ledger.principals.values().any(|user| user.grants.contains(&right)))
+}
+
 /// Refuses a name that the cell has never heard: after a typing error the owner who was meant would stay unbounded.
 fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     let team = format!("{}{owner}", grants::JOBS);
     let is_known = ledger.role(&Principal(owner.into())).is_some()
-        || ledger.jobs_of(owner).next().is_some()
+        || is_team(ledger, owner)
         || ledger.quotas.contains_key(owner)
         || ledger.bounds.contains_key(owner)
-        || ledger.tokens.values().any(|token| token.name.as_deref() == Some(owner))
-        || ledger.principals.values().any(|user| user.grants.contains(&team));
+        || ledger.tokens.values().any(|token| token.name.as_deref() == Some(owner));
     if is_known {
         return Ok(());
     }
-    let hint = format!("`covey user ls` lists the users; a team begins with `covey grant USER {team}`");
+    let hint = format!(
+        "a user begins with `covey token --role user --name {owner}`, a team with `covey grant USER {team}`"
+    );
     Err(Refusal::new("not_found", format_args!("this cell knows no user or team `{owner}`"), Some(&hint)))
 }
 

@@ -56,8 +56,8 @@ pub(super) async fn quota(verb: Quota, session: &Session, out: &mut Output) -> R
         Quota::Set(SetQuota { owner, band, limits, until, force }) => {
             let Capacity(limits) = limits.join(",").parse().map_err(Failure::Arguments)?;
             let until_ms = until.map(|until| until.0);
-            let call = ChangeCall::SetQuota { owner, band, limits, until_ms, force };
-            out.print(&session.ask(Call::Change(call)).await?, output::quota_changed)
+            let call = ChangeCall::SetQuota { owner, band, limits: limits.clone(), until_ms, force };
+            out.print(&session.ask(Call::Change(call)).await?, |quota| output::quota_changed(quota, &limits))
         }
         Quota::Bounds(args) => bounds(args, session, out).await,
         Quota::Rm { owner, band } => {

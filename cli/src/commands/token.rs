@@ -3,7 +3,10 @@
 use std::io::{IsTerminal, stderr};
 
 use gossip::token::Token;
-use placement::{ids::CellId, ledger::Role};
+use placement::{
+    ids::CellId,
+    ledger::{Refusal, Role},
+};
 use serde_json::{Value, json};
 use wire::{Call, ChangeCall, documents};
 
@@ -16,6 +19,10 @@ use crate::{
 };
 
 pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    if let (Role::Node, Some(name)) = (args.role, &args.name) {
+        let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
+        return Err(Refusal::new("invalid", "a token for nodes has no name", Some(&hint)).into());
+    }
     let secret = session::random_bits()?;
     // The hash does not depend on the cell's id, which is only known from the answer.
     let hash = Token::hash(Token::new(CellId(String::new()), secret).secret());
@@ -27,6 +34,10 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
     let token = Token::new(cell, secret).to_string();
     if !out.is_json() && stderr().is_terminal() {
         say!("{}", how(role, &made, &token));
+    }
+    if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
+        say!("covey: warning: `{name}` is a team: who logs in with this token owns its jobs and volumes");
+        say!("  hint: if you did not mean that, end the token: `covey token ls`, `covey token rm ID`");
     }
     let document = json!({
         "token": token, "role": role, "name": made.name, "expires": made.expires, "uses": made.uses, "cell": made.cell_name,

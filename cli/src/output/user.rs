@@ -123,9 +123,12 @@ pub(crate) fn quota_capacity(quotas: &Quotas) -> String {
     table.render("no node has reported yet")
 }
 
-pub(crate) fn quota_changed(quota: &QuotaChange) -> String {
+pub(crate) fn quota_changed(quota: &QuotaChange, limits: &Resources) -> String {
+    let limits =
+        limits.0.iter().map(|(name, most)| format!("{} {}", resource_name(name), format_amount(name, *most)));
+    let limits = limits.collect::<Vec<_>>().join(", ");
     let already = if quota.changed { "" } else { "already " };
-    format!("{} {already}has this quota in the band {}", text(&quota.owner), text(&quota.band))
+    format!("{} {already}has this quota in the band {}: {limits}", text(&quota.owner), text(&quota.band))
 }
 
 pub(crate) fn quota_removed(quota: &QuotaChange) -> String {

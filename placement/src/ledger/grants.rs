@@ -207,6 +207,11 @@ impl Ledger {
         let mut hint = format!("an admin can grant it: covey grant {who} {rights}");
         if missing == [HOST_NETWORK] {
             hint.insert_str(0, "set network = \"private\" in [task], or ");
+        } else if missing.iter().all(|right| right.starts_with(BAND)) {
+            let quota = format!("covey quota set {} {} cpu=… memory=…", owner.0, job.band);
+            hint = format!(
+                "an admin can set a quota: {quota}; or grant it without limits: covey grant {who} {rights}"
+            );
         }
         Err(Refusal::new("denied", message, Some(&hint)))
     }

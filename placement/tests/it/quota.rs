@@ -154,7 +154,8 @@ fn production_needs_a_quota_or_a_right_and_a_team_has_jobs_in_common() {
     let mut world = cell();
     let (ann, robot) = (user(&mut world, "ann"), user(&mut world, "robot"));
     let denied = world.ledger.authorize(&ann, &submission("ann", "production")).unwrap_err();
-    assert_eq!(denied.hint.as_deref(), Some("an admin can grant it: covey grant ann band.production"));
+    let hint = denied.hint.as_deref().unwrap();
+    assert!(hint.contains("covey quota set ") && hint.ends_with("covey grant ann band.production"), "{hint}");
     world.ledger.authorize(&ann, &submission("ann", "batch")).unwrap();
     set(&mut world, "ann", Band::Production, quota(1)).unwrap();
     world.ledger.authorize(&ann, &submission("ann", "production")).unwrap();

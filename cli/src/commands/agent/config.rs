@@ -355,7 +355,9 @@ fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), String> {
         "memory" => (MEMORY, quantity::parse_bytes(amount)),
         "disk" => (DISK, quantity::parse_bytes(amount)),
         other if is_node_label(other) => {
-            let count = amount.parse().map_err(|_| format!("`{other}`: `{amount}` is not a whole number"))?;
+            let count = amount.parse().map_err(|_| {
+                format!("`{other}`: `{amount}` is not a whole number; only cpu, memory and disk have units")
+            })?;
             return Ok((other.to_owned(), count));
         }
         other => return Err(format!("`{other}` is not a valid name for a resource")),

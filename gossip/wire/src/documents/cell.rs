@@ -84,6 +84,9 @@ pub struct Token {
     pub uses: u32,
     /// RFC 3339.
     pub expires: String,
+    /// The name is that of a team, and of no user yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_team: bool,
 }
 
 /// `covey quota ls` and `covey quota capacity`.
