@@ -374,6 +374,9 @@ pub(crate) struct Endpoints {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey events --job web --since 10m\n  covey events -f --json")]
 pub(crate) struct Events {
+    /// The same as --job
+    #[arg(value_name = "JOB", value_parser = crate::names::parse_job, conflicts_with = "job")]
+    pub(crate) of: Option<JobName>,
     /// Only events of this job: NAME or OWNER/NAME
     #[arg(long, value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,

@@ -156,7 +156,9 @@ fn finish(
     match Job::from_submission(&document) {
         Ok(job) => Ok(JobFile { document, job }),
         Err(why) => match sets.iter().rev().find(|set| set.covers(&why.path)) {
-            Some(set) => Err(set.error(why.message, why.hint)),
+            Some(set) => {
+                Err(set.error(why.message, set.task_key_hint().filter(|_| why.about_key).or(why.hint)))
+            }
             None => Err(error(why)),
         },
     }

@@ -27,7 +27,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::{
     Parser,
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
 
 use crate::{args::Cli, failure::Failure, output::Output};
@@ -50,7 +50,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             report(&mut out, &action, result, failed)
         }
         Err(why) => {
-            let why = with_harmless_suggestions(why);
+            let why = with_usual_verb(with_harmless_suggestions(why), &args);
             let code = why.exit_code();
             // It fails only if nobody reads the output any more.
             let _ = why.print();
@@ -74,6 +74,35 @@ fn with_harmless_suggestions(mut error: clap::Error) -> clap::Error {
         if !verbs.is_empty() {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(verbs));
         }
+    }
+    error
+}
+
+/// What people try who know other tools, and what it is called here.
+const USUAL_VERBS: [(&[&str], &str); 10] = [
+    (&["ps", "ls", "list", "get", "status"], "jobs"),
+    (&["describe", "inspect"], "job NAME"),
+    (&["apply", "deploy", "submit", "create", "start", "update"], "run FILE"),
+    (&["images"], "image ls"),
+    (&["volumes"], "volume ls"),
+    (&["users"], "user ls"),
+    (&["node ls", "node list"], "nodes"),
+    (&["user add", "user create"], "token --role user --name NAME"),
+    (&["whoami", "logout"], "context --help"),
+    (&["version"], "--version"),
+];
+
+/// For one of those, suggests its command in place of verbs with a similar spelling.
+fn with_usual_verb(mut error: clap::Error, args: &[OsString]) -> clap::Error {
+    let is_typed = |words: &&str| {
+        words.split(' ').zip(1usize..).all(|(word, at)| args.get(at).is_some_and(|arg| arg == word))
+    };
+    if error.kind() == ErrorKind::InvalidSubcommand
+        && let Some((_, verb)) = USUAL_VERBS.iter().find(|(tried, _)| tried.iter().any(is_typed))
+    {
+        error.remove(ContextKind::SuggestedSubcommand);
+        let tip = format!("try 'covey {verb}'");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }

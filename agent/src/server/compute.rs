@@ -101,7 +101,9 @@ impl Question {
                         .next()
                         .map(|why| one(coverage, why))
                         .ok_or_else(|| no_such_task(&seen.ledger, job, *index)),
-                    None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => Err(no_such_job(job)),
+                    None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => {
+                        Err(no_such_job(&seen.ledger, job))
+                    }
                     None => Ok(list(seen, coverage, items.collect())),
                 }
             }

@@ -169,17 +169,19 @@ impl Read {
                         Ok(json!(api::whole_job(&row, record, &tasks, state, coverage)))
                     }
                     (None, Some(_)) => Err(behind(job)),
-                    (_, None) => Err(no_such_job(job)),
+                    (_, None) => Err(no_such_job(&seen.ledger, job)),
                 }
             }
             (Read::History(job), _) => match record(job) {
                 Some(record) => Ok(list(seen, coverage, api::history(record, &seen.ledger.roster))),
-                None => Err(no_such_job(job)),
+                None => Err(no_such_job(&seen.ledger, job)),
             },
             (Read::Computed(question), What::State(Some(cell), rows)) => {
                 question.answer(*cell, rows, seen, coverage)
             }
-            (Read::Tasks(Some(job)), What::Tasks(_)) if record(job).is_none() => Err(no_such_job(job)),
+            (Read::Tasks(Some(job)), What::Tasks(_)) if record(job).is_none() => {
+                Err(no_such_job(&seen.ledger, job))
+            }
             (Read::Task(job, index), What::Tasks(rows)) => {
                 let row = rows.iter().find(|row| row.key.index == *index);
                 row.map(|row| one(coverage, api::task(row)))
@@ -227,16 +229,16 @@ fn node(row: &NodeRow, seen: &Seen) -> Node {
     api::node(row, &about)
 }
 
-pub(super) fn no_such_job(job: &JobKey) -> Refusal {
-    Refusal {
-        code: "not_found".into(),
-        message: format!("there is no job {job}"),
-        hint: Some("`covey jobs` lists all jobs; name the job of another user as OWNER/NAME".into()),
-    }
+pub(super) fn no_such_job(ledger: &Ledger, job: &JobKey) -> Refusal {
+    let hint = match ledger.jobs.keys().find(|other| other.name == job.name) {
+        Some(other) => format!("another owner has a job of this name: {other}; `covey jobs` lists all jobs"),
+        None => "`covey jobs` lists all jobs; name the job of another user as OWNER/NAME".into(),
+    };
+    Refusal::new("not_found", format_args!("there is no job {job}"), Some(&hint))
 }
 
 pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
-    let Some(record) = ledger.jobs.get(job) else { return no_such_job(job) };
+    let Some(record) = ledger.jobs.get(job) else { return no_such_job(ledger, job) };
     Refusal {
         code: "not_found".into(),
         message: match record.stopped {
@@ -266,6 +268,6 @@ fn behind(job: &JobKey) -> Refusal {
 pub(super) fn task_key(ledger: &Ledger, job: &JobKey, index: u32) -> Result<TaskKey, Refusal> {
     match ledger.jobs.get(job) {
         Some(record) => Ok(TaskKey { uid: record.uid, index }),
-        None => Err(no_such_job(job)),
+        None => Err(no_such_job(ledger, job)),
     }
 }

@@ -14,11 +14,11 @@ use crate::{
 pub(super) async fn events(args: args::Events, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let since_ms = args.since.map(|since| since.0);
     let node = args.node.into_iter().find(|node| !node.contains(':'));
+    let job = args.job.or(args.of);
     if args.follow {
-        let job = args.job;
         return session.follow(&mut Follower { job, node, since_ms, seen: BTreeMap::new(), out }).await;
     }
-    let call = Call::Events { job: args.job, node, since_ms, follow: false };
+    let call = Call::Events { job, node, since_ms, follow: false };
     let list = session.ask(call).await?;
     out.print(&list, |list: &List<EventRecord>| {
         let lines: Vec<_> = list.items.iter().map(event_line).collect();

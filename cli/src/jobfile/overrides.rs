@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use placement::job::PathSegment;
+use placement::job::{PathSegment, keys::TASK};
 use serde_json::{Map, Value};
 
 use super::{JobFileError, toml};
@@ -94,6 +94,12 @@ impl DocumentOverride {
                 PathSegment::Key(key) => mine == key,
                 PathSegment::Index(index) => *mine == index.to_string(),
             })
+    }
+
+    /// The hint for a key of the task that was given without `task.`.
+    pub(super) fn task_key_hint(&self) -> Option<String> {
+        let [key] = &self.steps[..] else { return None };
+        TASK.known.iter().any(|known| known.name == key).then(|| format!("did you mean `task.{key}`?"))
     }
 
     pub(super) fn error(&self, message: String, hint: Option<String>) -> JobFileError {

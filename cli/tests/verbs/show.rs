@@ -227,6 +227,7 @@ fn a_mistyped_verb_never_leads_to_one_that_stops_or_deletes() {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
     let said = |args: &[&str]| fake.covey(args).err;
     assert!(said(&["job5"]).contains("'jobs'"), "{}", said(&["job5"]));
+    assert!(said(&["user", "add", "ann"]).contains("try 'covey token --role user"));
     for args in
         [&["stp"][..], &["stops", "web"], &["image", "rn"], &["restar"], &["drian"], &["leav"], &["rmm"]]
     {

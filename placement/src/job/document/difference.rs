@@ -46,14 +46,23 @@ fn compare(path: &mut String, old: &Value, new: &Value, found: &mut Vec<String>)
     let is_secret = path.split('.').any(|key| key == "env");
     found.push(match (old, new) {
         _ if is_secret => path.clone(),
-        (Value::Null, new) => format!("{path} {}", shown(new)),
+        (Value::Null, new) => format!("{path} {}", truncate(shown(new), MAX_VALUE_BYTES)),
         (_, Value::Null) => format!("{path} removed"),
-        (old, new) => format!("{path} {} → {}", shown(old), shown(new)),
+        (old, new) => format!("{path} {}", changed(&shown(old), &shown(new))),
     });
 }
 
+/// `old → new`. Long texts begin shortly before their first difference.
+fn changed(old: &str, new: &str) -> String {
+    let same = old.chars().zip(new.chars()).take_while(|(one, other)| one == other).count();
+    let is_late = old.len().max(new.len()) > MAX_VALUE_BYTES && same > MAX_VALUE_BYTES / 2;
+    let (mark, skipped) = if is_late { ("…", same - MAX_VALUE_BYTES / 4) } else { ("", 0) };
+    let part = |text: &str| truncate(text.chars().skip(skipped).collect::<String>(), MAX_VALUE_BYTES);
+    format!("{mark}{} → {mark}{}", part(old), part(new))
+}
+
 fn shown(value: &Value) -> String {
-    let text = match value {
+    match value {
         Value::String(text) => text.clone(),
         other => {
             // Overrides have variables, too.
@@ -61,8 +70,7 @@ fn shown(value: &Value) -> String {
             super::hide_env(&mut other);
             other.to_string()
         }
-    };
-    truncate(text, MAX_VALUE_BYTES)
+    }
 }
 
 #[cfg(test)]
@@ -77,6 +85,8 @@ mod tests {
         let text = "count removed, task.env.PASSWORD, task.image a:1 → a:2, task.ports [\"http\"] → [\"http\",\"pg\"]";
         assert_eq!(difference(&old, &new), text);
         assert_eq!(difference(&old, &old), "");
+        let long = |tag: u32| json!({"image": format!("{}/team/frontend:{tag}", "r".repeat(60))});
+        assert_eq!(difference(&long(1), &long(2)), "image …/team/frontend:1 → …/team/frontend:2");
         let overridden = json!({"override": [{"env": {"A": "s3cret"}}]});
         assert!(!difference(&json!({}), &overridden).contains("s3cret"));
     }
