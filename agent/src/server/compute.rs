@@ -11,8 +11,10 @@ use agent_core::place::{TaskRow, preview_job};
 use placement::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId},
-    job::document::MAX_JOB_TASKS,
-    job::{Job, document::set_count},
+    job::{
+        Job,
+        document::{MAX_JOB_TASKS, set_count},
+    },
     ledger::{Command, Expect, Refusal, RequestStamp, Submission},
     whatif::{self, Prediction, Scenario, out_of_time},
     why,
