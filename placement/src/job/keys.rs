@@ -108,7 +108,7 @@ pub static JOB: Keys = Keys {
     planned: &["alloc", "schedule", "strict"],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
-pub(super) static TASK: Keys = Keys {
+pub static TASK: Keys = Keys {
     known: &[
         required(
             "image",
