@@ -11,7 +11,10 @@ use agent_core::place::{TaskRow, preview_job};
 use placement::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId, Principal},
-    job::{Job, document::set_count},
+    job::{
+        Job,
+        document::{MAX_JOB_TASKS, set_count},
+    },
     ledger::{Command, Expect, Refusal, RequestStamp, Submission},
     whatif::{self, Prediction, Scenario, out_of_time},
     why,
@@ -32,7 +35,7 @@ use wire::{
 };
 
 use super::{
-    change::{MAX_JOB_TASKS, check_count, digests_of, key, owner_of},
+    change::{check_count, digests_of, key, owner_of},
     member,
     read::{Seen, list, no_such_job, no_such_task, one},
     request_limits::PerPrincipal,
@@ -109,7 +112,9 @@ impl Question {
                         .next()
                         .map(|why| one(coverage, why))
                         .ok_or_else(|| no_such_task(&seen.ledger, job, *index)),
-                    None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => Err(no_such_job(job)),
+                    None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => {
+                        Err(no_such_job(&seen.ledger, job))
+                    }
                     None => Ok(list(seen, coverage, items.collect())),
                 }
             }

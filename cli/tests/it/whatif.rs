@@ -47,6 +47,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_eq!(node.json(&["whatif", "add", "--json"])["tasks"][0]["to"], "new#1");
     assert_says(&node, "set web priority=111 --dry-run", "web/0 would evict low/0");
     assert_says(&node, "set web task.memory=lots", "task.memory=lots: ");
+    assert!(!says(&node, "why web").contains("has no ports"));
     assert_says(&node, "set web name=other", "the name of a job cannot change");
     assert_eq!(
         node.json(&["why", "web/0", "--json"])["fixes"][0]["command"],
@@ -59,6 +60,20 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, "stop web", "stopping");
     assert_says(&node, "set web count=1", "web has ended");
     assert_says(&node, "set web count=1 --again", "created web");
+
+    let file = file.replace(".toml", ".star");
+    std::fs::write(&file, "job(name = 'idle', count = 0, task = dict(image = 'file:///bin/busybox'))\n")
+        .unwrap();
+    assert_says(&node, &format!("run {file} --owner shop"), "created idle");
+    assert_says(&node, &format!("diff {file} --owner shop"), "shop/idle v1 is unchanged");
+    assert_says(&node, "set shop/idle task.memory=32MiB", "v1 → v2");
+    assert_says(&node, "job shop/idle", "web.star");
+    assert_says(&node, "job idle", "a job of this name: shop/idle");
+    assert_says(&node, "events shop/idle", "from version 1 to 2");
+    assert_says(&node, "set shop/idle memory=1GiB", "task.memory");
+    assert_says(&node, "token --role user --name shop", "`shop` is a team");
+    assert_says(&node, "token --name ann", "--role user --name ann");
+    assert_says(&node, "quota set shop batch memory=512", "memory 512B");
 }
 
 #[test]
