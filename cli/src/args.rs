@@ -51,6 +51,8 @@ pub(crate) struct Global {
 }
 
 fn endpoint(text: &str) -> Result<String, String> {
+    let has_port = text.contains(':') && !text.ends_with(']');
+    let text = if has_port { text.to_owned() } else { format!("{text}:7411") };
     text.parse().map(|node: HostPort| node.to_string())
 }
 

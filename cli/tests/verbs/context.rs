@@ -27,7 +27,7 @@ fn without_a_login_requests_go_to_the_local_agent() {
 
 /// `--node HOST:PORT` sends the request to a node. For `events`, `--node NAME` selects the events of a node.
 #[test]
-fn node_addresses_need_a_port() {
+fn node_addresses_have_a_default_port() {
     let fake = FakeAgent::new(|_, _| vec![item(json!({"items": []})), end()]);
     assert_eq!(fake.covey(&["events", "--node", "n1"]).code, Some(0));
     let of_n1 = Call::Events { job: None, node: Some("n1".into()), since_ms: None, follow: false };
@@ -36,13 +36,14 @@ fn node_addresses_need_a_port() {
         &["events", "--node", "n1:7411"][..],
         &["events", "--node", "n1", "--node", "n2:7411"],
         &["--node", "n2:1", "jobs"],
+        &["jobs", "--node", "n1"],
     ] {
         let done = fake.covey(args);
         assert!(done.code == Some(1) && done.err.contains("no credentials for"), "{args:?}: {done:?}");
     }
     // The positional argument NODE is not confused with --node.
     assert_eq!(fake.covey(&["undrain", "n1"]).code, Some(0));
-    for args in [&["jobs", "--node", "n1"][..], &["jobs", "--node", ":7"], &["events", "--node", "n1:x"]] {
+    for args in [&["jobs", "--node", "n1:"][..], &["jobs", "--node", ":7"], &["events", "--node", "n1:x"]] {
         let done = fake.covey(args);
         assert!(done.code == Some(2) && done.err.contains("HOST:PORT"), "{args:?}: {done:?}");
     }
