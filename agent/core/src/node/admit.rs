@@ -74,6 +74,7 @@ impl NodeCore {
         });
         task.accepting = Some(session);
         task.need.profile = profile;
+        task.not_before = self.successor_backoff(&task.record).unwrap_or(task.not_before);
         self.tasks.insert(copy, task);
         if let Some(session) = self.session.as_mut() {
             session.kept.insert(copy);

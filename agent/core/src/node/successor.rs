@@ -12,12 +12,15 @@ use wire::OfferRefusal;
 
 use super::{
     NodeCore,
-    task::{Goal, Stage, Task},
+    task::{Goal, Stage, Task, backoff_ms},
 };
 use crate::{
     event::StoreChange,
     record::{CopyId, Stopping, TaskRecord, Trial},
 };
+
+/// So many successors start without a pause: by default an update is taken back when they have failed.
+const QUICK_TRIES: u32 = 3;
 
 impl Task {
     /// It was started beside an older copy, and has not taken over yet.
@@ -94,6 +97,12 @@ impl NodeCore {
             _ => {}
         }
         Some(report)
+    }
+
+    /// When a new copy may start, if it is a successor like others that have failed again and again.
+    pub(crate) fn successor_backoff(&self, next: &TaskRecord) -> Option<u64> {
+        let pauses = self.seen(next.key)?.record.failures_of(next).checked_sub(QUICK_TRIES)?;
+        Some(self.now.mono_ms + backoff_ms(pauses))
     }
 
     /// Whether a successor can start beside the copy of this generation.

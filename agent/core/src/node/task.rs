@@ -403,7 +403,7 @@ impl Task {
         if ran_ms >= BACKOFF_RESET_MS {
             self.failures = 0;
         }
-        let pause = MIN_BACKOFF_MS.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF_MS);
+        let pause = backoff_ms(self.failures);
         self.failures = self.failures.saturating_add(1);
         if fault == Fault::Job { MAX_BACKOFF_MS } else { pause }
     }
@@ -414,4 +414,9 @@ impl Task {
             self.record.failures = 0;
         }
     }
+}
+
+/// The pause before a start, after this many earlier pauses.
+pub(super) fn backoff_ms(pauses: u32) -> u64 {
+    MIN_BACKOFF_MS.saturating_mul(1 << pauses.min(16)).min(MAX_BACKOFF_MS)
 }
