@@ -30,7 +30,11 @@ use placement::{
     node::IndexVolumes,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
+use tokio::{
+    sync::Notify,
+    task::spawn_blocking,
+    time::{Instant, timeout_at},
+};
 
 use crate::node_handle::NodeHandle;
 pub(crate) use remove::VolumeList;
@@ -39,8 +43,9 @@ pub(crate) use retention::remove_expired;
 /// `OWNER/NAME` → index → its volumes. The form of the node's report.
 type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
 
-/// Time between two measurements of the volumes' sizes.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(300);
+/// Time between two measurements of the volumes' sizes: a thousand times as long as one takes, within these bounds.
+const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(20);
+const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
 
 const LAST_USE_FILE: &str = ".used";
 
@@ -132,9 +137,10 @@ impl Volumes {
 /// Reports the volumes to the node's core after each change, and regularly with new sizes. Runs as long as the
 /// agent.
 pub(crate) async fn report(volumes: Volumes, node: NodeHandle) {
-    let mut measure = true;
+    let mut due = Instant::now();
     loop {
-        let here = volumes.clone();
+        let (here, begun) = (volumes.clone(), Instant::now());
+        let measure = begun >= due;
         let look = spawn_blocking(move || {
             if measure {
                 here.measure();
@@ -144,7 +150,11 @@ pub(crate) async fn report(volumes: Volumes, node: NodeHandle) {
         if let Ok(all) = look.await {
             node.tell(Event::VolumesChanged(all));
         }
-        measure = timeout(MEASURE_INTERVAL, volumes.changed.notified()).await.is_err();
+        if measure {
+            due =
+                Instant::now() + (begun.elapsed() * 1_000).clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL);
+        }
+        let _ = timeout_at(due, volumes.changed.notified()).await;
     }
 }
 
