@@ -42,7 +42,7 @@ pub(crate) struct Global {
     /// Agent socket [default: $COVEY_SOCKET or /run/covey/agent.sock]
     #[arg(long, global = true, help_heading = "Global options", value_name = "PATH")]
     pub(crate) socket: Option<PathBuf>,
-    /// Send the request to this node, with the credentials of `covey login`
+    /// Send the request to this node (default port 7411), as the user of `covey login`
     #[arg(long, global = true, help_heading = "Global options", value_name = "HOST:PORT", value_parser = endpoint)]
     pub(crate) node: Option<String>,
     /// Print only one JSON document (with -f one per line)

@@ -52,7 +52,7 @@ impl Ledger {
             Some(record) if kind(&record.document) != kind(document) => {
                 let message =
                     format_args!("job {key} is of kind {}, which cannot change", kind(&record.document));
-                let hint = format!("`covey stop {}`, then run it again", key.name);
+                let hint = format!("`covey stop {key}`, then run it again");
                 Err(Refusal::conflict(message, &hint))
             }
             Some(record) => {
@@ -112,7 +112,7 @@ impl Ledger {
     pub(super) fn delete(&mut self, key: &JobKey) -> Result<Answer, Refusal> {
         let record = self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
         if !record.is_ended() {
-            let hint = format!("stop it first: `covey stop {}`", key.name);
+            let hint = format!("stop it first: `covey stop {key}`");
             return Err(Refusal::conflict(format_args!("job {key} has not ended"), &hint));
         }
         let answer = record.answer(true);

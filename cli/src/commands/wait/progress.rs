@@ -199,7 +199,7 @@ fn unready_task(target: &Target, task: &Task) -> UnreadyTask {
         details.push_str(", not checked yet");
     }
     if let Some(reason) = task.reason.as_ref().filter(|reason| !reason.is_empty()) {
-        details.push_str(&format!(": {}", printable(reason)));
+        details.push_str(&format!(": {}", printable(reason.trim_start_matches("stopping: "))));
     }
     if let Some(how) = describe_exit(task.exit.as_ref()).filter(|how| !details.contains(how)) {
         details.push_str(&format!("; the previous run {how}"));

@@ -66,7 +66,7 @@ impl Ledger {
                 true
             }
             (_, None) => {
-                let hint = format!("`covey history {}` lists its versions and updates", key.name);
+                let hint = format!("`covey history {key}` lists its versions and updates");
                 return Err(Refusal::conflict(format_args!("job {key} is not being updated"), &hint));
             }
             (verb, Some(state)) => record.steer(at, key, verb, state)?,
@@ -105,7 +105,7 @@ impl JobRecord {
             (None, Some(number)) => format!("job {key} has no version {number}"),
             (None, None) => format!("job {key} has no earlier version of which a task was ready"),
         };
-        let hint = format!("`covey history {}` lists the versions that it can go back to", key.name);
+        let hint = format!("`covey history {key}` lists the versions that it can go back to");
         Err(Refusal::conflict(message, &hint))
     }
 
