@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-/// Delete `dir` and everything in it. A missing directory is no error.
+/// Delete `dir` and everything in it. A missing directory is no error. No container may still have it mounted: it
+/// could replace a directory by a link meanwhile.
 ///
 /// A container can nest directories without limit: a recursive deletion would exhaust the stack or the file
 /// descriptors. So directories below the first few levels are moved up before they are emptied, which keeps paths and
@@ -19,7 +20,7 @@ pub(crate) fn delete(dir: &Path) -> io::Result<()> {
 
 /// Delete the content of `dir` in the same way.
 pub(crate) fn empty(dir: &Path) -> io::Result<()> {
-    let mut heap = Heap { path: dir.join(".deleted"), is_there: false, next: 0 };
+    let mut heap = Heap { path: unused_path(dir), is_there: false, next: 0 };
     heap.empty(dir, MAX_DEPTH_IN_PLACE)?;
     if heap.is_there {
         loop {
@@ -37,6 +38,16 @@ pub(crate) fn empty(dir: &Path) -> io::Result<()> {
         fs::remove_dir(&heap.path)?;
     }
     Ok(())
+}
+
+/// A path in `dir` that does not exist. What exists may be a container's link to a directory of the node, or contain one.
+fn unused_path(dir: &Path) -> PathBuf {
+    let (mut path, mut number) = (dir.join(".deleted"), 0_u64);
+    while fs::symlink_metadata(&path).is_ok() {
+        number += 1;
+        path = dir.join(format!(".deleted{number}"));
+    }
+    path
 }
 
 /// Directories up to this depth are deleted in place. Enough for what the kernel leaves in overlayfs's `work`.
@@ -59,9 +70,7 @@ impl Heap {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let path = entry.path();
-            if path == self.path {
-                // Left by an interrupted deletion.
-                self.is_there = true;
+            if self.is_there && path == self.path {
                 continue;
             }
             // The type of the entry itself; links are not followed.
@@ -84,21 +93,11 @@ impl Heap {
 
     fn take(&mut self, path: &Path) -> io::Result<()> {
         if !self.is_there {
-            match fs::DirBuilder::new().mode(0o700).create(&self.path) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-                _ => self.is_there = true,
-            }
+            fs::DirBuilder::new().mode(0o700).create(&self.path)?;
+            self.is_there = true;
         }
-        loop {
-            let to = self.path.join(self.next.to_string());
-            self.next += 1;
-            // An interrupted deletion may have left non-empty directories with that name. (An empty one would be
-            // replaced.)
-            match fs::rename(path, to) {
-                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
-                other => return other,
-            }
-        }
+        self.next += 1;
+        fs::rename(path, self.path.join(self.next.to_string()))
     }
 }
 
@@ -118,6 +117,9 @@ mod tests {
         fs::create_dir_all(dir.join("upper/a/b")).unwrap();
         // Left by an interrupted deletion.
         fs::create_dir_all(dir.join(".deleted/0/full")).unwrap();
+        // In a volume, a container can create these names too.
+        std::os::unix::fs::symlink(&kept, dir.join(".deleted/1")).unwrap();
+        std::os::unix::fs::symlink(&kept, dir.join(".deleted1")).unwrap();
         std::os::unix::fs::symlink(&kept, dir.join("upper/link")).unwrap();
         std::os::unix::fs::symlink("nowhere", dir.join("upper/a/dangling")).unwrap();
         // Deeper than the maximum length of a path, and than the descriptors that recursion would need.
