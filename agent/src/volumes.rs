@@ -5,6 +5,7 @@
 //!                            /.NAME.new while it is created; .NAME.gone while it is deleted
 //!                            /.used     the generation of the newest copy that mounted a volume
 //!                      /.ended          when the job ended
+//!                  /.JOB.gone           while expired volumes are deleted
 //! ```
 //! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data.
 
@@ -43,6 +44,7 @@ type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(300);
 
 const LAST_USE_FILE: &str = ".used";
+const ENDED_FILE: &str = ".ended";
 
 /// Access to the directory with all volumes. Clones share their state.
 #[derive(Debug, Clone)]
@@ -80,6 +82,8 @@ impl Volumes {
     /// code.
     pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
         let _starts = self.starts.blocking_lock();
+        // So they cannot expire before the run's bundle shows that they are mounted.
+        let _ = fs::remove_file(self.job_dir(job).join(ENDED_FILE));
         let dir = self.job_dir(job).join(index.to_string());
         private_files::create_directory(&dir)?;
         write_json(&dir.join(LAST_USE_FILE), &LastUse { generation })

@@ -126,6 +126,8 @@ async fn here(services: &Services, of: &VolumeSelector, remove: bool) -> Result<
     let user = user.ok_or_else(|| invalid("the agent is ending".to_string()))?;
     let (volumes, bundles) = (services.storage.volumes.clone(), services.containers.bundles.clone());
     let done = spawn_blocking(move || {
+        // Held by this thread, which goes on when the request is cancelled.
+        let _quiet = quiet;
         let name = name.as_deref();
         let found = volumes.find(&job, index, name);
         let mounted = !found.names.is_empty() && volumes.are_mounted(&job, index, name, &bundles);
@@ -135,7 +137,6 @@ async fn here(services: &Services, of: &VolumeSelector, remove: bool) -> Result<
         }
     });
     let done = done.await.map_err(|_| invalid("the removal was interrupted".to_string()))?;
-    drop(quiet);
     let node = services.cell.name(services.cell.me());
     let (found, user, mounted) =
         done.map_err(|error| Refusal::new("failed", format!("on {node}: {error}"), None))?;

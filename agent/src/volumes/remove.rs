@@ -7,12 +7,12 @@ use std::{
 
 use oci::container;
 use placement::ids::JobKey;
-use tokio::sync::MutexGuard;
+use tokio::sync::OwnedMutexGuard;
 
 use super::{LAST_USE_FILE, Volumes, disk_usage, subdirectories};
 
 /// The suffix of a volume that is being deleted: `.NAME.gone`.
-const DELETED_SUFFIX: &str = ".gone";
+pub(super) const DELETED_SUFFIX: &str = ".gone";
 
 /// Some volumes of an index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,8 +23,8 @@ pub struct VolumeList {
 
 impl Volumes {
     /// While this is held, no run can start to use a volume.
-    pub async fn block_starts(&self) -> MutexGuard<'_, ()> {
-        self.starts.lock().await
+    pub async fn block_starts(&self) -> OwnedMutexGuard<()> {
+        self.starts.clone().lock_owned().await
     }
 
     /// The volumes of an index, or only the named one.
@@ -68,7 +68,7 @@ impl Volumes {
 }
 
 /// Deletes removed volumes, also those of an interrupted removal.
-fn delete_removed(home: &Path) -> io::Result<()> {
+pub(super) fn delete_removed(home: &Path) -> io::Result<()> {
     for entry in fs::read_dir(home).into_iter().flatten().flatten() {
         let name = entry.file_name();
         if name.as_encoded_bytes().starts_with(b".")

@@ -17,7 +17,11 @@ use tokio::{
 };
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use super::{Volumes, read_json, write_json};
+use super::{
+    ENDED_FILE, Volumes, encode_component, read_json,
+    remove::{DELETED_SUFFIX, delete_removed},
+    subdirectories, write_json,
+};
 use crate::{cell::Cell, journal::Journal};
 
 /// How long volumes are kept after their job has ended: the user may run it again.
@@ -25,8 +29,6 @@ const MAX_UNUSED_AGE_MS: u64 = 24 * 3_600_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A placer that has heard a majority so recently is still the placer.
 const MAX_QUORUM_AGE_MS: u64 = 1_000;
-
-const ENDED_FILE: &str = ".ended";
 
 /// The content of `.ended`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -111,17 +113,24 @@ impl Volumes {
                 let _ = fs::remove_file(&mark);
                 continue;
             }
+            let _starts = self.starts.blocking_lock();
             // What passed before the mark was made does not count.
             let before = read_json::<Ended>(&mark).map(|ended| ended.unused_ms);
             let unused_ms = before.map_or(0, |unused| unused.saturating_add(seen_ms));
             if unused_ms >= MAX_UNUSED_AGE_MS && delete {
-                expired.push((job, fs::remove_dir_all(&dir)));
+                let gone = dir.with_file_name(format!(".{}{DELETED_SUFFIX}", encode_component(&job.name)));
+                expired.push((job, fs::rename(&dir, gone)));
             } else if before != Some(unused_ms)
                 && let Err(error) = write_json(&mark, &Ended { unused_ms })
             {
                 expired.push((job, Err(error)));
             } else if unused_ms >= MAX_UNUSED_AGE_MS {
                 expired.push((job, Ok(())));
+            }
+        }
+        for (owner, dir) in subdirectories(&self.root) {
+            if let Err(error) = delete_removed(&dir) {
+                tracing::warn!("cannot delete the expired volumes of {owner}: {error}");
             }
         }
         expired
@@ -194,7 +203,11 @@ mod tests {
         let none = BTreeSet::new();
         assert_eq!(look(&ledger, &none, MAX_UNUSED_AGE_MS, true).len(), 0);
         assert_eq!(look(&ledger, &none, MAX_UNUSED_AGE_MS - 1, true).len(), 0);
-        assert_eq!(look(&ledger, &none, 1, true).len(), 1);
+        // A run that is about to mount them starts the time again.
+        volumes.mark_used(&job("unknown"), 0, Generation::default()).unwrap();
+        assert_eq!(look(&ledger, &none, 1, true).len(), 0);
+        assert_eq!(look(&ledger, &none, MAX_UNUSED_AGE_MS, true).len(), 1);
         assert_eq!(there(), [all[1]]);
+        assert_eq!(fs::read_dir(dir.path().join("ann")).unwrap().count(), 1);
     }
 }
