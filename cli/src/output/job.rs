@@ -62,10 +62,10 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
 /// The configuration that describes the job.
 fn from(origin: &Origin) -> String {
     let arguments: Vec<String> =
-        origin.arguments.iter().map(|(name, value)| format!("{name}={}", printable(value))).collect();
+        origin.arguments.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let given = if arguments.is_empty() { String::new() } else { format!(" with {}", arguments.join(", ")) };
     let digest: String = origin.digest.chars().take(12).collect();
-    format!("from {}{given} (sha256 {digest})", printable(&origin.file))
+    text(format!("from {}{given} (sha256 {digest})", origin.file))
 }
 
 pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
@@ -134,4 +134,17 @@ pub(crate) fn environment(details: &JobDetails) -> String {
         }
     }
     if shown.is_empty() { "\nno environment variables\n".to_owned() } else { shown }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_cannot_control_the_terminal() {
+        let code = || "\x1b[2J".to_owned();
+        let arguments = [(code(), code())].into();
+        let origin = Origin { file: code(), digest: code(), arguments, selectors: Vec::new() };
+        assert!(!from(&origin).contains('\x1b'));
+    }
 }
