@@ -27,7 +27,7 @@ pub(crate) fn capacity(tree: &Tree, data: &Path, limit: &Resources) -> Resources
 
 /// The file system of a directory; none if it does not answer.
 pub(crate) fn disk(path: &Path) -> Option<DiskSpace> {
-    Some(DiskSpace { free: oci::disk::free(path)?, size: oci::disk::size(path)? })
+    Some(DiskSpace { free: oci::disk::usable(path)?, size: oci::disk::size(path)? })
 }
 
 /// Whether the file system of a directory has less free than the agent keeps free.
@@ -37,7 +37,7 @@ pub(crate) fn is_disk_short(path: &Path) -> bool {
 
 /// Whether the file system of a directory has too little free for the files of one more container.
 pub(crate) fn is_disk_full(path: &Path) -> bool {
-    oci::disk::free(path).is_some_and(|free| free < 1 << 20)
+    oci::disk::usable(path).is_some_and(|free| free < 1 << 20)
 }
 
 /// Whether block IO on the disk of a directory is shared by weight; none if its disk cannot be told.

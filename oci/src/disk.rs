@@ -12,6 +12,8 @@ use nix::sys::stat::{Mode, fstatat};
 
 /// Maximum depth of directories; each level holds a file descriptor.
 const MAX_DEPTH: usize = 512;
+/// An empty file counts as one block, because it takes an inode.
+const MIN_FILE_BYTES: u64 = 4096;
 
 /// Disk usage in bytes of everything below these directories; a file with several hard links counts once. A missing
 /// directory is empty. Follows no symbolic links: the container owns these directories and may change them meanwhile,
@@ -25,6 +27,15 @@ pub fn used(dirs: &[&Path]) -> u64 {
 pub fn free(path: &Path) -> Option<u64> {
     let stat = nix::sys::statvfs::statvfs(path).ok()?;
     Some(stat.blocks_available() as u64 * stat.fragment_size() as u64)
+}
+
+/// As [`free`], but less if a smaller part of the inodes is free: without them the space cannot be used.
+pub fn usable(path: &Path) -> Option<u64> {
+    let stat = nix::sys::statvfs::statvfs(path).ok()?;
+    // Some file systems, such as btrfs, have no fixed number of inodes, and report 0.
+    let by_inodes =
+        (u128::from(size(path)?) * u128::from(stat.files_available())).checked_div(stat.files().into());
+    Some(free(path)?.min(by_inodes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(u64::MAX)))
 }
 
 /// Size of the file system of `path` for users other than root, in bytes.
@@ -91,7 +102,7 @@ fn list(dir: &mut Dir, below: &mut Vec<CString>, seen: &mut BTreeSet<(u64, u64)>
             below.push(name);
         }
         if directory || stat.st_nlink == 1 || seen.insert((stat.st_dev, stat.st_ino)) {
-            bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;
+            bytes += (u64::try_from(stat.st_blocks).unwrap_or(0) * 512).max(MIN_FILE_BYTES);
         }
     }
     bytes
@@ -127,9 +138,31 @@ mod tests {
         fs::write(log.join("stdout.0"), vec![1; 100 << 10]).unwrap();
         fs::write(dir.path().join("outside"), vec![1; 900 << 10]).unwrap();
         std::os::unix::fs::symlink(dir.path(), upper.join("a/out")).unwrap();
-        // A sparse file uses no blocks.
+        // A sparse file, like the link, uses only an inode.
         fs::File::create(upper.join("hole")).unwrap().set_len(1 << 30).unwrap();
-        assert_eq!(used(&[&upper, &log, Path::new("/nowhere")]) - empty, 400 << 10);
+        assert_eq!(used(&[&upper, &log, Path::new("/nowhere")]) - empty, (400 << 10) + 2 * MIN_FILE_BYTES);
+    }
+
+    #[test]
+    fn space_without_inodes_is_not_usable() {
+        use nix::{mount, sched};
+        let dir = tempfile::tempdir().unwrap();
+        // Other tests compare the mounts of the machine.
+        sched::unshare(sched::CloneFlags::CLONE_NEWNS).unwrap();
+        let (none, private) = (None::<&str>, mount::MsFlags::MS_REC | mount::MsFlags::MS_PRIVATE);
+        mount::mount(none, "/", none, private, none).unwrap();
+        mount::mount(
+            Some("test"),
+            dir.path(),
+            Some("tmpfs"),
+            mount::MsFlags::empty(),
+            Some("size=1m,nr_inodes=16"),
+        )
+        .unwrap();
+        assert!((0..16).any(|name| fs::write(dir.path().join(name.to_string()), "").is_err()));
+        let seen = (free(dir.path()), usable(dir.path()));
+        mount::umount(dir.path()).unwrap();
+        assert_eq!(seen, (Some(1 << 20), Some(0)));
     }
 
     #[test]
