@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 91;
+const SCRIPTS: usize = 92;
 
 #[test]
 fn scripts() {
