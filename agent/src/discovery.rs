@@ -13,7 +13,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
@@ -69,6 +69,8 @@ pub(crate) struct Discovery {
     settings: Settings,
     dns: Dns,
     routes: Routes,
+    /// Changes that are in the packet rules, for [`end_connections`].
+    applied: mpsc::Sender<RouteChanges>,
     /// The range in use, once packet rules and DNS work.
     range: Option<Subnet>,
     /// The last problem, which was written to the journal.
@@ -86,6 +88,9 @@ impl Discovery {
     ) -> Discovery {
         let dns = Dns::new(&containers, &settings);
         let routes = Routes::new(cell.me());
+        let (applied, changes) = mpsc::channel();
+        let (runtime, ports, warnings) = (containers.clone(), settings.ports.clone(), journal.clone());
+        thread::spawn(move || end_connections(&runtime.networks, &changes, &ports, &warnings));
         Discovery {
             containers,
             cell,
@@ -94,6 +99,7 @@ impl Discovery {
             settings,
             dns,
             routes,
+            applied,
             range: None,
             problem: None,
             retry: None,
@@ -109,16 +115,23 @@ impl Discovery {
         let mut members = self.cell.peers.watch();
         let (containers, journal) = (self.containers.clone(), self.journal.clone());
         thread::spawn(move || restore_rules(&containers, &journal));
+        let mut withdrawn: Vec<Withdrawal> = Vec::new();
         loop {
+            // A withdrawal follows the change that it belongs to, so this update includes the changes of all these.
+            withdrawn.extend(std::iter::from_fn(|| withdrawals.try_recv().ok()));
             let newest = services.borrow_and_update().clone();
             self.update(newest).await;
-            let mut withdrawn = None;
+            for (run, queue) in withdrawn.drain(..) {
+                let node = self.node.clone();
+                tokio::spawn(async move {
+                    queue.drained().await;
+                    node.tell(Event::Run { run, event: RunEvent::Withdrawn });
+                });
+            }
             tokio::select! {
-                // A withdrawal follows the change that it belongs to.
-                biased;
                 change = services.changed() => if change.is_err() { return },
                 next = withdrawals.recv() => match next {
-                    Some(next) => withdrawn = Some(next),
+                    Some(next) => withdrawn.push(next),
                     None => return,
                 },
                 change = members.changed() => if change.is_err() { return },
@@ -127,13 +140,6 @@ impl Discovery {
                     self.routes.repeat();
                 }
                 () = sleep_until(self.next()) => {}
-            }
-            if let Some((run, queue)) = withdrawn {
-                let node = self.node.clone();
-                tokio::spawn(async move {
-                    queue.drained().await;
-                    node.tell(Event::Run { run, event: RunEvent::Withdrawn });
-                });
             }
         }
     }
@@ -183,16 +189,11 @@ impl Discovery {
         let nodes = self.nodes(&services);
         let changes = self.routes.update(services, nodes, clock::now().mono_ms);
         if first || !changes.is_empty() {
-            let (containers, ports) = (self.containers.clone(), self.settings.ports.clone());
-            let written = spawn_blocking(move || {
-                apply(&containers.networks, range, &changes, first)?;
-                Ok::<_, network::Error>(end_connections(&containers.networks, &changes, &ports))
-            });
-            let ended = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-            if let Err(error) = ended {
-                // Names work nevertheless.
-                self.journal.warn(error.to_string());
-            }
+            let containers = self.containers.clone();
+            let written =
+                spawn_blocking(move || apply(&containers.networks, range, &changes, first).map(|()| changes));
+            let changes = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            let _ = self.applied.send(changes);
         }
         self.range = Some(range);
         self.dns.set_state(DnsState::On(range));
@@ -280,15 +281,26 @@ fn apply(
     networks.redirect(&changed)
 }
 
-/// Ends connections to tasks that have left, and from and to lost nodes.
+/// Ends connections to tasks that have left, and from and to lost nodes. It reads the kernel's records of all connections, which
+/// takes seconds on a busy node. So it has its own thread: a task that is stopped cannot wait that long for new packet rules.
 fn end_connections(
     networks: &Networks,
-    changes: &RouteChanges,
+    changes: &mpsc::Receiver<RouteChanges>,
     ports: &RangeInclusive<u16>,
-) -> Result<(), network::Error> {
-    networks.move_clients(&changes.left)?;
-    networks.end_connections(&changes.lost)?;
-    networks.end_clients(&changes.lost_clients, ports)
+    journal: &Journal,
+) {
+    for mut all in changes {
+        for next in changes.try_iter() {
+            all.left.extend(next.left);
+            all.lost.extend(next.lost);
+            all.lost_clients.extend(next.lost_clients);
+        }
+        let ended = networks.move_clients(&all.left).and_then(|_| networks.end_connections(&all.lost));
+        if let Err(error) = ended.and_then(|_| networks.end_clients(&all.lost_clients, ports)) {
+            // Names work nevertheless.
+            journal.warn(error.to_string());
+        }
+    }
 }
 
 /// Puts the packet rules back when another program has removed them, such as `nft flush ruleset`.
