@@ -12,7 +12,8 @@ use crate::cell::{Cell, wait};
 use crate::names::{address, network_of};
 use crate::report::{show_at_most, show_check};
 
-const REQUESTS_PER_SECOND: u32 = 50;
+/// Of the 5,000 requests in twelve seconds one task of ten gets 10 ± 0.4 %. With 50 a second, chance missed the goal in one run of five.
+const REQUESTS_PER_SECOND: u32 = 400;
 /// In percent: one task of ten, and chance.
 const MAX_SHARE: f64 = 11.0;
 const MAX_SECONDS: f64 = 30.0;
