@@ -141,7 +141,7 @@ fn connections_follow_tasks_while_the_disk_is_full() {
     let client = cell.wait_running("h1", "client", 1, &["h3".to_owned()])[&0].clone();
     cell.wait("the name works", || expect_200(get(&cell, &client, "web")));
     cell.fill_disk("h3").unwrap();
-    cell.run("h1", &private_job(&cell, "web", 1, "require = [\"rack=r2\"]"));
+    release(&cell, &private_job(&cell, "web", 1, "require = [\"rack=r2\"]"));
     // The old node would lead the connections on.
     cell.wait("h3 has heard of the new task", || {
         let list = cell.json("h3", &["endpoints", "web"]).map_err(|why| why.to_string())?;
