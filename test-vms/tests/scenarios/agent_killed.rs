@@ -4,6 +4,8 @@ use crate::fixture::Cell;
 #[test]
 fn containers_survive_their_agent() {
     let cell = Cell::new("agent-killed", 3);
+    // In an emulated machine an agent needs longer to start than the default allows.
+    cell.covey("h1", &["cell", "set", "lost-after=60s"]).unwrap();
     let all = cell.hosts().unwrap();
     let web = cell.web_job("web", 6);
     cell.run("h1", &web);
