@@ -5,6 +5,7 @@ use alloc::{
     string::{String, ToString},
 };
 use core::{fmt, str::FromStr};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 
@@ -24,7 +25,8 @@ impl BadId {
 
 /// A node's id: the first 64 bits of its public key's hash. Written as 16 hex digits, since JSON readers round large
 /// numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
+#[schemars(with = "String")]
 pub struct NodeId(pub u64);
 
 impl fmt::Display for NodeId {
@@ -57,12 +59,12 @@ impl<'de> Deserialize<'de> for NodeId {
 }
 
 /// The SHA-256 of the cell authority's public key, in 64 hex digits. The cell's name is only a label.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct CellId(pub String);
 
 /// The user, program or node that makes a request. `root` is root on the local socket.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Principal(pub String);
 
@@ -102,7 +104,8 @@ impl fmt::Display for JobKey {
 }
 
 /// Identifies one creation of a job (PROTOCOL 1). A later job of the same name has another uid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
+#[schemars(with = "String")]
 pub struct Uid {
     /// The cell generation in which it was created.
     pub cell: u64,
@@ -155,7 +158,9 @@ impl FromStr for TaskKey {
 }
 
 /// Orders the successive placements of a task (PROTOCOL 3): those of a later placer are always greater.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(from = "[u64; 3]", into = "[u64; 3]")]
 pub struct Generation {
     pub cell: u64,
@@ -198,7 +203,9 @@ pub struct Activation {
 
 /// A job's version (PROTOCOL 4): the cell generation in which it was committed, and a number that counts from 1 within
 /// a uid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 pub struct Version {
     pub cell: u64,
     pub number: u64,

@@ -20,6 +20,7 @@ use alloc::{
     vec::Vec,
 };
 use core::{fmt, str::FromStr};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use field::{DocumentError, PathSegment};
@@ -41,7 +42,7 @@ pub const DEFAULT_SETTLE_MS: u64 = 3_000;
 pub const DEFAULT_WATCH_MS: u64 = 10_000;
 
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Band {
     Free,
@@ -98,7 +99,7 @@ impl FromStr for Band {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// Tasks run until they are stopped.

@@ -4,6 +4,7 @@ use alloc::{
     collections::BTreeMap,
     string::{String, ToString},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Thousandths of a core.
@@ -14,7 +15,7 @@ pub const MEMORY: &str = "memory_bytes";
 pub const DISK: &str = "disk_bytes";
 
 /// Amounts by resource name: the three above, and others that a node declares. An absent name counts as 0.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Resources(pub BTreeMap<String, u64>);
 

@@ -5,6 +5,7 @@ mod oom;
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::oom::OomKills;
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// The state of a task, as users see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// It should run, and is on no node yet.
@@ -65,7 +66,7 @@ impl State {
 }
 
 /// Why a task's process ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum Cause {
     /// The process exited by itself.
     #[serde(rename = "exited")]
@@ -420,7 +421,7 @@ pub struct Successor {
 
 /// Pressure on a task's resources, by its node's last sample. Values that the node's kernel does not provide are
 /// absent. Shares of time are in thousandths.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ResourcePressure {
     /// Peak memory usage of this run, page cache included.

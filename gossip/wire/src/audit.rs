@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use placement::ids::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::documents::OpenEnum;
@@ -14,7 +15,7 @@ pub const MAX_ENTRIES: u32 = 4_000;
 pub type Positions = BTreeMap<NodeId, u64>;
 
 /// An item of `covey audit`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditEntry {
     /// RFC 3339, by the clock of `node`. Of a repeated request: the last time.
     pub time: String,
@@ -43,8 +44,9 @@ pub struct AuditEntry {
 }
 
 /// How a request ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "AuditOutcome")]
 pub enum Outcome {
     Done,
     /// It was allowed, and is recorded before it begins: `exec`, `cp`, `port-forward`, `leave`.

@@ -8,6 +8,7 @@ use placement::{
     ledger::{NewBounds, Origin, Refusal, Role, UpdateVerb},
     resources::Resources,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -337,7 +338,7 @@ impl std::fmt::Debug for Secret {
 }
 
 /// A job's name as users write it: `NAME` for their own jobs, `OWNER/NAME` for any.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobName {
     pub owner: Option<String>,
     pub name: String,
@@ -364,7 +365,7 @@ pub struct RunJob {
 }
 
 /// The version that a client has read, for compare-and-set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReadVersion {
     pub uid: Uid,
     pub version: Version,
@@ -408,7 +409,7 @@ pub enum Reply {
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogStream {
     Stdout,

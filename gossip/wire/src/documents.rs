@@ -20,12 +20,14 @@ pub mod volume;
 pub mod whatif;
 pub mod why;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::open_enum::OpenEnum;
 
 /// A list, as `covey jobs --json` prints it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}List")]
 pub struct List<T> {
     /// When it was put together, RFC 3339.
     #[serde(default)]
@@ -43,7 +45,8 @@ impl<T> Default for List<T> {
 }
 
 /// One document of what could be a list, as `covey task --json` prints it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Single{T}")]
 pub struct Single<T> {
     #[serde(flatten)]
     pub coverage: Coverage,
@@ -52,7 +55,7 @@ pub struct Single<T> {
 }
 
 /// How much of the cell an answer covers.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Coverage {
     /// No placer could be asked: the nodes answered by themselves.

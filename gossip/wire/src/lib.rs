@@ -22,6 +22,7 @@ mod whatif;
 use std::collections::BTreeMap;
 
 use placement::ids::Generation;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -44,7 +45,7 @@ pub use self::{
 pub const PROTOCOL: &str = "covey/1";
 
 /// An item of `events`, as the node that observed it wrote it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventRecord {
     pub time: String,
     pub node: String,

@@ -1,10 +1,11 @@
 //! Types for the usage reports.
 
 use placement::{job::Band, task::Cause};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How tasks are grouped in a usage report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UsageBy {
     Band,

@@ -9,6 +9,7 @@ use alloc::{
     vec::Vec,
 };
 use core::fmt;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -35,7 +36,7 @@ const MAX_LOGINS: usize = 100;
 pub const ROOT: &str = "root";
 
 /// The role that a token gives to its user. The certificate contains it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// A node: a machine that runs an agent.

@@ -1,6 +1,7 @@
 //! What the ledger answers to an entry.
 
 use alloc::string::String;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Role;
@@ -35,7 +36,7 @@ pub enum Access {
 }
 
 /// A refusal, shown to the user.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
 #[error("{message}")]
 pub struct Refusal {
     /// One of the documented error codes: `no_quorum`, `conflict`, `denied`, `invalid`, `not_found`, `over_quota`, …

@@ -1,6 +1,7 @@
 //! Bounds: the share of an owner in the ledger, which every node has in memory. Like a quota they refuse only growth.
 
 use alloc::{format, string::String, sync::Arc};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -23,7 +24,7 @@ pub(super) const RECORD_BYTES: u64 = 512;
 const INDEX_BYTES: u64 = 128;
 
 /// How much of the ledger an owner has, or may have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Share {
     /// Jobs that have not ended.
@@ -40,7 +41,7 @@ impl Share {
 }
 
 /// New bounds. Absent ones keep their value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NewBounds {
     pub jobs: Option<u64>,
     pub tasks: Option<u64>,

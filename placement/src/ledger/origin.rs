@@ -1,6 +1,7 @@
 //! Where the documents of jobs come from: which configuration, with which arguments.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::JobRecord;
@@ -9,7 +10,7 @@ use super::JobRecord;
 pub const MAX_ORIGIN_BYTES: usize = 16 << 10;
 
 /// The configuration that a job's document was rendered from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Origin {
     /// The absolute path of the first file.
     pub file: String,

@@ -8,6 +8,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -29,7 +30,7 @@ const MAX_COMPLETE_JOBS: usize = 1_000;
 const MAX_ENDED_JOBS: usize = 5_000;
 
 /// What is left of an ended job. Its record has no versions, a document without tasks, and only the first index that failed.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Summary {
     /// The SHA-256 of the last document and of the digests of its images, in hex.

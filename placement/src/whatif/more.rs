@@ -5,6 +5,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::out_of_time;
@@ -17,7 +18,7 @@ use crate::{
 };
 
 /// The answer to `covey whatif more`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct More {
     /// The job's count now.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use placement::job::Band;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum};
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Advice {
     #[serde(flatten)]
@@ -19,7 +20,7 @@ pub struct Advice {
 }
 
 /// Limits that would fit a job.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobAdvice {
     pub job: String,
@@ -52,7 +53,7 @@ impl JobAdvice {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     NotEnoughHistory,
@@ -64,7 +65,7 @@ pub enum Verdict {
 }
 
 /// Of one resource, for one task.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitAdvice {
     pub limit: u64,

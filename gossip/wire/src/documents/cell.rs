@@ -8,13 +8,14 @@ use placement::{
     ledger::{Role, Share},
     resources::Resources,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::OpenEnum;
 
 /// `covey cell`, and `covey cell set`.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Cell {
     /// None: the node has no copy of the ledger yet.
@@ -33,7 +34,7 @@ pub struct Cell {
     pub changed: Option<bool>,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellSettings {
     /// For how long a node may be silent before its tasks are placed elsewhere.
@@ -48,7 +49,7 @@ pub struct CellSettings {
 }
 
 /// An item of `covey grant`: somebody who has logged in.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct User {
     pub name: String,
@@ -59,7 +60,7 @@ pub struct User {
     pub changed: Option<bool>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rights {
     pub role: OpenEnum<Role>,
     /// Rights beyond those of the role.
@@ -72,7 +73,7 @@ pub struct Rights {
 }
 
 /// `covey token`. The client adds the token itself: only its hash was sent.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Token {
     pub cell: Option<CellId>,
@@ -90,7 +91,7 @@ pub struct Token {
 }
 
 /// `covey quota ls` and `covey quota capacity`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quotas {
     pub items: Vec<Quota>,
@@ -104,7 +105,7 @@ pub struct Quotas {
 }
 
 /// An item of `covey quota bounds`: how much of the ledger an owner may have, and has.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Bounds {
     pub owner: String,
@@ -113,7 +114,7 @@ pub struct Bounds {
 }
 
 /// What the tasks of an owner in a band may ask for together.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quota {
     pub owner: String,
@@ -129,7 +130,7 @@ pub struct Quota {
 }
 
 /// `covey quota set` and `covey quota rm`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QuotaChange {
     pub owner: String,
@@ -138,7 +139,7 @@ pub struct QuotaChange {
 }
 
 /// An item of `covey token ls`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KnownToken {
     /// The beginning of its hash. The token itself is not stored.
@@ -157,7 +158,7 @@ pub struct KnownToken {
 }
 
 /// `covey user rm` and `covey token rm`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Removed {
     pub name: String,

@@ -1,10 +1,11 @@
 //! Changes of jobs: `covey run`, `stop`, `restart` and `scale`.
 
 use placement::ids::Uid;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `covey run`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Submitted {
     pub name: String,
@@ -18,7 +19,7 @@ pub struct Submitted {
 }
 
 /// `covey run FILE FILE`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SubmittedAll {
     pub jobs: Vec<Submitted>,
@@ -28,7 +29,7 @@ pub struct SubmittedAll {
 }
 
 /// `covey stop`, `restart` and `scale`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Changed {
     pub name: String,

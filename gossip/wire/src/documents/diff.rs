@@ -1,17 +1,18 @@
 //! What a change of jobs would do: `covey diff`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::OpenEnum;
 
 /// `covey diff`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Diff {
     pub jobs: Vec<JobDiff>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobDiff {
     pub job: String,
@@ -26,7 +27,7 @@ pub struct JobDiff {
     pub tasks: Vec<TaskDiff>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskDiff {
     pub index: u32,
@@ -41,7 +42,7 @@ pub struct TaskDiff {
     pub text: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskChange {
     None,

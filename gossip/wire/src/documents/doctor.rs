@@ -1,11 +1,12 @@
 //! `covey doctor`.
 
 use placement::ids::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum};
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Doctor {
     /// The worst finding first.
@@ -19,7 +20,7 @@ pub struct Doctor {
     pub pairs: Vec<Connection>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Finding {
     #[serde(alias = "weight")]
@@ -36,7 +37,7 @@ pub struct Finding {
     pub hint: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Somebody should do something.
@@ -48,7 +49,7 @@ pub enum Severity {
 }
 
 /// A member, and what it found out about itself. Where it does not answer, its findings are null.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ExaminedNode {
     pub id: NodeId,
@@ -75,7 +76,7 @@ pub struct ExaminedNode {
     pub certificate_ends: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Disk {
     pub free_bytes: u64,
@@ -87,7 +88,7 @@ pub struct Disk {
 }
 
 /// Something that a node cannot do as it should.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Warning {
     /// A sentence.
@@ -97,7 +98,7 @@ pub struct Warning {
 }
 
 /// Whether one node reaches another.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Connection {
     /// A node's name.

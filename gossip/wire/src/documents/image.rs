@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::List;
 
 /// An item of `covey image ls`, `image load` and `image pull`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Image {
     pub reference: String,
@@ -29,7 +30,7 @@ pub struct Image {
 }
 
 /// `covey image rm`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImageRemoved {
     pub reference: String,
@@ -42,7 +43,7 @@ pub struct ImageRemoved {
 }
 
 /// `covey image prune`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImagesPruned {
     #[serde(flatten)]
@@ -55,7 +56,7 @@ pub struct ImagesPruned {
 }
 
 /// What one node removed.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodePruned {
     pub node: String,
@@ -67,7 +68,7 @@ pub struct NodePruned {
 }
 
 /// `covey image login` and `image logout`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RegistryLogin {
     pub registry: String,

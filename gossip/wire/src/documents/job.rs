@@ -7,6 +7,7 @@ use placement::{
     job::{Band, Kind},
     ledger::{Origin, UpdateState},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -14,7 +15,7 @@ use super::{Coverage, OpenEnum, task::Task};
 use crate::ReadVersion;
 
 /// An item of `covey jobs`.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobSummary {
     pub name: String,
@@ -38,7 +39,7 @@ pub struct JobSummary {
     pub changed: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
     Running,
@@ -55,7 +56,7 @@ pub enum JobState {
 }
 
 /// `covey job`: one job with its versions and tasks.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobDetails {
     #[serde(flatten)]
@@ -90,7 +91,7 @@ pub struct JobSettled {
 }
 
 /// One version of a job.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobVersion {
     pub version: u64,
@@ -108,7 +109,7 @@ pub struct JobVersion {
 }
 
 /// An update of a job from one version to another.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobUpdate {
     pub from: u64,
@@ -132,7 +133,7 @@ pub struct JobUpdate {
 }
 
 /// The tasks of a job that are down, whatever for.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Unavailable {
     /// How many may be taken down at a time.
@@ -143,7 +144,7 @@ pub struct Unavailable {
 }
 
 /// An item of `covey history`.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct HistoryItem {
     pub version: u64,
@@ -164,7 +165,7 @@ pub struct HistoryItem {
     pub document: Value,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VersionState {
     Running,
@@ -175,7 +176,7 @@ pub enum VersionState {
 }
 
 /// Whether a job is as its newest version asks.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Settled {
     pub state: OpenEnum<SettledState>,
@@ -183,7 +184,7 @@ pub struct Settled {
     pub reason: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SettledState {
     Yes,

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{ids::NodeId, resources::Resources};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::OpenEnum;
 
 /// An item of `covey nodes`.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Node {
     pub id: NodeId,
@@ -52,7 +53,7 @@ pub struct Node {
 }
 
 /// The state of a drain.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Drain {
     /// When the tasks that have not moved are stopped, RFC 3339.
@@ -61,7 +62,7 @@ pub struct Drain {
     pub blocked: Vec<BlockedTask>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BlockedTask {
     pub job: String,
@@ -71,7 +72,7 @@ pub struct BlockedTask {
     pub text: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     Alive,
@@ -80,7 +81,7 @@ pub enum NodeState {
     Gone,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminState {
     Active,
@@ -91,7 +92,7 @@ pub enum AdminState {
 }
 
 /// What a task may still ask for, by its band.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Allocatable {
     /// Bands `production` and `monitoring`.
@@ -101,7 +102,7 @@ pub struct Allocatable {
 }
 
 /// The volumes of one index of a job on a node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeVolumes {
     pub owner: String,
@@ -113,7 +114,7 @@ pub struct NodeVolumes {
 }
 
 /// `covey label`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Labelled {
     pub id: NodeId,
@@ -124,7 +125,7 @@ pub struct Labelled {
 }
 
 /// `covey drain` and `covey undrain`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Drained {
     pub id: NodeId,
@@ -139,8 +140,9 @@ pub struct Drained {
 }
 
 /// `covey node rm`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "NodeRemoved")]
 pub struct Removed {
     /// None: the same request had removed it before.
     pub id: Option<NodeId>,
@@ -149,7 +151,7 @@ pub struct Removed {
 }
 
 /// `covey leave`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Left {
     pub id: NodeId,
@@ -159,7 +161,7 @@ pub struct Left {
 }
 
 /// `covey node prune`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Pruned {
     pub id: NodeId,
@@ -170,7 +172,7 @@ pub struct Pruned {
 }
 
 /// Containers of a node whose data directory is gone, or holds another node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Orphan {
     pub node: NodeId,

@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::value::StrDeserializer};
 
 /// A word of `T`, or one that only a newer version knows: that is kept and shown as it is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
+#[schemars(rename = "Open{T}")]
 pub enum OpenEnum<T> {
     Known(T),
     Unknown(String),

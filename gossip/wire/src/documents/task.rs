@@ -7,12 +7,13 @@ use placement::{
     resources::Resources,
     task::{self, Cause, ResourcePressure, State},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::OpenEnum;
 
 /// One index of a job: its newest copy, or why there is none.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Task {
     pub job: String,
@@ -60,7 +61,7 @@ pub struct Task {
 }
 
 /// How a run of a task ended.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Exit {
     pub code: Option<i32>,

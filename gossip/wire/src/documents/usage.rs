@@ -7,12 +7,13 @@ use placement::{
     resources::Resources,
     task::{ResourcePressure, State},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Coverage, OpenEnum, node::Allocatable};
 
 /// `covey usage`.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Usage {
     /// RFC 3339.
     #[serde(default)]
@@ -29,7 +30,7 @@ pub struct Usage {
 }
 
 /// The items, with the field `by` that says what they are.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "by", content = "items", rename_all = "snake_case")]
 pub enum UsageItems {
     Band(Vec<BandUsage>),
@@ -46,7 +47,7 @@ impl Default for UsageItems {
 }
 
 /// `covey top`.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Top {
     /// RFC 3339.
@@ -61,7 +62,7 @@ pub struct Top {
 }
 
 /// Sums over the nodes that answered.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellUsage {
     /// Bands `production` and `monitoring`.
@@ -78,7 +79,7 @@ pub struct CellUsage {
 }
 
 /// Sums over tasks that hold resources.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Share {
     /// How many.
@@ -99,7 +100,7 @@ impl Share {
 }
 
 /// Of several bands.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BandsUsage {
     #[serde(flatten)]
@@ -108,7 +109,7 @@ pub struct BandsUsage {
     pub notice: Notice,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BandUsage {
     pub band: OpenEnum<Band>,
@@ -122,7 +123,7 @@ pub struct BandUsage {
     pub pressure: Option<ResourcePressure>,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OwnerUsage {
     pub owner: String,
@@ -130,7 +131,7 @@ pub struct OwnerUsage {
     pub share: Share,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobUsage {
     pub job: String,
@@ -140,7 +141,7 @@ pub struct JobUsage {
     pub share: Share,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskUsage {
     pub job: String,
@@ -154,7 +155,7 @@ pub struct TaskUsage {
     pub share: Share,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeUsage {
     /// The node's name.
@@ -183,7 +184,7 @@ pub struct NodeUsage {
 }
 
 /// Runs that the cell ended for its own reasons.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Evictions {
     /// In the last hour.
@@ -194,7 +195,7 @@ pub struct Evictions {
     pub causes: BTreeMap<String, EvictionCount>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct EvictionCount {
     /// In the last hour.
@@ -204,7 +205,7 @@ pub struct EvictionCount {
 }
 
 /// Whether runs had time to end when they were told to, within the last day.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Notice {
     #[serde(flatten)]
@@ -212,7 +213,7 @@ pub struct Notice {
     pub causes: BTreeMap<String, NoticeCount>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NoticeCount {
     /// Runs that got SIGTERM.

@@ -1,5 +1,6 @@
 //! Volumes.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -8,7 +9,7 @@ use super::{
 };
 
 /// An item of `covey volume ls`: made by the command line from the nodes' documents.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Volumes {
     #[serde(flatten)]
@@ -20,7 +21,7 @@ pub struct Volumes {
 }
 
 /// `covey volume rm`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct VolumesRemoved {
     #[serde(flatten)]
@@ -34,7 +35,7 @@ pub struct VolumesRemoved {
 }
 
 /// What one node removed.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeVolumesRemoved {
     pub node: String,

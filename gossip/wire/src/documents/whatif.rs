@@ -1,12 +1,13 @@
 //! `covey whatif`.
 
 pub use placement::whatif::{More, Outcome};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::OpenEnum;
 
 /// What a change would do, once the cell is at rest.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WhatIf {
     /// The tasks to which it makes a difference, the worst outcomes first.
@@ -20,7 +21,7 @@ pub struct WhatIf {
     pub loses_quorum: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskOutcome {
     pub job: String,

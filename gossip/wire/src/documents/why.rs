@@ -1,12 +1,13 @@
 //! `covey why`.
 
 use placement::{job::Band, resources::Resources, task::State};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum};
 
 /// `covey why JOB`: the tasks, and the job's name.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WhyJob {
     #[serde(flatten)]
@@ -15,7 +16,7 @@ pub struct WhyJob {
     pub names: Vec<NameProblem>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NameProblem {
     /// A sentence.
@@ -27,7 +28,7 @@ pub struct NameProblem {
 }
 
 /// Why a task does not run, and what would help.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Why {
     pub job: String,
@@ -44,7 +45,7 @@ pub struct Why {
     pub timed_out: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Obstacle {
     /// A sentence.
@@ -54,7 +55,7 @@ pub struct Obstacle {
 }
 
 /// A change that would make the task run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Fix {
     pub command: String,
@@ -65,7 +66,7 @@ pub struct Fix {
 }
 
 /// An item of `covey why --fit`: limits that one more task without constraints can have, all at once.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Fit {
     pub band: OpenEnum<Band>,
