@@ -1,0 +1,103 @@
+// The tables of jobs, tasks and nodes, and their meters.
+import { nameOf } from '../data/commands.js';
+import { RESOURCES, ago, amountText, grouped, percent, shortAmount, sum } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { nameLink, nodeLink, note, section } from './layout.js';
+import { steady } from './rows.js';
+import { glyph, hasEnded, jobState, nodeState, strip, toneOf } from './state.js';
+
+/** Usage, reservation and limit on one scale. */
+export function meter(resource, { usage, reservation, limit }, scale = limit[resource.key]) {
+  const width = amounts => `${Math.min(100, (100 * (amounts[resource.key] ?? 0)) / (scale || 1)).toFixed(1)}%`;
+  const text = amounts => amountText(resource, amounts[resource.key]);
+  return html`<svg class="meter" role="img">
+    <title>${resource.title}: used ${text(usage)}, reserved ${text(reservation)}, limit ${text(limit)}</title>
+    <rect class="track" width="100%" y="3" height="4"/><rect class="lent" width="${width(limit)}" y="3" height="4"/>
+    <rect class="reserved" width="${width(reservation)}" y="3" height="4"/>
+    <rect class="used" width="${width(usage)}" y="1" height="8"/></svg>`;
+}
+
+function nodeMeter(resource, { usage, reserved, limits, capacity }) {
+  return meter(resource, { usage, reservation: reserved, limit: limits }, capacity?.[resource.key]);
+}
+
+const gauge = (bar, figure) => html`<td class="opt"><div class="gauge">${bar}<span class="num">${figure}</span></div>
+  </td>`;
+
+function usageCells(item, holdsResources) {
+  return RESOURCES.map(resource => (holdsResources
+    ? gauge(meter(resource, item), shortAmount(resource, item.usage[resource.key] ?? 0))
+    : html`<td class="opt num faint">–</td>`));
+}
+
+const USAGE_HEADS = html`<th class="opt">CPU</th><th class="opt">Memory</th>`;
+
+const jobRow = job => html`<tr data-row data-key="${nameOf(job)}" class="${hasEnded(job.state) && 'old'}">
+  <td class="name">${glyph(jobState(job))}${nameLink(job)}</td>
+  <td>${strip(job.conditions)}</td>
+  <td class="num">${hasEnded(job.state)
+    ? job.state
+    : html`${grouped(job.conditions.running ?? 0)}<span class="faint">/${grouped(job.count)}</span>`}</td>
+  ${usageCells(job, job.limit.memory_bytes > 0)}
+  <td class="soft opt2">${job.band}</td><td class="num soft opt2">v${job.version}</td>
+  <td class="num faint">${ago(job.changed)}</td></tr>`;
+
+export const jobTable = jobs => html`<table class="jobs">
+  <thead><tr><th>Job</th><th>Tasks</th><th class="num">Run</th>${USAGE_HEADS}<th class="opt2">Band</th>
+    <th class="num opt2">Version</th><th class="num">Changed</th></tr></thead>
+  <tbody>${steady('jobs', jobs, nameOf).map(jobRow)}</tbody></table>`;
+
+function taskRow(task, withNode) {
+  const { condition, reason, restarts } = task;
+  return html`<tr data-row data-key="${nameOf(task)}" class="${hasEnded(condition) && 'old'}">
+    <td class="name">${glyph(condition)}${nameLink(task)}</td>
+    <td class="why" title="${reason}"><span class="${condition !== 'running' && toneOf(condition)}">${condition}</span>
+      ${reason && ` · ${reason}`}</td>
+    ${withNode && html`<td>${nodeLink(task.node)}</td>`}
+    ${usageCells(task, ['starting', 'running', 'stopping'].includes(task.state))}
+    <td class="num opt2 ${restarts > 2 ? 'wait' : 'faint'}">${restarts}</td>
+    <td class="num soft opt2">v${task.version}</td><td class="num faint">${ago(task.since)}</td></tr>`;
+}
+
+/** Says that the agent has cut a list. */
+export function cutNote(shown, total) {
+  return shown < total && note(`The first ${shown} of ${grouped(total)}, worst first. Search finds the others.`);
+}
+
+/** The tasks of the overview of a job or of a node. */
+export function taskSection({ tasks, conditions, node }) {
+  const total = sum(Object.values(conditions));
+  const table = html`<table class="tasks">
+    <thead><tr><th>Task</th><th>State</th>${!node && html`<th>Node</th>`}${USAGE_HEADS}
+      <th class="num opt2">Restarts</th><th class="num opt2">Version</th><th class="num">Since</th></tr></thead>
+    <tbody>${steady('tasks', tasks, nameOf).map(task => taskRow(task, !node))}</tbody></table>`;
+  return section('Tasks', tasks.length > 0 ? [table, cutNote(tasks.length, total)] : note('None.'),
+    html`${strip(conditions)}<span class="soft">${grouped(conditions.running ?? 0)} of ${grouped(total)} run</span>`);
+}
+
+const nodeRow = (node, cells) => html`<tr data-row data-key="${node.name}" class="${node.state !== 'alive' && 'past'}">
+  <td class="name">${glyph(nodeState(node))}${nodeLink(node.name)}</td>${cells}
+  <td class="num soft">${node.tasks}</td></tr>`;
+
+export const byName = nodes => nodes.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
+
+export const shortNodeTable = nodes => html`<table class="nodes"><tbody>
+  ${byName(nodes).map(node => nodeRow(node, RESOURCES.map(resource => html`<td>${nodeMeter(resource, node)}</td>`)))}
+  </tbody></table>`;
+
+export const rolesOf = node => [node.placer && 'placer', node.voter && 'voter'].filter(Boolean);
+export const placeOf = ({ labels }) => ['zone', 'rack'].filter(key => labels[key]).map(key => `${key} ${labels[key]}`);
+
+export function nodeTable(nodes) {
+  const free = (node, { key }) => (node.state === 'alive' ? node.available.non_prod[key] ?? 0 : null);
+  const cells = node => html`<td class="soft">${[nodeState(node), ...rolesOf(node)].join(', ')}</td>
+    <td class="soft">${placeOf(node).join(', ')}</td>
+    ${RESOURCES.map(resource => html`
+      ${gauge(nodeMeter(resource, node), percent(node.usage[resource.key] ?? 0, node.capacity?.[resource.key]))}
+      <td class="num soft opt2">${shortAmount(resource, free(node, resource))}</td>`)}
+    <td class="num soft opt2">${node.version}</td>`;
+  return html`<table><thead><tr><th>Node</th><th>State</th><th>Where</th>
+    ${RESOURCES.map(resource => html`<th class="opt">${resource.title}</th><th class="num opt2">Free</th>`)}
+    <th class="num opt2">covey</th><th class="num">Tasks</th></tr></thead>
+    <tbody>${steady('nodes', nodes, node => node.name).map(node => nodeRow(node, cells(node)))}</tbody></table>`;
+}

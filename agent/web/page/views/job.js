@@ -1,0 +1,60 @@
+// One job: its problems, its update, its tasks and its history. Of a deleted job the history remains.
+import { jobOverviewPath } from '../data/api.js';
+import { covey, nameOf } from '../data/commands.js';
+import { events } from '../data/events.js';
+import { live } from '../data/store.js';
+import { ago } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { eventSection } from '../parts/events.js';
+import { usageSection } from '../parts/history.js';
+import { button, columns, errorText, placeholder, section, title } from '../parts/layout.js';
+import { obstacles, problemList } from '../parts/problems.js';
+import { hasEnded } from '../parts/state.js';
+import { taskSection } from '../parts/tables.js';
+import { isOpen, updateSection } from '../parts/update.js';
+
+function buttons(job) {
+  const name = nameOf(job);
+  return job.state !== 'stopped' && job.state !== 'succeeded' && html`<div class="buttons">
+    ${button('Scale', covey('scale', name, job.count + 1))}${button('Limits', covey('set', name))}
+    ${button('Restart', covey('restart', name))}
+    ${job.versions.length > 1 && button('Roll back', covey('rollback', name))}
+    ${button('Stop', covey('stop', name), 'button grave')}</div>`;
+}
+
+function lead(job) {
+  const by = job.versions.find(({ version }) => version === job.version)?.by;
+  return html`${hasEnded(job.state) && `${job.state}, `}${job.kind} in the band ${job.band}, v${job.version}
+    ${by && `by ${by}`} ${ago(job.changed)} ago`;
+}
+
+const versionItem = ({ version, state, by, time, changed }) => html`<li><b>v${version}</b>
+  <span class="soft">${by && `${by}, `}${ago(time)} ago ·
+    <span class="${state === 'taken_back' && 'bad'}">${state.replace('_', ' ')}</span></span>
+  <code class="diff">${changed}</code></li>`;
+
+export function jobView([owner, name]) {
+  const { data: job, error } = live(jobOverviewPath(owner, name));
+  const filter = { job: `${owner}/${name}` };
+  const history = events(filter);
+  const usage = usageSection(filter, { events: history, height: 150 });
+  const heading = html`<span class="mono">${nameOf({ owner, name })}</span>`;
+  if (!job) {
+    const body = error ? columns(eventSection(history, filter), usage) : placeholder();
+    return [title(heading, error && errorText(error)), body];
+  }
+  const waiting = job.tasks.find(task => task.condition === 'pending');
+  const why = waiting && obstacles(waiting);
+  // The update and the obstacles have sections of their own.
+  const problems = job.problems.filter(({ kind }) => kind !== 'update_waits' && !(why && kind === 'pending'));
+  return [
+    title(heading, lead(job), buttons(job)),
+    problems.length > 0 && html`<section>${problemList(problems)}</section>`,
+    why,
+    job.update && isOpen(job.update) && updateSection(job.update),
+    columns([taskSection(job), eventSection(history, filter)], [
+      usage,
+      job.versions.length > 0 && section('Versions', html`<ul class="versions">${job.versions.map(versionItem)}</ul>`),
+    ]),
+  ];
+}

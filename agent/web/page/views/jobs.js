@@ -1,0 +1,18 @@
+// All jobs, worst first.
+import { api } from '../data/api.js';
+import { live, summary } from '../data/store.js';
+import { grouped } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { chips, note, placeholder, title } from '../parts/layout.js';
+import { cutNote, jobTable } from '../parts/tables.js';
+
+export function jobsView(_, { show = 'all' }) {
+  const { all, troubled, bands } = summary().job_counts;
+  const filter = { all: {}, troubled: { troubled: true } }[show] ?? { band: show };
+  const { data, error } = live(api(['summary', 'jobs'], filter));
+  const choices = Object.entries({ all, troubled, ...bands }).map(([name, count]) => (
+    [name, html`${name === 'troubled' ? 'with problems' : name} <span class="faint">${grouped(count)}</span>`]));
+  const head = title('Jobs', '', chips('show', show, choices));
+  if (!data) return [head, placeholder(error)];
+  return [head, data.total > 0 ? jobTable(data.items) : note('No such jobs.'), cutNote(data.items.length, data.total)];
+}

@@ -1,0 +1,84 @@
+// One task: its log, its runs and events, its usage, and commands that look inside it.
+import { jobOverviewPath } from '../data/api.js';
+import { covey, nameOf } from '../data/commands.js';
+import { events } from '../data/events.js';
+import { live, summary } from '../data/store.js';
+import { ago, percent, plural, sentence } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { link } from '../lib/route.js';
+import { eventSection } from '../parts/events.js';
+import { usageSection } from '../parts/history.js';
+import {
+  button, columns, command, errorText, facts, nameLink, nodeLink, placeholder, section, tags, title,
+} from '../parts/layout.js';
+import { logSection } from '../parts/log.js';
+import { obstacles } from '../parts/problems.js';
+import { runSection } from '../parts/runs.js';
+import { glyph, stateWord } from '../parts/state.js';
+
+const MAX_SIBLINGS = 16;
+
+function buttons(task, job) {
+  const siblings = job.tasks.slice(0, MAX_SIBLINGS).sort((a, b) => a.index - b.index).map(other => html`
+    <a href="${link.task(other)}" class="${other.index === task.index && 'here'}"
+      title="${nameOf(other)}, ${other.condition}">${glyph(other.condition)}</a>`);
+  return html`<div class="buttons">${siblings.length > 1 && html`<span class="peers">${siblings}</span>`}
+    ${button('Restart', covey('restart', nameOf(task)))}
+    ${button('Stop', covey('stop', nameOf(task)), 'button grave')}</div>`;
+}
+
+const lead = task => [
+  stateWord(task.condition),
+  task.node && html` on ${nodeLink(task.node)}`,
+  task.since && html` for ${ago(task.since)}`,
+  task.restarts > 0 && `, ${plural(task.restarts, 'restart')}`,
+  task.reason && `. ${sentence(task.reason)}`,
+];
+
+function lookInside(task) {
+  const [name, [port]] = [nameOf(task), Object.keys(task.ports)];
+  return section('Look inside', html`<div class="stack">${command(covey('exec', '-t', name, '--', 'sh'))}
+    ${port && command(covey('port-forward', name, `8080:${port}`))}
+    ${command(covey('cp', `${name}:/tmp`, '.'))}</div>`);
+}
+
+function exitText({ code, signal, cause }) {
+  return [cause, code != null && `code ${code}`, signal != null && `signal ${signal}`].filter(Boolean).join(', ');
+}
+
+function taskFacts(task, job) {
+  const host = summary().nodes.find(node => node.name === task.node)?.addr?.replace(/:\d+$/, '') ?? task.node;
+  const share = name => percent(task.pressure[`${name}_permille`], 1000);
+  return facts([
+    ...Object.entries(task.ports).map(([name, port]) => [`port ${name}`, html`<code>${host}:${port}</code>`]),
+    ['image', html`<code title="${task.image}">${task.image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`],
+    ['version', `v${task.version}`],
+    ['pid', task.pid],
+    ['last exit', task.exit && exitText(task.exit)],
+    ['waited for', task.pressure
+      && `CPU ${share('waits_for_cpu')}, memory ${share('waits_for_memory')}, disk ${share('waits_for_io')}`],
+    ['throttled', task.pressure?.throttled_permille && `${share('throttled')} of the time, by its CPU limit`],
+    ['environment', tags(job.env)],
+  ]);
+}
+
+export function taskView([owner, name, index]) {
+  const { data: job, error } = live(jobOverviewPath(owner, name, index));
+  const task = job?.tasks.find(other => other.index === Number(index));
+  const filter = { job: `${owner}/${name}`, index };
+  const history = events(filter);
+  const usage = usageSection(filter, { events: history });
+  const past = [runSection(history, task), eventSection(history, filter)];
+  const heading = html`<span class="mono">${nameLink({ owner, name })}/${index}</span>`;
+  if (!job && !error) return [title(heading), placeholder()];
+  if (!task) return [title(heading, error ? errorText(error) : 'The job has no such task now.'), columns(past, usage)];
+  return [
+    title(heading, lead(task), buttons(task, job)),
+    task.state === 'pending' && obstacles(task),
+    columns([task.node && logSection(task), past], [
+      usage,
+      task.state === 'running' && lookInside(task),
+      section('Facts', taskFacts(task, job)),
+    ]),
+  ];
+}
