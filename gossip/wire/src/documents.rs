@@ -34,7 +34,7 @@ pub struct List<T> {
     pub as_of: String,
     #[serde(flatten)]
     pub coverage: Coverage,
-    #[serde(default = "Vec::new")]
+    #[serde(default = "Vec::<T>::new")]
     pub items: Vec<T>,
 }
 
