@@ -22,8 +22,9 @@ pub fn process_age_ms(start_ticks: u64) -> u64 {
     now().mono_ms.saturating_sub(start_ticks.saturating_mul(1000) / a_second)
 }
 
-/// RFC 3339 with milliseconds, UTC.
+/// RFC 3339 with milliseconds, UTC. The format ends with the year 9999, so a later time becomes its last moment.
 pub fn rfc3339(wall_ms: u64) -> String {
+    let wall_ms = wall_ms.min(253_402_300_799_999);
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms)).to_string()
 }
 
