@@ -11,6 +11,7 @@ COVEY      := $(CURDIR)/target/release/covey
 PROGRAMS   := covey covey-lab
 # Tools that test-vms/scripts/needs has installed.
 CACHE      := $(or $(COVEY_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/covey)
+export COVEY_CACHE := $(CACHE)
 export PATH := $(PATH):$(CACHE)/tools/bin
 needs      := @test-vms/scripts/needs
 

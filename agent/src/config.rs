@@ -61,6 +61,8 @@ pub struct Config {
     pub estimate: Option<Settings>,
     /// Where the entries of the audit log that this node writes are also sent.
     pub audit: Option<AuditSink>,
+    /// The page and the HTTP API on the network.
+    pub http: Http,
     /// A throw-away cell (`covey dev`). Its directory is deleted when it ends, so data is not synced to disk
     /// for the next start.
     pub dev: bool,
@@ -74,6 +76,20 @@ pub struct PrivateNetwork {
     pub allow_ports: Vec<u16>,
     /// Whether tasks reach a cloud's metadata service.
     pub allow_metadata: bool,
+}
+
+/// The table `http` of the configuration file.
+#[derive(Debug, Clone, Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Http {
+    /// The TCP address. None: no port is opened.
+    pub listen: Option<SocketAddr>,
+    /// The certificate chain, PEM. None: a self-signed certificate in the data directory.
+    pub certificate: Option<PathBuf>,
+    /// Its private key, PEM.
+    pub key: Option<PathBuf>,
+    /// The host in links. None: the node's IP address.
+    pub name: Option<String>,
 }
 
 impl Config {

@@ -60,7 +60,8 @@ pub struct Format {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 11] = [
+const OF_THE_CELL: [&str; 12] = [
+    HTTP_KEYS,
     "identity.json",
     "authority.json",
     "joining.json",
@@ -73,6 +74,8 @@ const OF_THE_CELL: [&str; 11] = [
     "registries.json",
     "services.json",
 ];
+/// The hashes of the keys of the HTTP API.
+pub(crate) const HTTP_KEYS: &str = "http-keys.json";
 
 /// Marks the directory of a `covey dev`: no agent will be started with it again.
 pub(crate) const THROW_AWAY: &str = "throw-away";

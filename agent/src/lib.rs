@@ -13,6 +13,7 @@ mod discovery;
 mod eviction;
 mod gates;
 mod history_file;
+mod https;
 pub mod identity;
 pub mod images;
 pub mod join;

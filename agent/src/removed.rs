@@ -91,6 +91,7 @@ pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> 
             | Call::Logs { .. }
             | Call::ImageLs
             | Call::Doctor
+            | Call::EndHttpKeys
             | Call::NodePrune { .. }
             | Call::Leave { .. }
     );

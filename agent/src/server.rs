@@ -16,6 +16,7 @@ mod follow;
 mod forward;
 mod forwarded;
 mod gather;
+mod http;
 mod image;
 mod leave;
 mod listen;
@@ -33,7 +34,12 @@ mod usage;
 mod volume;
 mod watch;
 
-use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io::ErrorKind,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use agent_core::services::LocalServices;
 use gossip::{
@@ -60,6 +66,7 @@ use wire::{
 
 pub(crate) use self::{
     audit::record_join,
+    http::serve_https,
     listen::{ServerError, listen, serve},
     request_limits::Intake,
 };
@@ -90,6 +97,8 @@ pub(crate) struct Services {
     pub(crate) audit: Audit,
     /// Limits the memory that clients' requests use.
     pub(crate) intake: Intake,
+    /// None: this node has no HTTPS port.
+    pub(crate) https: Option<crate::https::Site>,
     pub(crate) computations: compute::Turns,
     pub(crate) containers: Arc<Containers>,
     pub(crate) storage: Storage,
@@ -185,14 +194,27 @@ impl From<ForwardError> for Stopped {
     }
 }
 
-async fn answer(stream: UnixStream, services: &Services) -> Result<(), FrameError> {
+/// Serves a connection of the local socket. `web` is made at the first HTTP request.
+async fn answer(
+    stream: UnixStream,
+    services: &Arc<Services>,
+    web: &OnceLock<web::Server>,
+) -> Result<(), FrameError> {
     let peer = stream.peer_cred().map_err(FrameError::Broken)?;
+    if peer.uid() == 0 && http::is_http(&stream).await {
+        let web = web.get_or_init(|| web::Server::for_socket(Arc::new(http::Agent(services.clone()))));
+        web.serve_root(stream).await;
+        return Ok(());
+    }
+    if peer.uid() != 0 && timeout(REFUSED_REQUEST_TIMEOUT, http::is_http(&stream)).await == Ok(true) {
+        return http::refuse(stream, not_root(peer.uid())).await.map_err(FrameError::Broken);
+    }
     let (mut read, write) = stream.into_split();
     let mut out = Out::new(write);
     if peer.uid() != 0 {
         return refuse(peer.uid(), &mut read, &mut out).await;
     }
-    client(read, out, Client { principal: Principal(ROOT.into()), key: None }, services).await
+    client(&mut read, out, Client { principal: Principal(ROOT.into()), key: None }, services).await
 }
 
 /// Serves one request from the network. `principal` is the subject of the client's certificate, `key` the hash of its key.
@@ -201,8 +223,8 @@ pub(crate) async fn remote(
     (principal, key): (Principal, String),
     services: &Services,
 ) -> Result<(), FrameError> {
-    let Stream { outgoing, incoming } = stream;
-    client(incoming, Out::new(outgoing), Client { principal, key: Some(key) }, services).await
+    let Stream { outgoing, mut incoming } = stream;
+    client(&mut incoming, Out::new(outgoing), Client { principal, key: Some(key) }, services).await
 }
 
 /// The client, as authenticated by the kernel or by a certificate.
@@ -213,7 +235,7 @@ struct Client {
 }
 
 async fn client(
-    mut read: impl AsyncRead + Send + Unpin,
+    mut read: &mut (dyn AsyncRead + Send + Unpin),
     mut out: Out,
     client: Client,
     services: &Services,
@@ -239,7 +261,7 @@ async fn client(
         Ok(()) => tokio::select! {
             biased;
             refusal = access.ended() => Err(refusal.into()),
-            result = execute(request, stamp, services, &mut read, &mut out) => result,
+            result = execute(request, stamp, &client, services, &mut read, &mut out) => result,
         },
         Err(refusal) => Err(refusal.into()),
     };
@@ -259,6 +281,7 @@ async fn client(
 async fn execute(
     request: Request,
     stamp: RequestStamp,
+    client: &Client,
     services: &Services,
     read: &mut (impl AsyncRead + Send + Unpin),
     out: &mut Out,
@@ -270,7 +293,7 @@ async fn execute(
         return attach::client(services, forwarded, call, &stamp, read, out).await;
     }
     tokio::select! {
-        result = route::route(request, stamp, services, out) => result,
+        result = route::route(request, stamp, client, services, out) => result,
         () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
     }
 }
@@ -286,12 +309,15 @@ async fn gone(read: &mut (impl AsyncRead + Unpin)) {
 async fn refuse(uid: u32, read: &mut OwnedReadHalf, out: &mut Out) -> Result<(), FrameError> {
     let asked = &mut read.take(MAX_REFUSED_BYTES);
     let _ = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<Value>(asked)).await;
-    let refusal = Refusal {
+    finish(out, Err(not_root(uid).into())).await
+}
+
+fn not_root(uid: u32) -> Refusal {
+    Refusal {
         code: "denied".into(),
         message: format!("user {uid} may not use this agent: only root may, on the local socket"),
         hint: Some("run it as root: sudo covey …".into()),
-    };
-    finish(out, Err(refusal.into())).await
+    }
 }
 
 /// Ends a stream. A stream that has started has its own last part, so only an error is sent here.

@@ -10,6 +10,7 @@ mod overview;
 mod render;
 mod run;
 pub(crate) mod simulate;
+mod ui;
 pub(crate) mod update;
 pub(crate) mod usage;
 mod volume;
@@ -20,7 +21,7 @@ use std::{path::PathBuf, str::FromStr};
 use clap::{Args, Parser, Subcommand};
 use wire::JobName;
 
-pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, volume::Volume};
+pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, ui::Ui, volume::Volume};
 use crate::{
     address::HostPort,
     names::{Target, TaskName},
@@ -226,6 +227,7 @@ pub(crate) enum Verb {
     /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
     #[command(after_help = "Example: covey doctor")]
     Doctor,
+    Ui(Ui),
     Usage(usage::Usage),
     Top(usage::Top),
     Advise(usage::Advise),

@@ -26,6 +26,7 @@ pub(crate) mod simulate;
 mod task;
 mod token;
 mod top;
+mod ui;
 mod update;
 mod usage;
 mod volume;
@@ -173,6 +174,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
         Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
+        Verb::Ui(args) => ui::ui(args, session, out).await,
         Verb::Doctor => doctor::doctor(session, out).await,
         Verb::Usage(args) => usage::usage(&args, session, out).await,
         Verb::Advise(args) => advise::advise(args, session, out).await,
@@ -234,6 +236,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),
         Verb::Cell(args::cell::Cell { verb: None }) => "show the cell".into(),
         Verb::Cell(_) => "change the cell's settings".into(),
+        Verb::Ui(args) if args.end => "end the keys of the HTTP API".into(),
+        Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Doctor => "check the cell".into(),
         Verb::Advise(args) => match &args.job {
             Some(job) => format!("recommend limits for {}", JobDisplay(job)),

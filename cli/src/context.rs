@@ -79,7 +79,7 @@ impl Context {
 }
 
 /// The directory of the contexts: `contexts/NAME.json`, and `current` with the name of the selected one.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub(crate) struct ContextStore {
     dir: PathBuf,
 }

@@ -1,6 +1,12 @@
 //! Where requests go: to this machine's agent by its socket, or to any node of a cell that the user has logged in to.
 
-use std::{cell::RefCell, fmt, io::ErrorKind, path::PathBuf, time::Duration};
+use std::{
+    fmt,
+    io::ErrorKind,
+    path::PathBuf,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use gossip::{
     client::{self, ClientError, ReplyStream},
@@ -22,7 +28,7 @@ pub(crate) enum Endpoint {
 pub(crate) struct RemoteCell {
     me: ClientCredentials,
     /// `HOST:PORT`, the one that answered last first.
-    nodes: RefCell<Vec<String>>,
+    nodes: Mutex<Vec<String>>,
 }
 
 /// The nodes that were tried, each with its error.
@@ -79,14 +85,14 @@ impl Endpoint {
     pub(crate) fn nodes(&self) -> Vec<String> {
         match self {
             Endpoint::Socket(_) => Vec::new(),
-            Endpoint::Remote(remote) => remote.nodes.borrow().clone(),
+            Endpoint::Remote(remote) => remote.nodes().clone(),
         }
     }
 
     /// Moves the first node to the end, after it failed.
     pub(crate) fn try_next_first(&self) {
         if let Endpoint::Remote(remote) = self {
-            remote.nodes.borrow_mut().rotate_left(1);
+            remote.nodes().rotate_left(1);
         }
     }
 }
@@ -95,7 +101,7 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Endpoint::Socket(socket) => write!(f, "the agent on {}", socket.display()),
-            Endpoint::Remote(remote) => match remote.nodes.borrow().first() {
+            Endpoint::Remote(remote) => match remote.nodes().first() {
                 Some(node) => write!(f, "the node at {node}"),
                 None => f.write_str("no node"),
             },
@@ -106,16 +112,23 @@ impl fmt::Display for Endpoint {
 impl RemoteCell {
     /// `nodes` are tried in this order.
     pub(crate) fn new(me: ClientCredentials, nodes: Vec<String>) -> Self {
-        RemoteCell { me, nodes: RefCell::new(nodes) }
+        RemoteCell { me, nodes: Mutex::new(nodes) }
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Vec<String>> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn send(&self, request: &Request) -> Result<ReplyStream, SendError> {
         let mut tried = FailedAttempts::default();
-        let nodes = self.nodes.borrow().clone();
-        for (n, node) in nodes.iter().enumerate() {
+        let nodes = self.nodes().clone();
+        for node in &nodes {
             match self.send_to(node, request).await {
                 Ok(answer) => {
-                    self.nodes.borrow_mut().rotate_left(n);
+                    // Another request may have changed the order meanwhile.
+                    let mut order = self.nodes();
+                    let at = order.iter().position(|known| known == node).unwrap_or(0);
+                    order.rotate_left(at);
                     return Ok(answer);
                 }
                 Err(why) => tried.0.push((node.clone(), why)),

@@ -161,6 +161,11 @@ impl Failure {
         }
     }
 
+    /// The same error for the HTTP API.
+    pub(crate) fn refusal(&self) -> Refusal {
+        Refusal { code: self.code().into(), message: self.to_string(), hint: self.hint() }
+    }
+
     fn code(&self) -> &str {
         match self {
             Failure::Arguments(_) | Failure::JobFile(_) | Failure::Config(_) => "invalid",

@@ -5,6 +5,7 @@ use std::{
     fs::File,
     io::{self, ErrorKind, Read},
     ops::ControlFlow,
+    sync::Arc,
     time::Duration,
 };
 
@@ -30,7 +31,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Where requests go.
 pub(crate) struct Session {
-    endpoint: Endpoint,
+    endpoint: Arc<Endpoint>,
     /// Starts with 128 random bits, so that no two requests share an id.
     next_id: Cell<u128>,
 }
@@ -45,12 +46,17 @@ pub(crate) trait ReplyReader {
 
 impl Session {
     pub(crate) fn new(endpoint: Endpoint) -> Result<Self, Failure> {
-        Ok(Session { endpoint, next_id: Cell::new(u128::from_be_bytes(random_bits()?)) })
+        Ok(Session { endpoint: Arc::new(endpoint), next_id: Cell::new(u128::from_be_bytes(random_bits()?)) })
+    }
+
+    /// For requests that are not repeated.
+    pub(crate) fn endpoint(&self) -> Arc<Endpoint> {
+        self.endpoint.clone()
     }
 
     /// Whether the agent runs on this machine, and so can read its files.
     pub(crate) fn is_local(&self) -> bool {
-        matches!(self.endpoint, Endpoint::Socket(_))
+        matches!(*self.endpoint, Endpoint::Socket(_))
     }
 
     /// The nodes of the cell, the one that answered last first. Empty if requests go to this machine's agent.

@@ -71,7 +71,7 @@ impl FromStr for Token {
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "covey1.{}.{}", self.cell.0, self.secret)
+        f.write_str(&wire::join::token_text(&self.cell.0, &self.secret))
     }
 }
 

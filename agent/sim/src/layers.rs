@@ -3,7 +3,7 @@
 use std::{env, process::Command};
 
 /// A crate, and the crates that must not be anywhere below it.
-const FORBIDDEN: [(&str, &[&str]); 9] = [
+const FORBIDDEN: [(&str, &[&str]); 10] = [
     ("placement", &["wire", "tokio", "nix", "libc", "tracing"]),
     ("wire", &["gossip", "tokio", "nix", "ring", "tracing"]),
     ("estimate", &["agent-core", "gossip", "tokio", "nix", "oci", "tracing"]),
@@ -11,6 +11,7 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
     ("ledger", &["agent-core", "gossip", "oci"]),
     ("names", &["placement", "wire", "gossip", "oci", "tokio", "tracing"]),
     ("oci", &["placement", "wire", "gossip", "tokio"]),
+    ("web", &["gossip", "oci", "agent-core", "ledger"]),
     ("render", &["wire", "gossip", "oci", "agent", "tokio"]),
     // The interpreter is for the command line.
     ("agent", &["render", "starlark"]),

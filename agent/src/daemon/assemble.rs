@@ -28,6 +28,7 @@ use crate::{
     config::Config,
     dir::DataDir,
     discovery::{self, Withdrawal},
+    https,
     identity::{Identity, IdentityHandle},
     images::{Images, registry::Registries},
     labels, machine, measure,
@@ -48,6 +49,7 @@ pub(super) const PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
 pub(super) struct Agent {
     pub(super) dir: DataDir,
     pub(super) listener: UnixListener,
+    pub(super) https_port: Option<https::Port>,
     pub(super) driver: gossip::driver::Driver,
     pub(super) info: NodeInfo,
     pub(super) cell_name: String,
@@ -69,6 +71,7 @@ pub(super) struct Agent {
 pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentError> {
     let Opened { dir, identity, listener, tree, content, store, mut state, .. } = opened;
     let Opened { node, inbox, driver, addr, cell, copy, journal, mut warnings, .. } = opened;
+    let (https, https_port) = https::open(&config.http, &dir, (&identity.name, addr.ip()))?.unzip();
     let mut info = info(config, &identity, &tree, addr);
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
@@ -110,6 +113,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
         identity: IdentityHandle::new(&dir, identity)?,
         journal: journal.clone(),
+        https,
         intake: Intake::default(),
         computations: Default::default(),
         storage: containers.storage.clone(),
@@ -121,6 +125,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     Ok(Agent {
         dir,
         listener,
+        https_port,
         driver,
         info,
         cell_name,

@@ -45,6 +45,8 @@ pub enum AgentError {
     Images(#[from] oci::content::Error),
     #[error(transparent)]
     Server(#[from] ServerError),
+    #[error(transparent)]
+    Https(#[from] crate::https::HttpsError),
     #[error("cannot {what} {path}: {source}")]
     Io { what: &'static str, path: PathBuf, source: io::Error },
     #[error(transparent)]

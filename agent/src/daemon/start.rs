@@ -84,6 +84,9 @@ impl Agent {
             supervisor.spawn("orphans", orphans::keep(containers.tree.clone(), own, journal.clone()));
         }
         supervisor.spawn("streams", streams::serve(arrived, services.clone()));
+        if let Some(port) = self.https_port {
+            supervisor.spawn("https", server::serve_https(port, services.clone()));
+        }
         let requests = supervisor.spawn("requests", server::serve(listener, services.clone()));
 
         journal.node("agent_started", format!("covey {} started", env!("CARGO_PKG_VERSION")));

@@ -75,10 +75,15 @@ pub(super) async fn decide(
             let command = Command::Restart { job: job.clone(), index: *index };
             change(services, stamp, command, job, "restarted", &which("restarted", *index)).await
         }
-        ChangeCall::Scale { job, count } => {
+        ChangeCall::Scale { job, count, read } => {
             check_count(*count)?;
             let job = key(stamp, job);
-            let command = Command::Scale { job: job.clone(), count: *count, expect: Expect::Any };
+            let expect = read.map_or(Expect::Any, |ReadVersion { uid, version, revision }| Expect::Version {
+                uid,
+                version,
+                revision,
+            });
+            let command = Command::Scale { job: job.clone(), count: *count, expect };
             change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
         }
         ChangeCall::CellSet { lost_after_ms, host_network } => {

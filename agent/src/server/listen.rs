@@ -4,7 +4,7 @@ use std::{
     fs, io,
     os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -51,12 +51,13 @@ pub(crate) async fn listen(path: &Path) -> Result<UnixListener, ServerError> {
 
 /// Accepts connections; does not return.
 pub(crate) async fn serve(listener: UnixListener, services: Arc<Services>) {
+    let web = Arc::new(OnceLock::new());
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let services = services.clone();
+                let (services, web) = (services.clone(), web.clone());
                 tokio::spawn(async move {
-                    if let Err(error) = answer(stream, &services).await {
+                    if let Err(error) = answer(stream, &services, &web).await {
                         // The client has disconnected, or did not use the protocol: no error can be sent to
                         // it.
                         tracing::debug!("a request on the local socket: {error}");

@@ -19,7 +19,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use wire::{PROTOCOL, Request};
+use wire::{PROTOCOL, Request, parsed_bytes};
 
 use super::{Stopped, invalid};
 
@@ -92,7 +92,7 @@ impl Intake {
                 Refusal::new("over_quota", message, Some("end some, or ask another node: --node HOST:PORT"))
             })?);
         }
-        let values = once_read(&json);
+        let values = parsed_bytes(&json);
         if values > MAX_PARSED_BYTES {
             return Err(too_long("bytes in memory", values, MAX_PARSED_BYTES).into());
         }
@@ -166,24 +166,6 @@ fn too_long(unit: &str, length: usize, most: usize) -> Refusal {
         format_args!("the request has {length} {unit}, and at most {most} are allowed"),
         None,
     )
-}
-
-/// Estimates the memory of a parsed JSON text, in bytes. An object or a list is allocated with capacity for
-/// several entries.
-fn once_read(json: &[u8]) -> usize {
-    let (mut bytes, mut in_text, mut escaped) = (json.len(), false, false);
-    for byte in json {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' => escaped = in_text,
-            b'"' => in_text = !in_text,
-            _ if in_text => {}
-            b'{' => bytes += 640,
-            b'[' | b',' => bytes += 160,
-            _ => {}
-        }
-    }
-    bytes
 }
 
 #[cfg(test)]

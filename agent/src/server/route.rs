@@ -20,6 +20,7 @@ use crate::removed;
 pub(super) async fn route(
     request: Request,
     stamp: RequestStamp,
+    client: &super::Client,
     services: &Services,
     out: &mut Out,
 ) -> Result<(), Stopped> {
@@ -78,6 +79,8 @@ pub(super) async fn route(
         Call::Top => out.item(usage::top(services).await?).await,
         Call::Leave { deadline_ms } => leave::leave(services, &forwarded.request, deadline_ms, out).await,
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
+        Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
+        Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) => Err(invalid("this request opens a stream".to_string()).into()),

@@ -17,7 +17,7 @@ use crate::{
 /// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
 ///
 /// The configuration file (--config) is TOML. It has the keys data, socket, name, cell, listen, advertise, join, token, audit and
-/// subnet, and the tables label, capacity, estimate, private_network, registry and collect; the README describes them.
+/// subnet, and the tables label, capacity, estimate, private_network, http, registry and collect; the README describes them.
 /// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
 #[derive(Debug, Args)]
 #[command(
@@ -61,6 +61,15 @@ pub(crate) struct Agent {
     /// Also send the audit log of this node to stdout or syslog
     #[arg(long, value_name = "TO")]
     pub(crate) audit: Option<AuditSink>,
+    /// Serve the page and the HTTP API on this TCP address, with TLS
+    #[arg(long, value_name = "IP:PORT")]
+    pub(crate) http: Option<SocketAddr>,
+    /// Certificate chain for --http, PEM [default: self-signed]
+    #[arg(long, value_name = "FILE", requires = "http_key")]
+    pub(crate) http_cert: Option<PathBuf>,
+    /// Private key of that certificate, PEM
+    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    pub(crate) http_key: Option<PathBuf>,
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,

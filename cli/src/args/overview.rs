@@ -16,7 +16,7 @@ Change jobs
   abort, rollback, history   undo it; earlier versions
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
-  endpoints                  where ready tasks listen
+  ui, endpoints              the cell in a browser; where ready tasks listen
   why, whatif                why a task does not run; what a change would do
   logs, events               output of tasks; what has happened
 Work in a task

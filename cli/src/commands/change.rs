@@ -25,5 +25,5 @@ pub(super) async fn scale(
     let tasks = if count == 1 { "1 task".to_owned() } else { format!("{count} tasks") };
     let what = format!("{} is scaled to {tasks}", JobDisplay(&job));
     let same = format!("{} already has {tasks}", JobDisplay(&job));
-    change(Call::Change(ChangeCall::Scale { job, count }), &what, &same, session, out).await
+    change(Call::Change(ChangeCall::Scale { job, count, read: None }), &what, &same, session, out).await
 }

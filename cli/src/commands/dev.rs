@@ -45,6 +45,7 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failu
         collect: Default::default(),
         estimate: agent::default_estimate(),
         audit: None,
+        http: Default::default(),
         dev: true,
     };
     let data = config.data.display().to_string();

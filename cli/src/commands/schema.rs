@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use placement::job::keys::{Form, JOB, Key, Keys};
-use serde_json::{Map, Value, json};
+use placement::job::keys::{Form, JOB, Keys};
+use serde_json::Value;
 
 use crate::{failure::Failure, output::Output};
 
@@ -16,45 +16,12 @@ pub(super) fn schema(markdown: bool, out: &mut Output) -> Result<(), Failure> {
 
 /// <https://json-schema.org/draft-07>: the version that most editors know.
 fn json_schema() -> Value {
-    let mut schema = table(&JOB);
+    let mut schema = wire::job_schema();
     if let Some(map) = schema.as_object_mut() {
         map.insert("$schema".into(), "http://json-schema.org/draft-07/schema#".into());
         map.insert("title".into(), "Job file of covey".into());
     }
     schema
-}
-
-fn table(keys: &Keys) -> Value {
-    let property = |key: &Key| {
-        let mut schema = value(key.form);
-        schema.insert("description".into(), key.about.into());
-        (key.name.to_owned(), Value::Object(schema))
-    };
-    let required: Vec<&str> = keys.known.iter().filter(|key| key.required).map(|key| key.name).collect();
-    json!({
-        "type": "object",
-        "properties": keys.known.iter().map(property).collect::<Map<String, Value>>(),
-        "required": required,
-        "additionalProperties": false,
-    })
-}
-
-fn value(form: Form) -> Map<String, Value> {
-    let schema = match form {
-        Form::Text | Form::Time => json!({"type": "string"}),
-        Form::Flag => json!({"type": "boolean"}),
-        Form::Whole => json!({"type": "integer", "minimum": 0}),
-        Form::Amount => json!({"type": ["number", "string"]}),
-        Form::Choice(values) => json!({"enum": values}),
-        Form::List(item) => json!({"type": "array", "items": value(*item)}),
-        Form::Texts => json!({"type": ["string", "array"], "items": {"type": "string"}}),
-        Form::Table(keys) => table(keys),
-        Form::Map(item) => json!({"type": "object", "additionalProperties": value(*item)}),
-    };
-    match schema {
-        Value::Object(map) => map,
-        _ => Map::new(),
-    }
 }
 
 const INTRODUCTION: &str = "\

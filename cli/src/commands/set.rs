@@ -3,10 +3,7 @@
 use placement::{job::Job, ledger::Refusal};
 use wire::{
     Call, ChangeCall, ReadCall,
-    documents::{
-        change::Submitted,
-        job::{JobDetails, JobState},
-    },
+    documents::{change::Submitted, job::JobDetails},
 };
 
 use super::{run::report, wait};
@@ -24,7 +21,7 @@ pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Ou
     // The answer has the values of variables: only what is printed hides them.
     let there: JobDetails =
         document::read(&session.ask(Call::Read(ReadCall::Job { job: args.job.clone() })).await?)?;
-    check(&there, &name, args.again)?;
+    there.check_settable(&name, output::current_user(), args.again)?;
     let old = Job::from_document(&there.document).ok();
     let JobFile { document, job } = jobfile::from_document(there.document, &name, &args.values)?;
     if job.name != args.job.name {
@@ -57,29 +54,6 @@ pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Ou
     if args.wait {
         let target = wait::Target::of(&job, args.job, document::read::<Submitted>(&done)?.version);
         wait::until_settled(target, args.timeout, session, out).await?;
-    }
-    Ok(())
-}
-
-fn check(there: &JobDetails, name: &str, again: bool) -> Result<(), Refusal> {
-    if there.summary.is_some() {
-        let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
-        return Err(Refusal::new("conflict", message, Some("`covey run FILE` creates it again")));
-    }
-    if !there.document.is_object() {
-        let owner = &there.job.owner;
-        let hint = format!("an admin can grant it: covey grant {} jobs:{owner}", output::current_user());
-        return Err(Refusal::new(
-            "denied",
-            format_args!("you may not change the jobs of `{owner}`"),
-            Some(&hint),
-        ));
-    }
-    let has_ended =
-        matches!(there.job.state.known(), Some(JobState::Stopped | JobState::Succeeded | JobState::Failed));
-    if has_ended && !again {
-        let hint = "with --again it is created anew with these values, and all its tasks run again";
-        return Err(Refusal::new("conflict", format_args!("{name} has ended"), Some(hint)));
     }
     Ok(())
 }

@@ -39,10 +39,7 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
         say!("covey: warning: `{name}` is a team: who logs in with this token owns its jobs and volumes");
         say!("  hint: if you did not mean that, end the token: `covey token ls`, `covey token rm ID`");
     }
-    let document = json!({
-        "token": token, "role": role, "name": made.name, "expires": made.expires, "uses": made.uses, "cell": made.cell_name,
-    });
-    out.print(&document, |_: &Value| token.clone())
+    out.print(&json!(documents::cell::NewToken::new(token.clone(), made)), |_: &Value| token.clone())
 }
 
 /// The command that uses the token.

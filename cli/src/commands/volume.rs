@@ -1,8 +1,6 @@
 //! `covey volume`.
 
-use serde::Deserialize;
-use serde_json::{Value, json};
-use wire::{Call, ReadCall, documents::volume::Volumes};
+use wire::{Call, ReadCall, documents::volume::volumes_of};
 
 use crate::{
     args::Volume,
@@ -25,28 +23,10 @@ pub(super) async fn volume(args: Volume, session: &Session, out: &mut Output) ->
     }
 }
 
-/// Collects the volumes of all nodes: a list of `Volumes`. Made of the nodes' documents as they came, so that fields of newer
-/// versions stay.
-fn volumes_of(mut nodes: Value) -> Value {
-    let mut items = Vec::new();
-    for node in nodes["items"].as_array().into_iter().flatten() {
-        for volume in node["volumes"].as_array().into_iter().flatten() {
-            let mut item = volume.clone();
-            item["node"] = node["name"].clone();
-            item["state"] = node["state"].clone();
-            items.push(item);
-        }
-    }
-    items.sort_by_cached_key(|item| {
-        let Volumes { volumes: of, node, .. } = Volumes::deserialize(item).unwrap_or_default();
-        (of.owner, of.job, of.index, node)
-    });
-    nodes["items"] = json!(items);
-    nodes
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

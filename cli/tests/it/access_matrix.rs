@@ -66,6 +66,8 @@ const CALLS: &str = r#"
 {"usage": {"by": "band"}}
 "top"
 "doctor"
+{"new_http_key": {"for_page": true, "read_only": false, "ttl_ms": 1}}
+"end_http_keys"
 {"advise": {"risk": 0.1, "enough_ms": 1}}
 {"events": {"follow": false}}
 {"audit": {"filter": {"limit": 1}, "follow": false}}

@@ -178,8 +178,8 @@ fn stop_restart_and_scale_report_what_they_do() {
         Call::Change(ChangeCall::Stop { job: job(), index: Some(1) }),
         Call::Change(ChangeCall::Stop { job: alice, index: None }),
         Call::Change(ChangeCall::Restart { job: job(), index: None }),
-        Call::Change(ChangeCall::Scale { job: job(), count: 1 }),
-        Call::Change(ChangeCall::Scale { job: job(), count: 5 }),
+        Call::Change(ChangeCall::Scale { job: job(), count: 1, read: None }),
+        Call::Change(ChangeCall::Scale { job: job(), count: 5, read: None }),
     ];
     assert_eq!(fake.calls(), wanted);
 }

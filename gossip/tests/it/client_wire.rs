@@ -71,7 +71,7 @@ pub(crate) fn requests() -> Vec<Request> {
         })),
         Call::Change(ChangeCall::Restart { job: name(), index: Some(0) }),
         Call::Change(ChangeCall::Delete { job: name() }),
-        Call::Change(ChangeCall::Scale { job: name(), count: 3 }),
+        Call::Change(ChangeCall::Scale { job: name(), count: 3, read: None }),
         Call::Watch { job: name() },
         Call::Endpoints { job: Some(name()), follow: true },
         Call::Logs {
@@ -124,6 +124,8 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::ImageLogout { registry: "r.example.org".into() },
         Call::VolumeRm { job: name(), index: 2, name: Some("data".into()), on: None },
         Call::Doctor,
+        Call::NewHttpKey(wire::http::NewKey { for_page: true, read_only: false, ttl_ms: 1000 }),
+        Call::EndHttpKeys,
         Call::Read(ReadCall::Cell),
         Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000), host_network: None }),
         Call::Change(ChangeCall::Token {

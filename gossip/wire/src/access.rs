@@ -78,6 +78,8 @@ verbs! {
     QuotaLs: "quota ls", Login, IfDenied;
     ImageLs: "image ls", Login, IfDenied;
     ImagePull: "image pull", Login, AtEnd;
+    UiKey: "ui --on-node", Login, AtEnd;
+    UiEnd: "ui --end", Login, AtEnd;
     History: "history", Read, IfDenied;
     Diff: "diff", Read, IfDenied;
     WhatIfMore: "whatif more", Read, IfDenied;

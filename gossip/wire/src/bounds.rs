@@ -94,6 +94,8 @@ impl Call {
             | Call::ImageLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
+            | Call::NewHttpKey(_)
+            | Call::EndHttpKeys
             | Call::Read(ReadCall::Cell)
             | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _ })
             | Call::Read(ReadCall::Principals)
@@ -106,7 +108,7 @@ impl Call {
             | Call::Change(ChangeCall::Stop { job, index: _ })
             | Call::Change(ChangeCall::Delete { job })
             | Call::Change(ChangeCall::Restart { job, index: _ })
-            | Call::Change(ChangeCall::Scale { job, count: _ })
+            | Call::Change(ChangeCall::Scale { job, count: _, read: _ })
             | Call::Change(ChangeCall::Update { job, verb: _ })
             | Call::Read(ReadCall::History { job })
             | Call::Watch { job } => job.check(),
@@ -317,4 +319,22 @@ fn over(field: &str, length: usize, unit: &'static str, most: usize) -> Checked 
         true => Err(TooLong { field: field.to_string(), length, unit, most }),
         false => Ok(()),
     }
+}
+
+/// Estimates the memory of a parsed JSON text, in bytes. An object or a list is allocated with capacity for
+/// several entries.
+pub fn parsed_bytes(json: &[u8]) -> usize {
+    let (mut bytes, mut in_text, mut escaped) = (json.len(), false, false);
+    for byte in json {
+        match byte {
+            _ if escaped => escaped = false,
+            b'\\' => escaped = in_text,
+            b'"' => in_text = !in_text,
+            _ if in_text => {}
+            b'{' => bytes += 640,
+            b'[' | b',' => bytes += 160,
+            _ => {}
+        }
+    }
+    bytes
 }

@@ -130,6 +130,10 @@ pub enum Call {
         name: Option<String>,
         on: Option<String>,
     },
+    /// Makes a key for the HTTPS port of the node that takes the request: an `http::Link`.
+    NewHttpKey(crate::http::NewKey),
+    /// Ends the user's keys on that node: an `http::KeysEnded`.
+    EndHttpKeys,
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// Stops orphaned containers on a node's host. None: on that of the node that takes the request. Answered by a
@@ -241,6 +245,9 @@ pub enum ChangeCall {
     Scale {
         job: JobName,
         count: u32,
+        /// Refused if the job has changed since this version.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        read: Option<ReadVersion>,
     },
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {

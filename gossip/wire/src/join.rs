@@ -106,3 +106,8 @@ pub struct NewPrincipal {
     /// Addresses of some nodes.
     pub nodes: Vec<SocketAddr>,
 }
+
+/// A token as people copy it. Both parts are hex.
+pub fn token_text(cell: &str, secret: &str) -> String {
+    format!("covey1.{cell}.{secret}")
+}

@@ -9,7 +9,9 @@ mod bounds;
 mod client;
 pub mod diagnosis;
 pub mod documents;
+pub mod http;
 pub mod image;
+mod job_schema;
 pub mod join;
 mod keys;
 pub mod peer_request;
@@ -28,11 +30,12 @@ use serde_json::Value;
 
 pub use self::{
     attach::{AttachCall, TerminalSize},
-    bounds::TooLong,
+    bounds::{TooLong, parsed_bytes},
     client::{
         Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request, RunJob,
         Secret,
     },
+    job_schema::job_schema,
     keys::{AuthorityKey, BadPublicKey, PublicKey, hex, unhex},
     session::{
         AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,

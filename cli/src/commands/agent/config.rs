@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Duration};
 
 use agent::{
-    config::{Config, LISTEN, PrivateNetwork, SOCKET},
+    config::{Config, Http, LISTEN, PrivateNetwork, SOCKET},
     images::{GcPolicy, registry::Settings},
 };
 use estimate::{Preset, Settings as Estimates};
@@ -39,6 +39,8 @@ struct ConfigFile {
     service_range: Option<String>,
     #[serde(default)]
     private_network: PrivateNetwork,
+    #[serde(default)]
+    http: Http,
     #[serde(default)]
     label: BTreeMap<String, String>,
     #[serde(default)]
@@ -168,6 +170,12 @@ pub(super) fn config(
         service_range: service_range.transpose()?,
         exe,
         audit: args.audit.or(file.audit.map(|text| text.parse()).transpose().map_err(value)?),
+        http: Http {
+            listen: args.http.or(file.http.listen),
+            certificate: args.http_cert.or(file.http.certificate),
+            key: args.http_key.or(file.http.key),
+            name: file.http.name,
+        },
         dev: false,
     };
     // The cell of an existing data directory is kept. The token in a unit file may have expired by then.

@@ -45,6 +45,8 @@ impl Action {
             Call::VolumeRm { job, index, name, on } => {
                 by.on(Verb::VolumeRm, job, Some(*index)).each("", name).each("--on ", on)
             }
+            Call::NewHttpKey(options) => by.asks(Verb::UiKey).fields(options),
+            Call::EndHttpKeys => by.asks(Verb::UiEnd),
             Call::Doctor => by.asks(Verb::Doctor),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::Leave { .. } => by.asks(Verb::Leave),
@@ -152,7 +154,7 @@ impl Asker<'_> {
             ChangeCall::Stop { job, index } => self.on(Verb::Stop, job, *index),
             ChangeCall::Delete { job } => self.on(Verb::Rm, job, None),
             ChangeCall::Restart { job, index } => self.on(Verb::Restart, job, *index),
-            ChangeCall::Scale { job, count } => self.on(Verb::Scale, job, None).with(count),
+            ChangeCall::Scale { job, count, .. } => self.on(Verb::Scale, job, None).with(count),
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =

@@ -167,3 +167,23 @@ pub struct Removed {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }
+
+/// A new token with its secret, which only its maker knows.
+#[derive(Serialize, JsonSchema)]
+pub struct NewToken {
+    token: String,
+    role: OpenEnum<Role>,
+    name: Option<String>,
+    /// RFC 3339.
+    expires: String,
+    uses: u32,
+    /// The name of the cell.
+    cell: Option<String>,
+}
+
+impl NewToken {
+    /// `token`: its text.
+    pub fn new(token: String, Token { role, name, expires, uses, cell_name, .. }: Token) -> NewToken {
+        NewToken { token, role, name, expires, uses, cell: cell_name }
+    }
+}

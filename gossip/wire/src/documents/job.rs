@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use placement::{
     ids::{Principal, Uid},
     job::{Band, Kind},
-    ledger::{Origin, UpdateState},
+    ledger::{Origin, Refusal, UpdateState},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -197,5 +197,36 @@ impl Settled {
     /// Whether waiting has an end: it is settled, or never will be.
     pub fn is_decided(&self) -> bool {
         self.state.is(SettledState::Yes) || self.state.is(SettledState::Never)
+    }
+}
+
+impl JobDetails {
+    /// Checks that `user` can change single values of the document. `again`: also if the job has ended.
+    ///
+    /// # Errors
+    /// `conflict`: it has ended. `denied`: the answer lacks the document.
+    pub fn check_settable(&self, name: &str, user: &str, again: bool) -> Result<(), Refusal> {
+        if self.summary.is_some() {
+            let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
+            return Err(Refusal::new("conflict", message, Some("`covey run FILE` creates it again")));
+        }
+        if !self.document.is_object() {
+            let owner = &self.job.owner;
+            let hint = format!("an admin can grant it: covey grant {user} jobs:{owner}");
+            return Err(Refusal::new(
+                "denied",
+                format_args!("you may not change the jobs of `{owner}`"),
+                Some(&hint),
+            ));
+        }
+        let has_ended = matches!(
+            self.job.state.known(),
+            Some(JobState::Stopped | JobState::Succeeded | JobState::Failed)
+        );
+        if has_ended && !again {
+            let hint = "with --again it is created anew with these values, and all its tasks run again";
+            return Err(Refusal::new("conflict", format_args!("{name} has ended"), Some(hint)));
+        }
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::{
     List, OpenEnum,
@@ -41,4 +42,24 @@ pub struct NodeVolumesRemoved {
     pub node: String,
     pub names: Vec<String>,
     pub freed_bytes: u64,
+}
+
+/// Collects the volumes of all nodes: a list of `Volumes`. Made of the nodes' documents as they came, so that fields of newer
+/// versions stay.
+pub fn volumes_of(mut nodes: Value) -> Value {
+    let mut items = Vec::new();
+    for node in nodes["items"].as_array().into_iter().flatten() {
+        for volume in node["volumes"].as_array().into_iter().flatten() {
+            let mut item = volume.clone();
+            item["node"] = node["name"].clone();
+            item["state"] = node["state"].clone();
+            items.push(item);
+        }
+    }
+    items.sort_by_cached_key(|item| {
+        let Volumes { volumes: of, node, .. } = Volumes::deserialize(item).unwrap_or_default();
+        (of.owner, of.job, of.index, node)
+    });
+    nodes["items"] = json!(items);
+    nodes
 }

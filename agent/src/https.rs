@@ -1,0 +1,99 @@
+//! The port, the certificate and the keys of the HTTP API on the node's address (`covey agent --http`).
+
+use std::{
+    error::Error,
+    fs,
+    io::Write,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::Arc,
+};
+
+use host::private_files;
+use placement::ledger::Refusal;
+use tokio::net::TcpListener;
+use web::{Keys, Tls};
+
+use crate::{
+    config::Http,
+    dir::{self, DataDir},
+};
+
+type Cause = Box<dyn Error + Send + Sync>;
+
+/// The HTTP API cannot be served as configured.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot serve HTTPS on {listen}: {why}. Check the options --http, --http-cert and --http-key")]
+pub struct HttpsError {
+    listen: SocketAddr,
+    why: Cause,
+}
+
+/// What is needed to make keys.
+pub(crate) struct Site {
+    /// `https://HOST:PORT`
+    pub(crate) origin: String,
+    pub(crate) keys: Arc<Keys>,
+}
+
+pub(crate) struct Port {
+    pub(crate) listener: TcpListener,
+    pub(crate) tls: Tls,
+}
+
+/// Opens the port, if one is configured. `node`: its name and its address in the cell.
+pub(crate) fn open(
+    config: &Http,
+    dir: &DataDir,
+    node: (&str, IpAddr),
+) -> Result<Option<(Site, Port)>, HttpsError> {
+    let open = |listen| open_at(listen, config, dir, node).map_err(|why| HttpsError { listen, why });
+    config.listen.map(open).transpose()
+}
+
+fn open_at(
+    listen: SocketAddr,
+    config: &Http,
+    dir: &DataDir,
+    (node, ip): (&str, IpAddr),
+) -> Result<(Site, Port), Cause> {
+    let ip = if listen.ip().is_unspecified() { ip } else { listen.ip() }.to_string();
+    let name = config.name.as_ref().unwrap_or(&ip);
+    let own = (dir.join("http-cert.pem"), dir.join("http-key.pem"));
+    let (certificate, key) = match (&config.certificate, &config.key) {
+        (Some(certificate), Some(key)) => (certificate, key),
+        (None, None) => {
+            if !own.0.exists() {
+                self_sign(&[name, &ip, node, "localhost", "127.0.0.1"], &own.0, &own.1)?;
+            }
+            (&own.0, &own.1)
+        }
+        _ => return Err("a certificate and its key must be given together".into()),
+    };
+    let read = |path: &Path| fs::read(path).map_err(|why| format!("cannot read {}: {why}", path.display()));
+    let tls = Tls::new(&read(certificate)?, &read(key)?, name.clone())
+        .map_err(|why| format!("{} and {}: {why}", certificate.display(), key.display()))?;
+    let listener = std::net::TcpListener::bind(listen)?;
+    listener.set_nonblocking(true)?;
+    let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
+    let origin = format!("https://{host}:{}", listener.local_addr()?.port());
+    let path = dir.join(dir::HTTP_KEYS);
+    let stored = dir::read_json(&path, "the keys of the HTTP API")?.unwrap_or_default();
+    let failed = |why| Refusal::new("failed", why, Some("free some space on the node's disk, and try again"));
+    let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys, 0o600).map_err(failed)));
+    Ok((Site { origin, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))
+}
+
+fn self_sign(names: &[&str], certificate: &Path, key: &Path) -> Result<(), Cause> {
+    let made = rcgen::generate_simple_self_signed(names.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+    // The certificate is last: if it exists, both are complete.
+    for (path, pem) in [(key, made.signing_key.serialize_pem()), (certificate, made.cert.pem())] {
+        let temp = path.with_extension("tmp");
+        let mut file = private_files::open_file(&temp)?;
+        file.set_len(0)?;
+        file.write_all(pem.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(temp, path)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! The agent as the backend of the HTTP API. Each request takes the same path as one of the command line.
+
+use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
+
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use gossip::frame;
+use nix::sys::socket::{MsgFlags, recv};
+use placement::ledger::Refusal;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
+    net::UnixStream,
+};
+use web::{Backend, Caller, Server};
+use wire::{
+    Reply, Request,
+    http::{KeysEnded, Link, NewKey},
+};
+
+use super::{Client, MAX_REFUSED_BYTES, Out, Services, client, invalid};
+use crate::https::Port;
+
+/// Between the agent and the HTTP server, for each request.
+const BUFFER_BYTES: usize = 64 << 10;
+
+pub(super) struct Agent(pub(super) Arc<Services>);
+
+impl Backend for Agent {
+    fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
+        let request = match frame::encode(&request) {
+            Ok(request) => Cursor::new(request),
+            Err(why) => return stream::iter([Reply::Error(invalid(why.to_string()))]).boxed(),
+        };
+        let (services, (replies, ours)) = (self.0.clone(), duplex(BUFFER_BYTES));
+        let from = Client { principal: caller.user.clone(), key: caller.login.clone() };
+        let (read, write) = split(ours);
+        tokio::spawn(async move { client(&mut request.chain(read), Out::new(write), from, &services).await });
+        stream::unfold(replies, |mut replies| async {
+            Some((frame::read(&mut replies).await.ok()??, replies))
+        })
+        .boxed()
+    }
+}
+
+/// Serves the node's HTTPS port; does not return.
+pub(crate) async fn serve_https(Port { listener, tls }: Port, services: Arc<Services>) {
+    let keys = services.https.as_ref().map(|site| site.keys.clone()).unwrap_or_default();
+    Server::listen(listener, Some(tls), Arc::new(Agent(services)), keys).await;
+}
+
+/// Waits for the first byte on the local socket. That of a frame is 0, and that of HTTP a capital letter.
+pub(super) async fn is_http(stream: &UnixStream) -> bool {
+    let mut first = [0];
+    let peek = || Ok(recv(stream.as_raw_fd(), &mut first, MsgFlags::MSG_PEEK)?);
+    stream.async_io(Interest::READABLE, peek).await.is_ok() && first[0].is_ascii_uppercase()
+}
+
+/// Answers a user other than root, without parsing the request.
+pub(super) async fn refuse(mut stream: UnixStream, error: Refusal) -> std::io::Result<()> {
+    // Closing with unread data would reset the connection.
+    let _ = stream.try_read(&mut vec![0; MAX_REFUSED_BYTES as usize]);
+    let body = json!({"error": error}).to_string();
+    let head = "HTTP/1.1 403 Forbidden\r\ncontent-type: application/json\r\nconnection: close";
+    stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await
+}
+
+/// Makes a key with the rights of the client's login.
+pub(super) fn new_key(services: &Services, client: &Client, options: NewKey) -> Result<Value, Refusal> {
+    let Some(site) = &services.https else {
+        let message = format!("the node {} does not serve HTTPS", services.cell.name(services.cell.me()));
+        let hint =
+            "start its agent with --http 0.0.0.0:7412, ask another one with --node, or leave out --on-node";
+        return Err(Refusal::new("conflict", message, Some(hint)));
+    };
+    let caller = Caller { user: client.principal.clone(), login: client.key.clone() };
+    Ok(json!(Link::new(&site.origin, options, site.keys.create(caller, options)?)))
+}
+
+pub(super) fn end_keys(services: &Services, client: &Client) -> Result<Value, Refusal> {
+    let keys = services.https.as_ref().map_or(Ok(0), |site| site.keys.end_all(&client.principal))?;
+    Ok(json!(KeysEnded { keys }))
+}

@@ -1,0 +1,108 @@
+//! Carries out the plan of a route: as one document, or as items that follow each other.
+
+use placement::{job::document::hide_env, ledger::Refusal};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+use wire::{Call, LogStream, Reply};
+
+use crate::{
+    backend::Replies,
+    cursor::Cursor,
+    error::invalid,
+    route::{Context, Plan},
+};
+
+/// Of a log that is not followed.
+const MAX_LOG_BYTES: usize = 4 << 20;
+
+/// The output of a task.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Log {
+    items: Vec<LogPart>,
+}
+
+/// A part of a task's output. It need not end with a line.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LogPart {
+    run: String,
+    stream: LogStream,
+    /// Of the first byte, within the run and the stream.
+    offset: u64,
+    text: String,
+    /// Bytes before `offset` that the node has deleted.
+    lost: u64,
+}
+
+fn log_part(reply: Reply) -> Option<LogPart> {
+    let Reply::Log { run, stream, offset, text, lost, .. } = reply else { return None };
+    Some(LogPart { run, stream, offset, text, lost })
+}
+
+fn redacted(context: &Context, mut document: Value) -> Value {
+    if context.hide_env {
+        hide_env(&mut document);
+    }
+    document
+}
+
+/// The answer to a request without `follow`.
+pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
+    match context.plan().await? {
+        Plan::Document(document) => Ok(document),
+        Plan::Call(call) if matches!(*call, Call::Logs { .. }) => {
+            log(context.client.send(*call, None, false).await?).await
+        }
+        Plan::Call(call) => Ok(redacted(context, context.ask(*call).await?)),
+        Plan::Multiplex(_) => Err(invalid("this route is a stream")),
+    }
+}
+
+async fn log(mut replies: Replies) -> Result<Value, Refusal> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    while let Some(reply) = replies.next().await? {
+        let Some(part) = log_part(reply).filter(|part| !part.text.is_empty() || part.lost > 0) else {
+            continue;
+        };
+        bytes += part.text.len() + size_of::<LogPart>();
+        if bytes > MAX_LOG_BYTES {
+            let message = format!("the log has more than {} MiB", MAX_LOG_BYTES >> 20);
+            return Err(Refusal::new("too_large", message, Some("use `tail`, `since_ms` or `follow`")));
+        }
+        items.push(part);
+    }
+    Ok(json!(Log { items }))
+}
+
+/// The answer to a request with `follow`.
+pub(crate) struct Follower {
+    replies: Replies,
+    cursor: Cursor,
+}
+
+/// A document, and the id after which a stream can continue.
+pub(crate) type Item = (Value, Option<String>);
+
+impl Follower {
+    pub(crate) async fn start(context: &Context) -> Result<Follower, Refusal> {
+        let Plan::Call(mut call) = context.plan().await? else {
+            return Err(invalid("this route cannot be part of a stream"));
+        };
+        let cursor = Cursor::resume(&mut call, context.after.as_deref())?;
+        Ok(Follower { replies: context.client.send(*call, None, true).await?, cursor })
+    }
+
+    /// None after the last. Cancel-safe.
+    pub(crate) async fn next(&mut self, context: &Context) -> Result<Option<Item>, Refusal> {
+        while let Some(reply) = self.replies.next().await? {
+            if self.cursor.advance(&reply, crate::now_ms()) {
+                let document = match reply {
+                    Reply::Item(document) => redacted(context, document),
+                    other => json!(log_part(other)),
+                };
+                return Ok(Some((document, self.cursor.id())));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,155 @@
+//! Calls to the agent, within what a key allows and what one login may use of this server.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
+
+use axum::body::Bytes;
+use futures_util::{StreamExt, stream::BoxStream};
+use placement::{ids::RequestId, ledger::Refusal};
+use serde_json::Value;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use wire::{
+    Call, PROTOCOL, Reply, Request,
+    access::{Action, Audited, Need},
+};
+
+use crate::keys::{Caller, Key, Keys, random};
+
+/// Calls of one login at once; more wait. With `MAX_FOLLOWED` it is below the 64 connections that a node allows a user.
+const MAX_CALLS: usize = 12;
+/// Followed logs and events of one login.
+const MAX_FOLLOWED: usize = 40;
+/// Memory for the large bodies and unsent answers of one login.
+const MAX_BUFFERED_BYTES: usize = 64 << 20;
+/// Smaller ones are limited by the number of connections.
+const MIN_COUNTED_BYTES: usize = 16 << 10;
+
+/// Answers requests: the agent, or a client of it.
+pub trait Backend: Send + Sync {
+    /// The replies to a request; the last is `End` or `Error`. Dropping the stream cancels the request.
+    fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply>;
+}
+
+/// What all requests of one login share.
+pub(crate) struct Account {
+    pub(crate) caller: Caller,
+    backend: Arc<dyn Backend>,
+    calls: Arc<Semaphore>,
+    followed: Arc<Semaphore>,
+    memory: Arc<Semaphore>,
+    /// The last event of each path that is read repeatedly.
+    pub(crate) polled: Mutex<BTreeMap<String, watch::Sender<Bytes>>>,
+}
+
+impl Account {
+    pub(crate) fn new(caller: Caller, backend: Arc<dyn Backend>) -> Account {
+        let [calls, followed, memory] =
+            [MAX_CALLS, MAX_FOLLOWED, MAX_BUFFERED_BYTES].map(|most| Arc::new(Semaphore::new(most)));
+        Account { caller, backend, calls, followed, memory, polled: Mutex::default() }
+    }
+
+    /// Counts memory until the result is dropped.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
+        let counted = if bytes < MIN_COUNTED_BYTES { 0 } else { u32::try_from(bytes).unwrap_or(u32::MAX) };
+        let full = |_| busy(format!("{} MiB of your answers have not been read", MAX_BUFFERED_BYTES >> 20));
+        self.memory.clone().try_acquire_many_owned(counted).map_err(full)
+    }
+
+    /// Counts a text until it is sent.
+    pub(crate) fn buffer(&self, text: String) -> Result<Bytes, Refusal> {
+        struct Counted {
+            _memory: OwnedSemaphorePermit,
+            text: String,
+        }
+        impl AsRef<[u8]> for Counted {
+            fn as_ref(&self) -> &[u8] {
+                self.text.as_bytes()
+            }
+        }
+        Ok(Bytes::from_owner(Counted { _memory: self.reserve(text.len())?, text }))
+    }
+}
+
+pub(crate) fn busy(message: String) -> Refusal {
+    Refusal::new("busy", message, Some("close some pages or connections, and try again"))
+}
+
+/// The sender of an authenticated request.
+#[derive(Clone)]
+pub(crate) struct Client {
+    pub(crate) account: Arc<Account>,
+    pub(crate) keys: Arc<Keys>,
+    /// The key that was sent, and what it stands for. None: root on the socket.
+    pub(crate) key: Option<(String, Key)>,
+    /// The request came from the network.
+    pub(crate) is_remote: bool,
+}
+
+impl Client {
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.key.as_ref().is_some_and(|(_, key)| key.options.read_only)
+    }
+
+    pub(crate) fn is_page(&self) -> bool {
+        self.key.as_ref().is_some_and(|(_, key)| key.options.for_page)
+    }
+
+    /// Starts a call. `id`: none for a new one.
+    pub(crate) async fn send(
+        &self,
+        call: Call,
+        id: Option<String>,
+        follow: bool,
+    ) -> Result<Replies, Refusal> {
+        let Account { caller, backend, calls, followed, .. } = &*self.account;
+        let verb = Action::of(&call, &caller.user.0).verb;
+        if self.is_read_only() && verb.audited() != Audited::IfDenied {
+            let message = format!("this key is read-only, and `{}` changes something", verb.name());
+            return Err(Refusal::new("denied", message, Some("run `covey ui` without --read-only")));
+        }
+        if self.is_remote && verb.need() == Need::Local {
+            let message = "only a request on the node itself may make images of its files";
+            return Err(Refusal::new("denied", message, Some("use the agent's socket")));
+        }
+        let turn = match follow {
+            true => followed.clone().try_acquire_owned().ok(),
+            false => calls.clone().acquire_owned().await.ok(),
+        };
+        let _turn =
+            turn.ok_or_else(|| busy(format!("you follow {MAX_FOLLOWED} streams here, the maximum")))?;
+        let id = RequestId(id.map_or_else(random, Ok)?);
+        let stream = backend.call(caller, Request { protocol: PROTOCOL.into(), principal: None, id, call });
+        Ok(Replies { stream, _turn })
+    }
+}
+
+/// The replies to a call.
+pub(crate) struct Replies {
+    stream: BoxStream<'static, Reply>,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl Replies {
+    /// None after the last. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<Reply>, Refusal> {
+        match self.stream.next().await {
+            Some(Reply::End) => Ok(None),
+            Some(Reply::Error(refusal)) => Err(refusal),
+            Some(reply) => Ok(Some(reply)),
+            None => Err(Refusal::new("internal", "the agent ended its answer early", Some("see its log"))),
+        }
+    }
+
+    /// The one document of an answer.
+    pub(crate) async fn document(mut self) -> Result<Value, Refusal> {
+        let mut document = Value::Null;
+        while let Some(reply) = self.next().await? {
+            if let Reply::Item(item) = reply {
+                document = item;
+            }
+        }
+        Ok(document)
+    }
+}

@@ -1,0 +1,182 @@
+//! Connections: TLS, and the limits on their number and on clients that do not send or do not read.
+
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    io::{self, IoSlice},
+    net::IpAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use axum::Router;
+use hyper::server::conn::http1;
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use rustls::{
+    ServerConfig,
+    client::verify_server_name,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    server::ParsedCertificate,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpListener,
+    time::{Sleep, sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+
+/// More connections are closed at once.
+const MAX_CONNECTIONS: usize = 2048;
+/// All of `covey ui`'s come from one address, and so do those behind a proxy.
+const MAX_PER_ADDRESS: usize = 768;
+/// For a handshake, the head of the next request, and a body.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection whose client takes no byte for this long is closed.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The head of a request, and what is buffered for writing.
+const MAX_BUFFER_BYTES: usize = 32 << 10;
+/// After `accept` has failed, usually for lack of file descriptors.
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A server's certificate and key.
+#[derive(Clone)]
+pub struct Tls {
+    acceptor: TlsAcceptor,
+    certificate: CertificateDer<'static>,
+    own_name: String,
+}
+
+impl Tls {
+    /// `chain` and `key` are PEM. Requests may name the server as the certificate does, or by `own_name`.
+    ///
+    /// # Errors
+    /// They cannot be parsed, or do not belong together.
+    pub fn new(chain: &[u8], key: &[u8], own_name: String) -> Result<Tls, Box<dyn Error + Send + Sync>> {
+        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>()?;
+        let certificate = chain.first().ok_or("there is no certificate in PEM format")?.clone();
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "there is no private key in PEM format")?;
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)?;
+        Ok(Tls { acceptor: Arc::new(config).into(), certificate, own_name })
+    }
+
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        let parsed = ParsedCertificate::try_from(&self.certificate).ok().zip(ServerName::try_from(name).ok());
+        name == self.own_name || parsed.is_some_and(|(ours, name)| verify_server_name(&ours, &name).is_ok())
+    }
+}
+
+/// Serves the connections of a listener; does not return.
+pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Router) {
+    // Each connection holds a clone of its address's value.
+    let mut open: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
+    let connections = |of: &Arc<()>| Arc::strong_count(of) - 1;
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            sleep(ACCEPT_INTERVAL).await;
+            continue;
+        };
+        open.retain(|_, of| connections(of) > 0);
+        let counted = open.entry(from.ip()).or_default().clone();
+        if connections(&counted) > MAX_PER_ADDRESS
+            || open.values().map(connections).sum::<usize>() > MAX_CONNECTIONS
+        {
+            continue;
+        }
+        let _ = stream.set_nodelay(true);
+        let (stream, tls, router) = (with_write_timeout(Box::new(stream)), tls.clone(), router.clone());
+        tokio::spawn(async move {
+            let _counted = counted;
+            let Some(tls) = tls else { return serve(stream, router).await };
+            if let Ok(Ok(stream)) = timeout(READ_TIMEOUT, tls.acceptor.accept(stream)).await {
+                serve(Box::new(stream), router).await;
+            }
+        });
+    }
+}
+
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Serves the requests of one connection.
+pub(crate) async fn serve(stream: Box<dyn Io>, router: Router) {
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
+    // Without this, hyper would copy each answer, and the copy would not count for its login.
+    http.writev(true);
+    // After an error nothing can be sent to the client.
+    let _ = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)).await;
+}
+
+pub(crate) fn with_write_timeout(stream: Box<dyn Io>) -> Box<dyn Io> {
+    Box::new(WriteTimeout { stream, limit: WRITE_TIMEOUT, blocked: None })
+}
+
+struct WriteTimeout {
+    stream: Box<dyn Io>,
+    limit: Duration,
+    blocked: Option<Pin<Box<Sleep>>>,
+}
+
+impl AsyncRead for WriteTimeout {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, to)
+    }
+}
+
+impl AsyncWrite for WriteTimeout {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let WriteTimeout { stream, limit, blocked } = &mut *self;
+        let written = Pin::new(stream).poll_write_vectored(cx, parts);
+        if written.is_ready() {
+            *blocked = None;
+            return written;
+        }
+        let waited = blocked.get_or_insert_with(|| Box::pin(sleep(*limit))).as_mut().poll(cx);
+        waited.map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_connection_of_a_reader_who_never_reads_is_closed() {
+        let (mut client, server) = duplex(1024);
+        assert!(client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.is_ok());
+        let stream =
+            WriteTimeout { stream: Box::new(server), limit: Duration::from_millis(1), blocked: None };
+        let served = serve(Box::new(stream), Router::new().fallback(async || "x".repeat(1 << 20)));
+        assert!(timeout(READ_TIMEOUT / 2, served).await.is_ok());
+    }
+}

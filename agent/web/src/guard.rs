@@ -1,0 +1,60 @@
+//! Refuses requests that another web site has caused, and sets the headers that protect the page.
+
+use axum::http::{HeaderMap, HeaderValue, uri::Authority};
+use placement::ledger::Refusal;
+
+use crate::{connection::Tls, page::BUILD};
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+                      frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
+
+/// Where a server listens.
+pub(crate) enum Place {
+    /// Only root reaches the server, so requests need no key.
+    Socket,
+    Loopback,
+    Network(Tls),
+}
+
+/// A value that is not ASCII counts as empty.
+pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// Checks `Host` against DNS rebinding, and `Origin` and `Sec-Fetch-Site` against requests of other sites.
+pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<(), Refusal> {
+    let host = header(headers, "host").unwrap_or_default();
+    // The port may be that of a tunnel.
+    let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
+    let name = authority.as_ref().map_or("", Authority::host).trim_matches(['[', ']']);
+    let (is_ours, scheme, hint) = match place {
+        Place::Socket => (true, "http", ""),
+        Place::Loopback => {
+            (["127.0.0.1", "localhost", "::1"].contains(&name), "http", "use 127.0.0.1 or localhost")
+        }
+        Place::Network(tls) => (tls.has_name(name), "https", "use a name in the server's certificate"),
+    };
+    if !is_ours {
+        return Err(Refusal::new("denied", format!("`{host}` is not a name of this server"), Some(hint)));
+    }
+    let is_foreign = header(headers, "origin").is_some_and(|origin| origin != format!("{scheme}://{host}"))
+        // Other sites may link to the page.
+        || path != "/" && header(headers, "sec-fetch-site").is_some_and(|site| !["same-origin", "none"].contains(&site));
+    if is_foreign {
+        return Err(Refusal::new("denied", "pages of other sites may not use this server", None));
+    }
+    Ok(())
+}
+
+/// Adds the headers that every response has.
+pub(crate) fn protect(headers: &mut HeaderMap) {
+    for (name, value) in [
+        ("content-security-policy", POLICY),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "no-referrer"),
+        ("cache-control", "no-store"),
+        ("covey-build", BUILD),
+    ] {
+        headers.entry(name).or_insert(HeaderValue::from_static(value));
+    }
+}

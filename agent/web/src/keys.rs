@@ -1,0 +1,169 @@
+//! The keys that authenticate requests, and the one-time codes that a browser exchanges for a key.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use placement::{ids::Principal, ledger::Refusal};
+use ring::{
+    digest::{SHA256, digest},
+    rand::{SecureRandom, SystemRandom},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use wire::{hex, http::NewKey};
+
+use crate::now_ms;
+
+const CODE_TTL_MS: u64 = 10 * 60_000;
+/// As long as a login lasts.
+const MAX_TTL_MS: u64 = 90 * 86_400_000;
+const MAX_KEYS_PER_USER: usize = 256;
+
+/// Whose rights a request has.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Caller {
+    pub user: Principal,
+    /// The hash of the key in the user's certificate. None: root on the node, or the backend has its own credentials.
+    pub login: Option<String>,
+}
+
+/// What a key or a code stands for.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) caller: Caller,
+    pub(crate) options: NewKey,
+    is_code: bool,
+    expires_ms: u64,
+}
+
+impl Key {
+    /// RFC 3339.
+    pub(crate) fn expires(&self) -> String {
+        humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.expires_ms)).to_string()
+    }
+}
+
+/// Keys and codes by their SHA-256.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StoredKeys(BTreeMap<String, Key>);
+
+type Save = Box<dyn Fn(&StoredKeys) -> Result<(), Refusal> + Send + Sync>;
+
+/// The keys of one server.
+pub struct Keys {
+    stored: watch::Sender<StoredKeys>,
+    save: Save,
+}
+
+/// Keys that end with the process.
+impl Default for Keys {
+    fn default() -> Keys {
+        Keys::new(StoredKeys::default(), Box::new(|_| Ok(())))
+    }
+}
+
+impl Keys {
+    /// `save` is called at each change. If it fails, the change holds until the process ends, and the caller gets the error.
+    pub fn new(stored: StoredKeys, save: Save) -> Keys {
+        Keys { stored: watch::Sender::new(stored), save }
+    }
+
+    /// Returns a new key, or a code if it is for the page.
+    ///
+    /// # Errors
+    /// `invalid`: it would last too long. `over_quota`: the user has too many.
+    pub fn create(&self, caller: Caller, options: NewKey) -> Result<String, Refusal> {
+        if options.ttl_ms > MAX_TTL_MS {
+            return Err(Refusal::new("invalid", "a key lasts 90 days at most", Some("give a shorter --ttl")));
+        }
+        let (secret, is_code) = (random()?, options.for_page);
+        let expires_ms = now_ms() + if is_code { CODE_TTL_MS } else { options.ttl_ms };
+        self.change(|keys| {
+            if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
+                let message = format!("you have {MAX_KEYS_PER_USER} keys here, the maximum");
+                return Err(Refusal::new("over_quota", message, Some("`covey ui --end` ends them")));
+            }
+            keys.insert(hash(&secret), Key { caller, options, is_code, expires_ms });
+            Ok(secret)
+        })
+    }
+
+    /// Ends all keys and codes of a user, and returns their number.
+    ///
+    /// # Errors
+    /// That of `save`.
+    pub fn end_all(&self, user: &Principal) -> Result<usize, Refusal> {
+        self.change(|keys| Ok(keys.extract_if(.., |_, key| key.caller.user == *user).count()))
+    }
+
+    pub(crate) fn end(&self, secret: &str) -> Result<bool, Refusal> {
+        self.change(|keys| Ok(keys.remove(&hash(secret)).is_some()))
+    }
+
+    /// Replaces a code by a key.
+    pub(crate) fn exchange(&self, code: &str) -> Result<(String, Key), Refusal> {
+        let (secret, code) = (random()?, hash(code));
+        self.change(|keys| {
+            let found = keys.get(&code).filter(|key| key.is_code).cloned();
+            let found = found.ok_or_else(|| unauthenticated("this link was used before, or has expired"))?;
+            let key = Key { is_code: false, expires_ms: now_ms() + found.options.ttl_ms, ..found };
+            keys.remove(&code);
+            keys.insert(hash(&secret), key.clone());
+            Ok((secret, key))
+        })
+    }
+
+    pub(crate) fn find(&self, secret: &str) -> Result<Key, Refusal> {
+        let found = self.stored.borrow().0.get(&hash(secret)).cloned();
+        let found = found.filter(|key| !key.is_code && key.expires_ms > now_ms());
+        found.ok_or_else(|| unauthenticated("the key is not known here, was ended, or has expired"))
+    }
+
+    /// Returns when the key is not valid any more.
+    pub(crate) async fn ended(&self, secret: &str) -> Refusal {
+        let mut changes = self.stored.subscribe();
+        loop {
+            let left_ms = match self.find(secret) {
+                Ok(key) => key.expires_ms.saturating_sub(now_ms()),
+                Err(refusal) => return refusal,
+            };
+            let _ = tokio::time::timeout(Duration::from_millis(left_ms), changes.changed()).await;
+        }
+    }
+
+    fn change<T>(
+        &self,
+        how: impl FnOnce(&mut BTreeMap<String, Key>) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let (now, mut result) = (now_ms(), Err(Refusal::new("internal", "the keys were not changed", None)));
+        self.stored.send_if_modified(|stored| {
+            stored.0.retain(|_, key| key.expires_ms > now);
+            let changed = how(&mut stored.0);
+            let is_changed = changed.is_ok();
+            result = changed.and_then(|value| (self.save)(stored).map(|()| value));
+            is_changed
+        });
+        result
+    }
+}
+
+pub(crate) fn unauthenticated(message: &str) -> Refusal {
+    let hint =
+        "`covey ui` prints a new link, and `covey ui --key` a key; add --on-node for a node's own address";
+    Refusal::new("unauthenticated", message, Some(hint))
+}
+
+/// 128 unpredictable bits, in hex.
+pub(crate) fn random() -> Result<String, Refusal> {
+    let mut bits = [0; 16];
+    let failed = |_| Refusal::new("internal", "the kernel gives no random numbers", None);
+    SystemRandom::new().fill(&mut bits).map_err(failed)?;
+    Ok(hex(&bits))
+}
+
+/// SHA-256, in hex.
+pub(crate) fn hash(secret: &str) -> String {
+    hex(digest(&SHA256, secret.as_bytes()).as_ref())
+}

@@ -1,0 +1,34 @@
+//! The HTTP API and the files of the page (docs/api.md). A route turns an HTTP request into a `wire::Request`, and a [`Backend`]
+//! answers it. So the rights of users, their limits and the audit log stay in the agent.
+
+mod answer;
+mod backend;
+mod connection;
+mod cursor;
+mod error;
+mod guard;
+mod input;
+mod keys;
+mod openapi;
+mod page;
+mod route;
+mod routes;
+mod server;
+mod stream;
+
+pub use self::{
+    backend::Backend,
+    connection::Tls,
+    keys::{Caller, Keys, StoredKeys},
+    server::Server,
+};
+
+/// The wall clock, in milliseconds since 1970.
+fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}
+
+/// All values under these locks are valid after each step, so a panic elsewhere does not matter.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

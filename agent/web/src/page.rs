@@ -1,0 +1,70 @@
+//! The files of `page/`. Each is compressed once, when it is first requested.
+
+use std::{env, fs, io::Write, sync::OnceLock};
+
+use axum::{
+    extract::Path,
+    http::HeaderMap,
+    response::{IntoResponse, Response},
+};
+use flate2::{Compression, write::GzEncoder};
+use placement::ledger::Refusal;
+
+use crate::error::Error;
+
+/// The version of covey, and a hash of the page's files.
+pub(crate) const BUILD: &str = env!("COVEY_BUILD");
+/// Names and contents.
+const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
+static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
+
+pub(crate) async fn index(headers: HeaderMap) -> Result<Response, Error> {
+    respond("index.html", "no-cache", &headers).ok_or_else(not_found)
+}
+
+/// The build is in the path, so browsers can keep a file for ever, and never mix the files of two versions.
+pub(crate) async fn file(
+    Path((build, name)): Path<(String, String)>,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    respond(&name, "max-age=31536000, immutable", &headers).filter(|_| build == BUILD).ok_or_else(not_found)
+}
+
+fn not_found() -> Error {
+    Refusal::new("not_found", "this version of the page has no such file", Some("load the page again")).into()
+}
+
+fn respond(name: &str, caching: &'static str, request: &HeaderMap) -> Option<Response> {
+    let kind = match name.rsplit_once('.')?.1 {
+        "html" => "text/html; charset=utf-8",
+        "css" => "text/css; charset=utf-8",
+        "js" => "text/javascript; charset=utf-8",
+        _ => return None,
+    };
+    let linked = |text: &str| match name {
+        "index.html" => text.replace("\"./", &format!("\"/static/{BUILD}/")),
+        _ => text.to_owned(),
+    };
+    // For work on the page without a build.
+    if cfg!(debug_assertions)
+        && !name.contains("..")
+        && let Ok(dir) = env::var("COVEY_PAGE_DIR")
+    {
+        let text = fs::read_to_string(format!("{dir}/{name}")).ok()?;
+        return Some(([("content-type", kind)], linked(&text)).into_response());
+    }
+    let ((_, text), compressed) = FILES.iter().zip(&COMPRESSED).find(|(file, _)| file.0 == name)?;
+    let headers = [("content-type", kind), ("cache-control", caching), ("vary", "accept-encoding")];
+    let encodings = request.get("accept-encoding").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if encodings.split(',').any(|encoding| encoding.trim() == "gzip")
+        && let Some(bytes) = compressed.get_or_init(|| gzip(&linked(text)))
+    {
+        return Some((headers, [("content-encoding", "gzip")], bytes.as_slice()).into_response());
+    }
+    Some((headers, linked(text)).into_response())
+}
+
+fn gzip(text: &str) -> Option<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).ok()
+}

@@ -1,0 +1,251 @@
+//! What a route is: its description and its handler. The router and the OpenAPI file are both made of these.
+
+use axum::http::Method;
+use futures_util::future::BoxFuture;
+use percent_encoding::percent_decode_str;
+use placement::ledger::Refusal;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use wire::{Call, ChangeCall, JobName, ReadCall};
+
+use crate::{backend::Client, input::Input};
+
+pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+type Handler = for<'a> fn(&'a Context) -> BoxFuture<'a, Result<Plan, Refusal>>;
+
+/// `route!(METHOD "path", "summary", (parameter: Type = default, …) -> Answer, |context| plan)`. The parameters are the fields of
+/// the body of a POST, and otherwise the query; their doc comments describe them. `plan` may use `?` and `await`.
+macro_rules! route {
+    ($method:ident $path:literal, $summary:literal,
+     ($($(#[doc = $about:literal])* $name:ident: $type:ty $(= $default:expr)?),* $(,)?) -> $answer:ty,
+     |$context:pat_param| $plan:expr) => {
+        $crate::route::Route::new(
+            (axum::http::Method::$method, $path, $summary),
+            vec![$($crate::route::Parameter::new::<$type>(
+                stringify!($name),
+                concat!($($about),*),
+                None$(.or(Some(serde_json::json!($default))))?,
+            )),*],
+            schemars::SchemaGenerator::subschema_for::<$answer>,
+            |context| Box::pin(async move {
+                $(let $name: $type = context.input.get(stringify!($name), None$(.or(Some($default)))?)?;)*
+                let $context = context;
+                Ok($crate::route::Plan::from($plan))
+            }),
+        )
+    };
+}
+pub(crate) use route;
+
+pub(crate) struct Parameter {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    pub(crate) schema: SchemaOf,
+    pub(crate) default: Option<Value>,
+    pub(crate) is_required: bool,
+}
+
+impl Parameter {
+    pub(crate) fn new<T: JsonSchema + DeserializeOwned>(
+        name: &'static str,
+        about: &'static str,
+        default: Option<Value>,
+    ) -> Parameter {
+        let is_required = default.is_none() && crate::input::absent::<T>().is_none();
+        Parameter { name, about: about.trim(), schema: T::json_schema, default, is_required }
+    }
+}
+
+pub(crate) struct Route {
+    pub(crate) method: Method,
+    pub(crate) path: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) query: Vec<Parameter>,
+    pub(crate) body: Vec<Parameter>,
+    /// The documents that it can answer with. Empty: it always answers with events.
+    pub(crate) answers: Vec<SchemaOf>,
+    /// The data of its events.
+    pub(crate) events: Option<SchemaOf>,
+    pub(crate) is_for_page: bool,
+    /// The request has a one-time code in place of a key.
+    pub(crate) takes_code: bool,
+    handler: Handler,
+}
+
+impl Route {
+    pub(crate) fn new(
+        (method, path, summary): (Method, &'static str, &'static str),
+        parameters: Vec<Parameter>,
+        answer: SchemaOf,
+        handler: Handler,
+    ) -> Route {
+        let (query, body) = if method == Method::POST { (vec![], parameters) } else { (parameters, vec![]) };
+        let (answers, is_for_page) = (vec![answer], method == Method::GET);
+        Route {
+            method,
+            path,
+            summary,
+            query,
+            body,
+            answers,
+            events: None,
+            is_for_page,
+            takes_code: false,
+            handler,
+        }
+    }
+
+    /// The page's keys may use it. They may use each GET.
+    pub(crate) fn for_page(self) -> Route {
+        Route { is_for_page: true, ..self }
+    }
+
+    pub(crate) fn with_code(mut self) -> Route {
+        self.body.push(Parameter::new::<String>("code", "From the fragment of the link.", None));
+        Route { takes_code: true, ..self.for_page() }
+    }
+
+    /// The handler looks at `Context::dry_run`, and then answers with a `T`.
+    pub(crate) fn dry_run<T: JsonSchema>(mut self) -> Route {
+        self.answers.push(SchemaGenerator::subschema_for::<T>);
+        self.flag("dry_run", "Changes nothing, and answers with what would happen.")
+    }
+
+    /// The handler looks at `Context::follow`, and the call then sends items of `T`.
+    pub(crate) fn follows<T: JsonSchema>(mut self) -> Route {
+        self.events = Some(SchemaGenerator::subschema_for::<T>);
+        let about =
+            "With `follow`: continues after the event with this id, as the header Last-Event-ID does.";
+        self.query.push(Parameter::new::<Option<String>>("after", about, None));
+        self.flag("follow", "Answers with server-sent events.")
+    }
+
+    /// It always answers with events.
+    pub(crate) fn streams(mut self) -> Route {
+        self.events = self.answers.pop();
+        self
+    }
+
+    /// Its answers contain the documents of jobs.
+    pub(crate) fn hides_env(self) -> Route {
+        self.flag("show_env", "Includes the values of environment variables.")
+    }
+
+    fn flag(mut self, name: &'static str, about: &'static str) -> Route {
+        self.query.push(Parameter::new::<bool>(name, about, Some(false.into())));
+        self
+    }
+
+    /// The parameters in `path`, if it is a path of this route.
+    pub(crate) fn matches(&self, path: &str) -> Option<Input> {
+        let (mut given, mut found) = (path.split('/'), Vec::new());
+        for segment in self.path.split('/') {
+            match (placeholder(segment), given.next()?) {
+                (Some(name), text) => found.push((name.into(), percent_decode_str(text).decode_utf8_lossy())),
+                (None, text) if text == segment => {}
+                (None, _) => return None,
+            }
+        }
+        given.next().is_none().then(|| Input::from_texts(found.into_iter()))
+    }
+
+    /// Checks a request of this route. `target` is its path and query.
+    pub(crate) fn context(&self, client: Client, target: &str, body: Input) -> Result<Context, Refusal> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let query = Input::from_texts(form_urlencoded::parse(query.as_bytes()));
+        let names = |parameters: &[Parameter]| parameters.iter().map(|known| known.name).collect::<Vec<_>>();
+        query.only(&names(&self.query), "parameter")?;
+        body.only(&names(&self.body), "field")?;
+        let show_env = query.get("show_env", Some(false))?;
+        if client.is_page() && (show_env || !self.is_for_page) {
+            let what = if show_env { "show_env".into() } else { format!("{} {}", self.method, self.path) };
+            let hint = "use the command line, or a key from `covey ui --key`";
+            return Err(Refusal::new("denied", format!("a key of the page may not use {what}"), Some(hint)));
+        }
+        Ok(Context {
+            client,
+            id: None,
+            path: self.matches(path).unwrap_or_default(),
+            dry_run: query.get("dry_run", Some(false))?,
+            follow: query.get("follow", Some(self.answers.is_empty()))?,
+            after: query.get("after", None)?,
+            hide_env: !show_env && names(&self.query).contains(&"show_env"),
+            input: if self.method == Method::POST { body } else { query },
+            handler: self.handler,
+        })
+    }
+}
+
+/// The name in a segment `{name}` of a route's path.
+pub(crate) fn placeholder(segment: &str) -> Option<&str> {
+    segment.strip_prefix('{')?.strip_suffix('}')
+}
+
+/// One request.
+pub(crate) struct Context {
+    pub(crate) client: Client,
+    /// The header `Idempotency-Key`.
+    pub(crate) id: Option<String>,
+    pub(crate) input: Input,
+    pub(crate) dry_run: bool,
+    pub(crate) follow: bool,
+    pub(crate) after: Option<String>,
+    pub(crate) hide_env: bool,
+    path: Input,
+    handler: Handler,
+}
+
+impl Context {
+    pub(crate) async fn plan(&self) -> Result<Plan, Refusal> {
+        (self.handler)(self).await
+    }
+
+    /// A parameter in the path.
+    pub(crate) fn path<T: DeserializeOwned>(&self, name: &str) -> Result<T, Refusal> {
+        self.path.get(name, None)
+    }
+
+    /// The job in the path.
+    pub(crate) fn job(&self) -> Result<JobName, Refusal> {
+        let owner: String = self.path("owner")?;
+        Ok(JobName { owner: (owner != "-").then_some(owner), name: self.path("name")? })
+    }
+
+    /// Makes a call that one document answers.
+    pub(crate) async fn ask(&self, call: Call) -> Result<Value, Refusal> {
+        self.client.send(call, self.id.clone(), false).await?.document().await
+    }
+}
+
+/// How a request is answered.
+pub(crate) enum Plan {
+    Call(Box<Call>),
+    Document(Value),
+    /// One stream for these GET paths.
+    Multiplex(Vec<String>),
+}
+
+impl From<Call> for Plan {
+    fn from(call: Call) -> Plan {
+        Plan::Call(Box::new(call))
+    }
+}
+
+impl From<ReadCall> for Plan {
+    fn from(call: ReadCall) -> Plan {
+        Call::Read(call).into()
+    }
+}
+
+impl From<ChangeCall> for Plan {
+    fn from(call: ChangeCall) -> Plan {
+        Call::Change(call).into()
+    }
+}
+
+impl From<Value> for Plan {
+    fn from(document: Value) -> Plan {
+        Plan::Document(document)
+    }
+}

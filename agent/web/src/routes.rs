@@ -1,0 +1,27 @@
+//! All routes. A test fails if a `wire::Call` has none.
+
+mod access;
+mod cell;
+mod jobs;
+mod session;
+mod submit;
+
+use std::sync::LazyLock;
+
+pub(crate) use self::session::PathEvent;
+use crate::route::Route;
+
+pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    let groups = [
+        session::routes,
+        jobs::reads,
+        jobs::changes,
+        submit::routes,
+        cell::reads,
+        cell::whatif,
+        cell::changes,
+        cell::images,
+        access::routes,
+    ];
+    groups.iter().flat_map(|routes| routes()).collect()
+});

@@ -1,0 +1,89 @@
+//! Users, tokens, quotas and the audit log.
+
+use std::collections::BTreeSet;
+
+use placement::{
+    ledger::{NewBounds, Refusal, Role},
+    resources::Resources,
+};
+use serde_json::json;
+use wire::{
+    Call, ChangeCall, ReadCall,
+    audit::{AuditEntry, AuditFilter},
+    documents::{
+        List, Single,
+        cell::{Bounds, KnownToken, NewToken, QuotaChange, Quotas, Removed, Token, User},
+    },
+    join::token_text,
+};
+
+use crate::{
+    error::invalid,
+    keys::{hash, random},
+    route::{Context, Route, route},
+};
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route!(GET "/v1/users", "Lists users and their rights", () -> List<User>, |_| ReadCall::Principals),
+        route!(POST "/v1/users/{user}/grants", "Grants and revokes rights",
+            (give: Option<BTreeSet<String>>, take: Option<BTreeSet<String>>) -> User, |c| {
+            let (give, take) = (give.unwrap_or_default(), take.unwrap_or_default());
+            ChangeCall::Grant { principal: c.path("user")?, give, take }
+        }),
+        route!(DELETE "/v1/users/{user}", "Ends the access of a user", (
+            /// Only the login whose id begins with this.
+            login: Option<String>,
+        ) -> Removed, |c| ChangeCall::RemoveUser { principal: c.path("user")?, login }),
+        route!(GET "/v1/tokens", "Lists tokens", () -> List<KnownToken>, |_| ReadCall::Tokens),
+        route!(POST "/v1/tokens", "Creates a token with which nodes join, or a user logs in", (
+            role: Role = Role::Node,
+            /// Of the user or admin.
+            name: Option<String>,
+            uses: u32 = 1,
+            ttl_ms: u64 = 86_400_000,
+            /// 32 random hex digits. Needed with an Idempotency-Key, since the cell keeps only the hash.
+            secret: Option<String>,
+        ) -> NewToken, |c| {
+            let secret = token_secret(c, secret)?;
+            let call = ChangeCall::Token { hash: hash(&secret), role, name, uses, ttl_ms };
+            let made: Token = serde_json::from_value(c.ask(Call::Change(call)).await?).map_err(invalid)?;
+            let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
+            json!(NewToken::new(token, made))
+        }),
+        route!(DELETE "/v1/tokens/{id}", "Ends a token", () -> Removed,
+            |c| ChangeCall::RemoveToken { id: c.path("id")? }),
+        route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| ReadCall::Quotas),
+        route!(POST "/v1/quotas/{owner}/{band}", "Sets a quota", (
+            limits: Resources,
+            until_ms: Option<u64>,
+            /// Also if the cell does not have as much.
+            force: bool = false,
+        ) -> QuotaChange,
+            |c| ChangeCall::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
+        route!(DELETE "/v1/quotas/{owner}/{band}", "Removes a quota", () -> QuotaChange,
+            |c| ChangeCall::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
+        route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger an owner may have",
+            (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>) -> Bounds,
+            |c| ChangeCall::SetBounds { owner: c.path("owner")?, bounds: NewBounds { jobs, tasks, ledger_bytes } }),
+        route!(GET "/v1/audit", "Reads the audit log, oldest first", (
+            user: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,
+            /// Only so many of the newest entries.
+            limit: u32 = 1000,
+        ) -> List<AuditEntry>,
+            |c| Call::Audit { filter: AuditFilter { user, since_ms, until_ms, limit }, follow: c.follow })
+        .follows::<AuditEntry>(),
+    ]
+}
+
+fn token_secret(context: &Context, given: Option<String>) -> Result<String, Refusal> {
+    let is_hex = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    match given {
+        Some(secret) if secret.len() == 32 && secret.bytes().all(is_hex) => Ok(secret),
+        Some(_) => Err(invalid("`secret` must be 32 hex digits in lower case")),
+        None if context.id.is_some() => {
+            Err(invalid("with an Idempotency-Key, a token needs the field `secret`"))
+        }
+        None => random(),
+    }
+}

@@ -1,0 +1,124 @@
+//! The cell, its nodes and their images.
+
+use std::collections::BTreeMap;
+
+use placement::{ledger::HostNetwork, resources::Resources};
+use serde_json::Value;
+use wire::{
+    Call, ChangeCall, EventRecord, ReadCall, Secret, WhatIfCall,
+    documents::{
+        List, Single,
+        cell::Cell,
+        doctor::Doctor,
+        image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
+        node::{Drained, Labelled, Left, Node, Pruned, Removed},
+        usage::{Top, Usage},
+        whatif::{More, WhatIf},
+        why::Fit,
+    },
+    usage::UsageBy,
+};
+
+use crate::{
+    input::{JobFile, JobText},
+    route::{Route, route},
+};
+
+pub(super) fn reads() -> Vec<Route> {
+    vec![
+        route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| ReadCall::Cell),
+        route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| ReadCall::Nodes),
+        route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| Call::Doctor),
+        route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| Call::Top),
+        route!(GET "/v1/usage", "Shows limits, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
+            |_| Call::Usage { by }),
+        route!(GET "/v1/events", "Lists events, oldest first", (
+            job: Option<JobText>, node: Option<String>, since_ms: Option<u64>,
+        ) -> List<EventRecord>, |c| Call::Events { job: job.map(Into::into), node, since_ms, follow: c.follow })
+        .follows::<EventRecord>(),
+    ]
+}
+
+pub(super) fn whatif() -> Vec<Route> {
+    vec![
+        route!(GET "/v1/fit", "Lists the largest tasks that would be placed", () -> List<Fit>, |_| ReadCall::Fit),
+        route!(GET "/v1/whatif/crash", "Shows what would happen if nodes failed", (
+            /// Names, or `LABEL=VALUE`.
+            nodes: Vec<String>,
+        ) -> Single<WhatIf>, |_| ReadCall::WhatIf(WhatIfCall::Crash { nodes })),
+        route!(GET "/v1/whatif/drain", "Shows what would happen if nodes were drained", (
+            /// Names, or `LABEL=VALUE`.
+            nodes: Vec<String>,
+        ) -> Single<WhatIf>, |_| ReadCall::WhatIf(WhatIfCall::Drain { nodes })),
+        route!(POST "/v1/whatif/add", "Shows what would happen if nodes joined", (
+            count: u32 = 1,
+            /// What is not given is as on this node, or as on most nodes.
+            like: Option<String>,
+            capacity: Resources = Resources::default(),
+            labels: Option<BTreeMap<String, String>>,
+        ) -> Single<WhatIf>,
+            |_| ReadCall::WhatIf(WhatIfCall::Add { count, like, capacity, labels: labels.unwrap_or_default() }))
+        .for_page(),
+        route!(POST "/v1/whatif/run", "Shows what would happen if jobs were submitted",
+            (documents: Vec<JobFile>, owner: Option<String>) -> Single<WhatIf>, |_| {
+            let documents = documents.into_iter().map(Value::from).collect();
+            ReadCall::WhatIf(WhatIfCall::Run { documents, owner })
+        }),
+        route!(POST "/v1/whatif/more", "Shows how many tasks of a new job would fit",
+            (document: JobFile, owner: Option<String>) -> Single<More>,
+            |_| ReadCall::WhatIf(WhatIfCall::MoreOf { document: document.into(), owner })),
+        route!(GET "/v1/jobs/{owner}/{name}/more", "Shows how many more tasks of a job would fit",
+            () -> Single<More>, |c| ReadCall::WhatIf(WhatIfCall::More { job: c.job()? })),
+    ]
+}
+
+pub(super) fn changes() -> Vec<Route> {
+    vec![
+        route!(POST "/v1/cell", "Changes settings of the cell",
+            (lost_after_ms: Option<u64>, host_network: Option<HostNetwork>) -> Cell,
+            |_| ChangeCall::CellSet { lost_after_ms, host_network }),
+        route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
+            /// Tasks that have not moved after this time are stopped.
+            deadline_ms: Option<u64>,
+        ) -> Drained, |c| match (c.dry_run, c.path("node")?) {
+            (true, node) => Call::Read(ReadCall::WhatIf(WhatIfCall::Drain { nodes: vec![node] })),
+            (false, node) => Call::Change(ChangeCall::Drain { node, on: true, leaves: false, deadline_ms }),
+        })
+        .dry_run::<Single<WhatIf>>()
+        .for_page(),
+        route!(POST "/v1/nodes/{node}/undrain", "Lets a node take tasks again", () -> Drained,
+            |c| ChangeCall::Drain { node: c.path("node")?, on: false, leaves: false, deadline_ms: None })
+        .for_page(),
+        route!(POST "/v1/nodes/{node}/labels", "Sets labels of a node; null removes one",
+            (labels: BTreeMap<String, Option<String>>) -> Labelled,
+            |c| ChangeCall::Label { node: c.path("node")?, labels })
+        .for_page(),
+        route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
+            |c| Call::NodePrune { node: c.path("node")? }),
+        route!(DELETE "/v1/nodes/{node}", "Removes a dead node for good", (
+            /// Also a node that is alive.
+            force: bool = false,
+        ) -> Removed, |c| ChangeCall::NodeRemove { node: c.path("node")?, leaves: false, force }),
+        route!(POST "/v1/leave", "Drains and removes the node that answers", (deadline_ms: Option<u64>) -> Left,
+            |_| Call::Leave { deadline_ms }),
+    ]
+}
+
+pub(super) fn images() -> Vec<Route> {
+    vec![
+        route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| Call::ImageLs),
+        route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
+            |_| Call::ImageRm { reference }),
+        route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,
+            |_| Call::ImagePull { reference }),
+        route!(POST "/v1/images/load", "Loads an archive or directory of the node; only for root there",
+            (path: String, name: Option<String>) -> List<Image>, |_| Call::ImageLoad { path, name }),
+        route!(POST "/v1/images/prune", "Removes images that were unused for this long",
+            (unused_ms: u64 = 0) -> ImagesPruned, |_| Call::ImagePrune { unused_ms }),
+        route!(POST "/v1/registries/{registry}", "Stores credentials for a registry",
+            (user: String, password: String) -> RegistryLogin,
+            |c| Call::ImageLogin { registry: c.path("registry")?, user, password: Secret(password) }),
+        route!(DELETE "/v1/registries/{registry}", "Removes the credentials for a registry", () -> RegistryLogin,
+            |c| Call::ImageLogout { registry: c.path("registry")? }),
+    ]
+}

@@ -1,0 +1,105 @@
+//! Jobs and tasks.
+
+use placement::ledger::UpdateVerb;
+use wire::{
+    Call, ChangeCall, ReadCall,
+    documents::{
+        List, Single,
+        advice::Advice,
+        change::Changed,
+        endpoint::{Endpoint, Service},
+        job::{HistoryItem, JobDetails, JobSummary},
+        task::Task,
+        volume::{self, Volumes, VolumesRemoved},
+        why::{Why, WhyJob},
+    },
+};
+
+use crate::{
+    answer::{Log, LogPart},
+    input::JobText,
+    route::{Route, route},
+};
+
+pub(super) fn reads() -> Vec<Route> {
+    vec![
+        route!(GET "/v1/jobs", "Lists jobs", () -> List<JobSummary>, |_| ReadCall::Jobs),
+        route!(GET "/v1/jobs/{owner}/{name}", "Describes a job; the owner `-` is who asks", () -> JobDetails,
+            |c| ReadCall::Job { job: c.job()? }).hides_env(),
+        route!(GET "/v1/jobs/{owner}/{name}/versions", "Lists the versions of a job", () -> List<HistoryItem>,
+            |c| ReadCall::History { job: c.job()? }).hides_env(),
+        route!(GET "/v1/jobs/{owner}/{name}/watch", "Follows a job until it is settled", () -> JobDetails,
+            |c| Call::Watch { job: c.job()? }).hides_env().streams(),
+        route!(GET "/v1/jobs/{owner}/{name}/why", "Explains why tasks of a job do not run", () -> WhyJob,
+            |c| ReadCall::Why { job: c.job()?, index: None }),
+        route!(GET "/v1/tasks", "Lists tasks", (job: Option<JobText>) -> List<Task>,
+            |_| ReadCall::Tasks { job: job.map(Into::into) }),
+        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}", "Describes a task", () -> Single<Task>,
+            |c| ReadCall::Task { job: c.job()?, index: c.path("index")? }),
+        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/why", "Explains why a task does not run",
+            () -> Single<Why>, |c| ReadCall::Why { job: c.job()?, index: c.path("index")? }),
+        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/logs", "Reads the output of a task", (
+            /// Only so many lines from the end.
+            tail: Option<u64>,
+            /// Of the run before the newest.
+            previous: bool = false,
+            since_ms: Option<u64>,
+        ) -> Log, |c| {
+            let (job, index) = (c.job()?, c.path("index")?);
+            Call::Logs { job, index, follow: c.follow, previous, tail, from: None, since_ms }
+        }).follows::<LogPart>(),
+        route!(GET "/v1/endpoints", "Lists where ready tasks listen", (job: Option<JobText>) -> List<Endpoint>,
+            |c| Call::Endpoints { job: job.map(Into::into), follow: c.follow }).follows::<Service>(),
+        route!(GET "/v1/advice", "Recommends limits", (
+            job: Option<JobText>,
+            /// From 0 to 1: the accepted share of throttled time, and probability of a kill within a day.
+            risk: f64 = 0.01,
+            /// The usage history that a recommendation needs.
+            enough_ms: u64 = 3_600_000,
+        ) -> Advice, |_| Call::Advise { job: job.map(Into::into), risk, enough_ms }),
+        route!(GET "/v1/volumes", "Lists volumes", () -> List<Volumes>,
+            |c| volume::volumes_of(c.ask(Call::Read(ReadCall::Nodes)).await?)),
+    ]
+}
+
+pub(super) fn changes() -> Vec<Route> {
+    vec![
+        route!(POST "/v1/jobs/{owner}/{name}/stop", "Stops a job", () -> Changed,
+            |c| ChangeCall::Stop { job: c.job()?, index: None })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/restart", "Restarts the tasks of a job", () -> Changed,
+            |c| ChangeCall::Restart { job: c.job()?, index: None })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/stop", "Stops a task", () -> Changed,
+            |c| ChangeCall::Stop { job: c.job()?, index: Some(c.path("index")?) })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
+            |c| ChangeCall::Restart { job: c.job()?, index: Some(c.path("index")?) })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/pause", "Pauses an update", () -> Changed,
+            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Pause })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/resume", "Resumes an update", () -> Changed,
+            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Resume })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/promote", "Approves the stage of an update", () -> Changed,
+            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Promote })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/abort", "Undoes an open update", () -> Changed,
+            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Abort })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/rollback", "Goes back to an earlier version", (
+            /// The number of the version. By default the last one before.
+            to: Option<u64>,
+        ) -> Changed, |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Rollback { to } })
+        .for_page(),
+        route!(DELETE "/v1/jobs/{owner}/{name}", "Removes a job that has ended", () -> Changed,
+            |c| ChangeCall::Delete { job: c.job()? }),
+        route!(DELETE "/v1/jobs/{owner}/{name}/tasks/{index}/volumes", "Deletes the volumes of a task", (
+            /// Only the volume with this name.
+            volume: Option<String>,
+            /// Only on this node.
+            on: Option<String>,
+        ) -> VolumesRemoved, |c| Call::VolumeRm { job: c.job()?, index: c.path("index")?, name: volume, on }),
+    ]
+}

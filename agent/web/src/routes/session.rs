@@ -1,0 +1,69 @@
+//! The routes that the server answers by itself.
+
+use placement::{ids::Principal, ledger::Refusal};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+use wire::http::KeysEnded;
+
+use crate::{
+    backend::Client,
+    route::{Plan, Route, route},
+};
+
+/// What a key stands for.
+#[derive(Serialize, JsonSchema)]
+struct Session {
+    /// Only in the answer to the code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    user: Principal,
+    read_only: bool,
+    /// RFC 3339. Null on the agent's socket.
+    expires: Option<String>,
+}
+
+/// An event of `/v1/stream`. It has `data`, `error` or `end`.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct PathEvent<'a> {
+    /// The path, as it was given.
+    pub(crate) of: &'a str,
+    /// The value of `after` that continues behind this event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<&'a str>,
+    /// The route's document, or one of its items.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) data: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<&'a Refusal>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) end: bool,
+}
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route!(POST "/v1/session", "Exchanges the one-time code of `covey ui` for a key", () -> Session,
+            |c| session(&c.client, true))
+        .with_code(),
+        route!(GET "/v1/session", "Describes the key", () -> Session, |c| session(&c.client, false)),
+        route!(DELETE "/v1/session", "Ends the key", () -> KeysEnded, |c| {
+            let ended = c.client.key.as_ref().map_or(Ok(false), |(secret, _)| c.client.keys.end(secret))?;
+            json!(KeysEnded { keys: ended.into() })
+        })
+        .for_page(),
+        route!(GET "/v1/stream", "Follows several routes over one connection", (
+            /// Paths of GET routes, with their parameters.
+            of: Vec<String>,
+        ) -> PathEvent<'static>, |_| Plan::Multiplex(of))
+        .streams(),
+    ]
+}
+
+fn session(client: &Client, with_key: bool) -> Value {
+    json!(Session {
+        key: client.key.as_ref().filter(|_| with_key).map(|(secret, _)| secret.clone()),
+        user: client.account.caller.user.clone(),
+        read_only: client.is_read_only(),
+        expires: client.key.as_ref().map(|(_, key)| key.expires()),
+    })
+}

@@ -1,0 +1,189 @@
+//! The router, and the steps that all routes share: authentication, the body, the response.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
+
+use axum::{
+    Router,
+    body::{Body, HttpBody, to_bytes},
+    extract::{Request, State},
+    http::{HeaderMap, Method, Uri},
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse, Response},
+    routing::{MethodFilter, get, on},
+};
+use futures_util::future::BoxFuture;
+use placement::{
+    ids::Principal,
+    ledger::{ROOT, Refusal},
+};
+use tokio::{
+    net::{TcpListener, UnixStream},
+    sync::OwnedSemaphorePermit,
+    time::timeout,
+};
+use wire::parsed_bytes;
+
+use crate::{
+    answer,
+    backend::{Account, Backend, Client},
+    connection::{self, READ_TIMEOUT, Tls},
+    error::{Error, invalid, misuse},
+    guard::{self, Place, header},
+    input::Input,
+    keys::{Caller, Key, Keys, unauthenticated},
+    lock, openapi, page,
+    route::Route,
+    routes::ROUTES,
+    stream,
+};
+
+/// As much as the agent accepts in a request, as text and parsed.
+const MAX_BODY_BYTES: usize = 2 << 20;
+const MAX_PARSED_BYTES: usize = 16 << 20;
+/// The body of a request without a key.
+const MAX_CODE_BYTES: usize = 1024;
+
+/// Serves the API and the page.
+pub struct Server(Router);
+
+struct Shared {
+    place: Place,
+    backend: Arc<dyn Backend>,
+    keys: Arc<Keys>,
+    /// One for each login that has used a key.
+    accounts: Mutex<BTreeMap<Caller, Arc<Account>>>,
+}
+
+impl Server {
+    /// A server for [`Server::serve_root`].
+    pub fn for_socket(backend: Arc<dyn Backend>) -> Server {
+        Server(router(Place::Socket, backend, Arc::default()))
+    }
+
+    /// Serves one connection without keys. The caller has checked that its peer is root.
+    pub fn serve_root(&self, stream: UnixStream) -> BoxFuture<'static, ()> {
+        Box::pin(connection::serve(connection::with_write_timeout(Box::new(stream)), self.0.clone()))
+    }
+
+    /// Serves requests that have a key; does not return. Without `tls` the listener must be on loopback.
+    pub fn listen(
+        listener: TcpListener,
+        tls: Option<Tls>,
+        backend: Arc<dyn Backend>,
+        keys: Arc<Keys>,
+    ) -> BoxFuture<'static, ()> {
+        let place = tls.clone().map_or(Place::Loopback, Place::Network);
+        Box::pin(connection::accept(listener, tls, router(place, backend, keys)))
+    }
+}
+
+fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
+    let shared = Arc::new(Shared { place, backend, keys, accounts: Mutex::default() });
+    let mut router = Router::new()
+        .route("/", get(page::index))
+        .route("/static/{build}/{*name}", get(page::file))
+        .route("/v1/openapi.json", get(async || (JSON, openapi::TEXT.as_str())));
+    for route in ROUTES.iter() {
+        let (Ok(method), shared) = (MethodFilter::try_from(route.method.clone()), shared.clone()) else {
+            continue;
+        };
+        router = router.route(route.path, on(method, move |request| handle(shared, route, request)));
+    }
+    let no_route = |code| {
+        move |method: Method, uri: Uri| async move {
+            Error::from(misuse(code, format_args!("there is no route {method} {}", uri.path())))
+        }
+    };
+    let router = router.fallback(no_route("not_found")).method_not_allowed_fallback(no_route("wrong_method"));
+    router.layer(from_fn_with_state(shared, guarded))
+}
+
+const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
+
+async fn guarded(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    let mut response = match guard::check(&shared.place, request.uri().path(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(error) => Error { error }.into_response(),
+    };
+    guard::protect(response.headers_mut());
+    response
+}
+
+async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) -> Result<Response, Error> {
+    let (head, body) = request.into_parts();
+    let (client, body, _memory) = if route.takes_code {
+        let body = Input::from_body(&read(&head.headers, body, MAX_CODE_BYTES).await?)?;
+        (shared.client(Some(shared.keys.exchange(&body.get::<String>("code", None)?)?)), body, None)
+    } else {
+        let client = shared.authenticate(&head.headers)?;
+        let (body, memory) = read_counted(&client.account, &head.headers, body).await?;
+        (client, body, Some(memory))
+    };
+    let mut context =
+        route.context(client, head.uri.path_and_query().map_or("", |all| all.as_str()), body)?;
+    context.id = header(&head.headers, "idempotency-key").map(String::from);
+    if context.id.as_deref() == Some("") {
+        return Err(invalid("the header Idempotency-Key is empty, or is not ASCII").into());
+    }
+    if context.follow {
+        context.after = header(&head.headers, "last-event-id").map(String::from).or(context.after);
+        return Ok(stream::respond(context).await?);
+    }
+    let document = answer::document(&context).await?;
+    Ok((JSON, context.client.account.buffer(format!("{document}\n"))?).into_response())
+}
+
+async fn read_counted(
+    account: &Account,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<(Input, OwnedSemaphorePermit), Refusal> {
+    let _text =
+        account.reserve(body.size_hint().upper().unwrap_or(u64::MAX).min(MAX_BODY_BYTES as u64) as usize)?;
+    let text = read(headers, body, MAX_BODY_BYTES).await?;
+    let bytes = parsed_bytes(&text);
+    if bytes > MAX_PARSED_BYTES {
+        return Err(Refusal::new("too_large", "the body has too many values", Some("send less at a time")));
+    }
+    let memory = account.reserve(bytes)?;
+    Ok((Input::from_body(&text)?, memory))
+}
+
+async fn read(headers: &HeaderMap, body: Body, most: usize) -> Result<axum::body::Bytes, Refusal> {
+    let text = timeout(READ_TIMEOUT, to_bytes(body, most)).await;
+    let text = text.map_err(|_| invalid(format_args!("the body did not arrive within {READ_TIMEOUT:?}")))?;
+    let too_large =
+        |_| Refusal::new("too_large", format!("the body is incomplete, or has more than {most} bytes"), None);
+    let text = text.map_err(too_large)?;
+    let kind = header(headers, "content-type").and_then(|kind| kind.split(';').next()).unwrap_or_default();
+    if !text.is_empty() && !kind.trim().eq_ignore_ascii_case("application/json") {
+        let message = "a body needs the header `Content-Type: application/json`";
+        return Err(Refusal::new("invalid", message, Some("with curl, use --json in place of -d")));
+    }
+    Ok(text)
+}
+
+impl Shared {
+    fn authenticate(&self, headers: &HeaderMap) -> Result<Client, Refusal> {
+        if matches!(self.place, Place::Socket) {
+            return Ok(self.client(None));
+        }
+        match header(headers, "authorization").and_then(|value| value.split_once(' ')) {
+            Some((scheme, secret)) if scheme.eq_ignore_ascii_case("bearer") => {
+                Ok(self.client(Some((secret.into(), self.keys.find(secret)?))))
+            }
+            _ => Err(unauthenticated("the request has no header `Authorization: Bearer KEY`")),
+        }
+    }
+
+    fn client(&self, key: Option<(String, Key)>) -> Client {
+        let root = || Caller { user: Principal(ROOT.into()), login: None };
+        let caller = key.as_ref().map_or_else(root, |(_, key)| key.caller.clone());
+        let new = |caller: &Caller| Arc::new(Account::new(caller.clone(), self.backend.clone()));
+        let account = lock(&self.accounts).entry(caller).or_insert_with_key(new).clone();
+        Client { account, keys: self.keys.clone(), key, is_remote: matches!(self.place, Place::Network(_)) }
+    }
+}

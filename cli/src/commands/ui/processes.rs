@@ -1,0 +1,62 @@
+//! How `covey ui --end` finds the user's `covey ui` processes. Each listens on an abstract socket, which leaves no file behind.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    io,
+    time::Duration,
+};
+
+use nix::unistd::geteuid;
+use tokio::{
+    io::AsyncReadExt,
+    net::{UnixListener, UnixStream},
+    time::timeout,
+};
+
+use crate::context::ContextStore;
+
+/// For a process to exit.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same for all processes with the same user and the same contexts.
+fn prefix() -> String {
+    let mut hash = DefaultHasher::new();
+    ContextStore::open().ok().hash(&mut hash);
+    format!("covey-ui-{}-{:x}-", geteuid(), hash.finish())
+}
+
+fn is_mine(stream: &UnixStream) -> bool {
+    stream.peer_cred().is_ok_and(|peer| peer.uid() == geteuid().as_raw())
+}
+
+/// Registers the process that serves `port`. The future returns when it is to end.
+pub(super) fn register(port: u16) -> io::Result<impl Future<Output = ()>> {
+    let listener = UnixListener::bind(format!("\0{}{port}", prefix()))?;
+    Ok(async move {
+        loop {
+            match listener.accept().await {
+                // The other side waits until the exit of this process closes the connection.
+                Ok((stream, _)) if is_mine(&stream) => return std::mem::forget(stream),
+                Ok(_) => {}
+                Err(_) => tokio::time::sleep(END_TIMEOUT / 10).await,
+            }
+        }
+    })
+}
+
+/// Ends the processes, and returns their number.
+pub(super) async fn end_all() -> io::Result<usize> {
+    let (sockets, prefix, mut ended) = (fs::read("/proc/net/unix")?, prefix(), 0);
+    let sockets = String::from_utf8_lossy(&sockets);
+    let names: BTreeSet<&str> = sockets.lines().filter_map(|line| Some(line.split_once(" @")?.1)).collect();
+    for name in names.into_iter().filter(|name| name.starts_with(&prefix)) {
+        if let Some(mut stream) = UnixStream::connect(format!("\0{name}")).await.ok().filter(is_mine) {
+            // A suspended process ends when it continues.
+            let _ = timeout(END_TIMEOUT, stream.read(&mut [0])).await;
+            ended += 1;
+        }
+    }
+    Ok(ended)
+}

@@ -1,0 +1,42 @@
+//! The JSON Schema of job files.
+
+use placement::job::keys::{Form, JOB, Key, Keys};
+use serde_json::{Map, Value, json};
+
+/// Valid in draft 7 and in later ones.
+pub fn job_schema() -> Value {
+    table(&JOB)
+}
+
+fn table(keys: &Keys) -> Value {
+    let property = |key: &Key| {
+        let mut schema = value(key.form);
+        schema.insert("description".into(), key.about.into());
+        (key.name.to_owned(), Value::Object(schema))
+    };
+    let required: Vec<&str> = keys.known.iter().filter(|key| key.required).map(|key| key.name).collect();
+    json!({
+        "type": "object",
+        "properties": keys.known.iter().map(property).collect::<Map<String, Value>>(),
+        "required": required,
+        "additionalProperties": false,
+    })
+}
+
+fn value(form: Form) -> Map<String, Value> {
+    let schema = match form {
+        Form::Text | Form::Time => json!({"type": "string"}),
+        Form::Flag => json!({"type": "boolean"}),
+        Form::Whole => json!({"type": "integer", "minimum": 0}),
+        Form::Amount => json!({"type": ["number", "string"]}),
+        Form::Choice(values) => json!({"enum": values}),
+        Form::List(item) => json!({"type": "array", "items": value(*item)}),
+        Form::Texts => json!({"type": ["string", "array"], "items": {"type": "string"}}),
+        Form::Table(keys) => table(keys),
+        Form::Map(item) => json!({"type": "object", "additionalProperties": value(*item)}),
+    };
+    match schema {
+        Value::Object(map) => map,
+        _ => Map::new(),
+    }
+}
