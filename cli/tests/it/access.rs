@@ -46,7 +46,7 @@ impl User {
         user
     }
 
-    fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = support::command(self.0.parent().unwrap(), args);
         command.env("XDG_CONFIG_HOME", &self.0).env_remove("COVEY_SOCKET");
         command

@@ -12,6 +12,7 @@ mod dev;
 mod disk;
 mod eviction;
 mod gate;
+mod http;
 mod limits;
 mod once;
 mod orphans;

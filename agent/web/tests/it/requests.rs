@@ -1,0 +1,86 @@
+//! Keys, other sites, and wrong requests.
+
+use serde_json::json;
+use wire::http::NewKey;
+
+use crate::support::{FULL, Site, ann};
+
+#[tokio::test]
+async fn wrong_and_foreign_requests_never_reach_the_agent() {
+    let site = Site::start(FULL).await;
+    let many = format!(r#"{{"count": [{}0]}}"#, "{},".repeat(30_000));
+    for (head, body, status, message) in [
+        ("GET /v1/jobs\nHost: evil.example", "", 403, "not a name of this server"),
+        ("GET /\nHost: localhost.evil.example", "", 403, "not a name of this server"),
+        ("GET /v1/jobs\nOrigin: http://localhost:2", "", 403, "other sites"),
+        ("POST /v1/session\nOrigin: null", "", 403, "other sites"),
+        ("GET /v1/jobs\nSec-Fetch-Site: same-site", "", 403, "other sites"),
+        ("GET /v1/jobs\nAuthorization: Bearer 0", "", 401, "not known"),
+        ("GET /v1/jobs\nAuthorization:", "", 401, "no header"),
+        ("GET /v1/job", "", 404, "no route GET /v1/job"),
+        ("GET /v1/jobs/-/a/stop", "", 405, "no route GET"),
+        ("POST /v1/jobs/-/a/stop?dry_run", "", 400, "no parameter `dry_run`"),
+        ("POST /v1/jobs/-/a/tasks/null/stop", "", 400, "`index` is not valid"),
+        ("POST /v1/jobs/-/a/scale?dry_run=1", r#"{"count": 1}"#, 400, "`dry_run` is not valid"),
+        ("POST /v1/jobs/-/a/scale", r#"{"count": 1, "dry_run": true}"#, 400, "no field `dry_run`"),
+        ("POST /v1/jobs/-/a/scale", "{}", 400, "`count` is missing"),
+        ("POST /v1/jobs/-/a/scale", "[", 400, "not a JSON object"),
+        ("POST /v1/jobs/-/a/scale", &many, 413, "too many values"),
+        ("POST /v1/jobs/-/a/stop\nContent-Type: text/plain", "{}", 400, "Content-Type"),
+        ("POST /v1/tokens\nIdempotency-Key: 1", "", 400, "`secret`"),
+        ("GET /v1/events?follow&after=x", "", 400, "not one of this stream"),
+    ] {
+        let answer = site.send(head, body).await;
+        assert_eq!(answer.status, status, "{head}");
+        assert!(
+            answer.head.contains("covey-build: ") && answer.head.contains("default-src 'none'"),
+            "{head}"
+        );
+        let error = answer.json().await;
+        assert!(error["error"]["message"].as_str().unwrap().contains(message), "{head}: {error}");
+    }
+    assert!(site.calls().is_empty());
+    assert_eq!(
+        site.status("GET /v1/jobs\nOrigin: http://localhost:1\nSec-Fetch-Site: same-origin").await,
+        200
+    );
+}
+
+#[tokio::test]
+async fn a_code_works_once_and_its_key_does_only_what_the_page_offers() {
+    let mut site = Site::start(NewKey { for_page: true, ..FULL }).await;
+    assert_eq!(site.status("GET /v1/jobs").await, 401, "a code is no key");
+    let code = json!({"code": site.key}).to_string();
+    site.key = site.send("POST /v1/session", &code).await.json().await["key"].as_str().unwrap().into();
+    for code in [code, json!({"code": site.key}).to_string()] {
+        assert_eq!(site.send("POST /v1/session", &code).await.status, 401);
+    }
+    assert!(!site.send("GET /v1/jobs/-/a", "").await.json().await.to_string().contains("s3cret"));
+    let mut stream = site.send("GET /v1/stream?of=/v1/jobs/-/a?show_env", "").await;
+    assert_eq!(stream.event().await["error"]["code"], "denied");
+    for (head, status) in [
+        ("POST /v1/jobs/-/a/stop", 200),
+        ("GET /v1/jobs/-/a?show_env", 403),
+        ("POST /v1/tokens", 403),
+        ("DELETE /v1/session", 200),
+        ("GET /v1/jobs", 401),
+    ] {
+        assert_eq!(site.status(head).await, status, "{head}");
+    }
+}
+
+#[tokio::test]
+async fn a_read_only_key_may_try_a_change_but_not_make_it() {
+    let site = Site::start(NewKey { read_only: true, ..FULL }).await;
+    assert_eq!(site.status("POST /v1/nodes/7/drain").await, 403);
+    assert_eq!(site.status("POST /v1/images/prune").await, 403);
+    assert_eq!(site.status("POST /v1/nodes/7/drain?dry_run").await, 200);
+    assert_eq!(site.calls(), [json!({"read": {"what_if": {"drain": {"nodes": ["7"]}}}})]);
+}
+
+#[tokio::test]
+async fn keys_expire_and_their_number_is_limited() {
+    let site = Site::start(NewKey { ttl_ms: 0, ..FULL }).await;
+    assert_eq!(site.status("GET /v1/jobs").await, 401);
+    assert_eq!((0..300).filter(|_| site.keys.create(ann(), FULL).is_ok()).count(), 256);
+}

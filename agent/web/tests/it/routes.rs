@@ -1,0 +1,82 @@
+//! Sends a request to each operation of the OpenAPI file, and looks at the calls that arrive.
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use wire::{Call, ChangeCall, ReadCall, WhatIfCall};
+
+use crate::support::{FULL, Site};
+
+/// Streams of bytes in both directions; and a key must not make or end other keys.
+const WITHOUT_ROUTE: [&str; 3] = ["attach", "new_http_key", "end_http_keys"];
+
+fn example(schema: &Value) -> Value {
+    match schema["type"].as_str().or(schema["type"][0].as_str()) {
+        _ if schema["$ref"].is_string() => json!({"name": "a", "task": {"image": "a"}}),
+        _ if schema["enum"].is_array() => schema["enum"][0].clone(),
+        Some("integer") => json!(1),
+        Some("array") => json!([example(&schema["items"])]),
+        Some("object") => {
+            let names = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            names
+                .map(|name| (name.into(), example(&schema["properties"][name])))
+                .collect::<Map<_, _>>()
+                .into()
+        }
+        _ => json!("a"),
+    }
+}
+
+/// serde lists them when it meets an unknown one.
+fn variants<T: DeserializeOwned>() -> Vec<String> {
+    let error = serde_json::from_str::<T>(r#""?""#).err().unwrap().to_string();
+    let names: Vec<String> = error.split('`').skip(3).step_by(2).map(String::from).collect();
+    assert!(names.len() > 3, "{error}");
+    names
+}
+
+#[tokio::test]
+async fn every_call_has_a_route() {
+    let site = Site::start(FULL).await;
+    let api = site.send("GET /v1/openapi.json", "").await.json().await;
+    for (path, operations) in
+        api["paths"].as_object().unwrap().iter().filter(|(path, _)| *path != "/v1/session")
+    {
+        for (method, operation) in operations.as_object().unwrap() {
+            let mut head = format!("{} {path}?", method.to_uppercase());
+            for parameter in
+                operation["parameters"].as_array().unwrap().iter().filter(|it| it["required"] == true)
+            {
+                let (name, value) =
+                    (parameter["name"].as_str().unwrap(), example(&parameter["schema"]).to_string());
+                let value = value.trim_matches(['"', '[', ']']);
+                head = match parameter["in"] == "path" {
+                    true => head.replace(&format!("{{{name}}}"), value),
+                    false => format!("{head}&{name}={value}"),
+                };
+            }
+            let body =
+                operation.pointer("/requestBody/content/application~1json/schema").map_or(json!({}), example);
+            site.send(&head, &body.to_string()).await;
+            site.send(&format!("{head}&dry_run"), &body.to_string()).await;
+        }
+    }
+    let calls = site.calls();
+    for (at, names) in [
+        ("", variants::<Call>()),
+        ("/read", variants::<ReadCall>()),
+        ("/change", variants::<ChangeCall>()),
+        ("/read/what_if", variants::<WhatIfCall>()),
+    ] {
+        for name in names {
+            let is_sent = calls
+                .iter()
+                .filter_map(|call| call.pointer(at))
+                .any(|call| *call == name || call.get(&name).is_some());
+            assert_ne!(
+                is_sent,
+                WITHOUT_ROUTE.contains(&name.as_str()),
+                "{at}/{name}: see agent/web/src/routes"
+            );
+        }
+    }
+}

@@ -1,0 +1,128 @@
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+};
+
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use placement::ids::Principal;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
+use web::{Backend, Caller, Keys, Server};
+use wire::{Call, LogStream, ReadCall, Reply, Request, http::NewKey};
+
+pub(crate) const FULL: NewKey = NewKey { for_page: false, read_only: false, ttl_ms: 3_600_000 };
+
+/// Logs never end, events never come, the list of tasks is large, and all other calls get the same job.
+#[derive(Default)]
+pub(crate) struct Script {
+    pub(crate) requests: Mutex<Vec<Request>>,
+    /// Has a receiver for each call that is open.
+    pub(crate) open: watch::Sender<()>,
+}
+
+impl Backend for Script {
+    fn call(&self, _: &Caller, request: Request) -> BoxStream<'static, Reply> {
+        let item = |document| stream::iter([Reply::Item(document), Reply::End]).boxed();
+        let log = |offset| Reply::Log {
+            run: "r".into(),
+            stream: LogStream::Stdout,
+            offset,
+            text: "x".repeat(10_000),
+            bytes: vec![],
+            lost: 0,
+        };
+        let job = json!({"name": "a", "task": {"image": "a", "env": {"A": "s3cret"}}});
+        let replies = match &request.call {
+            Call::Logs { from, .. } => {
+                stream::iter((from.as_ref().map_or(0, |from| from.stdout)..).step_by(10_000).map(log)).boxed()
+            }
+            Call::Events { follow: true, .. } => stream::pending().boxed(),
+            Call::Read(ReadCall::Tasks { job: Some(job) }) if job.name == "large" => {
+                item(json!("x".repeat(33 << 20)))
+            }
+            _ => item(json!({"document": job, "refresh_ms": 3_600_000})),
+        };
+        self.requests.lock().unwrap().push(request);
+        let open = self.open.subscribe();
+        replies.inspect(move |_| drop(open.borrow())).boxed()
+    }
+}
+
+pub(crate) struct Site {
+    pub(crate) script: Arc<Script>,
+    pub(crate) keys: Arc<Keys>,
+    /// What requests are sent with.
+    pub(crate) key: String,
+    address: SocketAddr,
+}
+
+pub(crate) fn ann() -> Caller {
+    Caller { user: Principal("ann".into()), login: None }
+}
+
+impl Site {
+    pub(crate) async fn start(options: NewKey) -> Site {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (script, keys) = (Arc::<Script>::default(), Arc::<Keys>::default());
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(Server::listen(listener, None, script.clone(), keys.clone()));
+        Site { key: keys.create(ann(), options).unwrap(), script, keys, address }
+    }
+
+    /// `head`: the method and the path, and more lines for headers that override the usual ones.
+    pub(crate) async fn send(&self, head: &str, body: &str) -> Answer {
+        let head = format!(
+            "{head}\nHost: localhost:1\nAuthorization: Bearer {}\nContent-Type: application/json\n",
+            self.key
+        );
+        let head = head.replacen('\n', " HTTP/1.0\n", 1) + &format!("Content-Length: {}\n\n", body.len());
+        let mut stream = BufReader::new(TcpStream::connect(self.address).await.unwrap());
+        stream.write_all((head.replace('\n', "\r\n") + body).as_bytes()).await.unwrap();
+        let mut head = String::new();
+        while stream.read_line(&mut head).await.unwrap() > 2 {}
+        Answer { status: head[9..12].parse().unwrap(), head, stream }
+    }
+
+    pub(crate) async fn status(&self, head: &str) -> u16 {
+        self.send(head, "").await.status
+    }
+
+    pub(crate) fn calls(&self) -> Vec<Value> {
+        self.script.requests.lock().unwrap().iter().map(|request| json!(request.call)).collect()
+    }
+}
+
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) head: String,
+    stream: BufReader<TcpStream>,
+}
+
+impl Answer {
+    pub(crate) async fn bytes(mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.stream.read_to_end(&mut bytes).await.unwrap();
+        bytes
+    }
+
+    pub(crate) async fn json(self) -> Value {
+        serde_json::from_slice(&self.bytes().await).unwrap()
+    }
+
+    /// The data of the next event.
+    pub(crate) async fn event(&mut self) -> Value {
+        loop {
+            let line = (&mut self.stream).lines().next_line().await.unwrap().expect("an event");
+            if let Some(data) = line.strip_prefix("data: ") {
+                return serde_json::from_str(data).unwrap();
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The HTTP API of real agents: by the socket, by `covey ui`, and by TLS. Needs root.
+
+use std::{
+    env, fs,
+    io::{BufRead, BufReader},
+    os::unix::{fs::PermissionsExt, process::CommandExt},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+};
+
+use nix::{
+    sched::{CloneFlags, unshare},
+    sys::signal::Signal,
+};
+use placement::ledger::level::LEVEL;
+use serde_json::Value;
+use wire::http::Link;
+
+use crate::{
+    access::{User, done},
+    cell, support,
+};
+
+const UI: [&str; 3] = ["ui", "--key", "--json"];
+
+/// A running `covey ui`.
+struct Ui(Child, Link);
+
+impl Ui {
+    fn start(mut command: Command) -> Ui {
+        let (mut child, mut line) = (command.stdout(Stdio::piped()).spawn().unwrap(), String::new());
+        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        Ui(child, serde_json::from_str(&line).unwrap())
+    }
+}
+
+impl Drop for Ui {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The processes of this test reach only each other, and can use fixed ports.
+fn own_network() {
+    unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+}
+
+fn curl() -> Command {
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--show-error", "--noproxy", "*"]);
+    curl
+}
+
+#[test]
+fn every_answer_matches_the_openapi_file() {
+    own_network();
+    let node = support::node::Node::start("cpu=2,memory=1GiB");
+    let ui = Ui::start(support::command(node.dir.path(), &UI));
+    // As in test-vms/scripts/needs.
+    let below = |variable, path| env::var_os(variable).map(|dir| PathBuf::from(dir).join(path));
+    let cache =
+        below("COVEY_CACHE", "").or(below("XDG_CACHE_HOME", "covey")).or(below("HOME", ".cache/covey"));
+    let mut script = Command::new(cache.unwrap().join("tools/python/bin/python"));
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/openapi.py"));
+    script.args([&ui.1.url, ui.1.key.as_ref().unwrap(), env!("CARGO_BIN_EXE_covey")]);
+    let status = script.current_dir(node.dir.path()).env("no_proxy", "*").status();
+    assert!(status.expect("`test-vms/scripts/needs test` installs Python").success());
+}
+
+#[test]
+fn the_socket_answers_root_as_the_command_line_does_and_refuses_others() {
+    let node = support::node::Node::start("cpu=1");
+    fs::set_permissions(node.dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let get = |path: &str, uid| {
+        let (socket, url) = (node.dir.path().join("agent.sock"), format!("http://localhost/v1/{path}"));
+        support::json(&curl().uid(uid).arg("--unix-socket").arg(socket).arg(url).output().unwrap())
+    };
+    node.run_job("name = 'idle'\ncount = 0\ntask = { image = 'hello:1', env = { A = 's3cret' } }");
+    assert_eq!(get("jobs/-/idle", 0), node.json(&["job", "idle", "--json"]));
+    assert_eq!(get("jobs/-/none", 0), node.json(&["job", "none", "--json"]));
+    assert_eq!(get("jobs", 65534)["error"]["code"], "denied");
+    assert!(cell::text(&node.covey(&["ui", "--on-node"])).contains("start its agent with --http"));
+}
+
+#[test]
+fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
+    own_network();
+    let (temp, address) = (tempfile::tempdir().unwrap(), "127.0.0.1:7411");
+    let start =
+        || cell::Node::start_version(temp.path(), "n1", address, &["--http", "127.0.0.1:7412"], "", LEVEL);
+    let send = |link: &Link, path: &str, more: &[&str]| -> Value {
+        let mut curl = curl();
+        curl.arg("--cacert").arg(temp.path().join("n1/http-cert.pem")).args(more);
+        curl.args(["--oauth2-bearer", link.key.as_ref().unwrap(), &format!("{}/v1/{path}", link.url)]);
+        support::json(&curl.output().unwrap())
+    };
+    let error = |link, path, more: &[&str]| send(link, path, more)["error"]["code"].take();
+    let on_node = |mut ui: Command| {
+        serde_json::from_slice::<Link>(&ui.arg("--on-node").output().unwrap().stdout).unwrap()
+    };
+    let node = start();
+    node.together(&["n1"]);
+    let (root, mut root_ui) = (on_node(node.command(&UI)), Ui::start(node.command(&UI)));
+    assert_eq!(error(&root, "jobs", &["-H", "Host: evil.example"]), "denied");
+    assert_eq!(error(&root, "jobs", &["-H", "Host: n1:7412"]), Value::Null);
+    assert_eq!(error(&root, "images/load", &["--json", r#"{"path": "/etc"}"#]), "denied");
+
+    let token = send(&root, "tokens", &["--json", r#"{"role": "user", "name": "ann"}"#]);
+    let user = User::login(temp.path().join("ann"), address, token["token"].as_str().unwrap());
+    let (ann, ann_ui) = (on_node(user.command(&UI)), Ui::start(user.command(&UI)));
+    assert!(
+        !fs::read_to_string(temp.path().join("n1/http-keys.json"))
+            .unwrap()
+            .contains(ann.key.as_ref().unwrap())
+    );
+    node.end(Signal::SIGTERM);
+    assert_eq!(error(&root_ui.1, "jobs", &[]), "no_agent");
+    let node = start();
+    node.together(&["n1"]);
+    assert_eq!(error(&root_ui.1, "jobs", &[]), Value::Null);
+    assert_eq!(node.json(&["ui", "--end", "--json"]), serde_json::json!({"keys": 1, "processes": 1}));
+    assert!(root_ui.0.wait().unwrap().success());
+    assert_eq!(error(&root, "jobs", &[]), "unauthenticated");
+
+    for link in [&ann, &ann_ui.1] {
+        assert_eq!(error(link, "jobs", &[]), Value::Null);
+        assert_eq!(error(link, "nodes/n1/drain", &["--json", "{}"]), "denied");
+    }
+    assert!(done(node.command(&["audit", "--user", "ann"])).contains("drain"));
+    done(node.command(&["user", "rm", "ann"]));
+    assert_eq!(error(&ann, "jobs", &[]), "denied");
+    node.end(Signal::SIGTERM);
+}

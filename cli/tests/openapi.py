@@ -1,0 +1,173 @@
+"""openapi.py URL KEY COVEY: checks the answers of an empty cell of one node against its OpenAPI file. it/http.rs runs it.
+
+It uses each operation with real jobs, since random names only give errors. Then schemathesis sends generated requests;
+EXAMPLES=100 sends more of them.
+"""
+
+import json
+import os
+import subprocess
+import sys
+
+import jsonschema_rs
+import requests
+import schemathesis
+from schemathesis.specs.openapi import checks
+
+URL, KEY, COVEY = sys.argv[1:]
+AUTH = {"Authorization": f"Bearer {KEY}"}
+API = requests.get(f"{URL}/v1/openapi.json").json()
+SCHEMA = schemathesis.openapi.from_dict(API)
+CHECKS = ["status_code_conformance", "content_type_conformance", "response_schema_conformance"]
+JOB = "/jobs/{owner}/{name}"
+TASK = JOB + "/tasks/{index}"
+NAMES = {"owner": "root", "name": "web", "index": 0, "band": "batch", "user": "ann", "registry": "127.0.0.1:1"}
+WEB = {"name": "web", "task": {"image": "hello:1", "ports": ["http"], "command": ["/hello", "--listen", ":${PORT_http}"]}}
+HUGE = {"name": "huge", "task": {"image": "hello:1", "cpu": 100}}
+unused = {(method.upper(), path[3:]) for path, methods in API["paths"].items() for method in methods}
+
+
+def call(method, path, body=None, query=None, status=200, headers={}, **names):
+    unused.discard((method, path))
+    names = {name: value for name, value in (NAMES | names).items() if f"{{{name}}}" in path}
+    content = {} if body is None else {"body": body, "media_type": "application/json"}
+    case = SCHEMA["/v1" + path][method].Case(path_parameters=names, query=query, **content)
+    answer = case.call(base_url=URL, headers=AUTH | headers, timeout=60)
+    assert answer.status_code == status, (method, path, answer.status_code, answer.text)
+    case.validate_response(answer, checks=[getattr(checks, name) for name in CHECKS])
+    return answer.json()
+
+
+def events(path, query="follow", after=None):
+    """Yields the id and the data of each event."""
+    unused.discard(("GET", path))
+    schema = API["paths"]["/v1" + path]["get"]["responses"]["200"]["content"]["text/event-stream"]["x-data-schema"]
+    validator = jsonschema_rs.validator_for(schema | {"components": API["components"]})
+    url, last = f"{URL}/v1{path.format(**NAMES)}?{query}", None
+    with requests.get(url, headers=AUTH | {"Last-Event-ID": after}, stream=True) as answer:
+        assert answer.ok, answer.text
+        for line in answer.iter_lines(chunk_size=None):
+            field, _, value = line.decode().partition(": ")
+            if (field, value) == ("event", "end"):
+                return
+            if field == "id":
+                last = value
+            if field == "data":
+                validator.validate(json.loads(value))
+                yield last, json.loads(value)
+
+
+def submit():
+    call("POST", "/jobs", {"document": WEB}, {"dry_run": ""})
+    call("POST", "/jobs/apply", {"documents": [WEB, HUGE]}, {"dry_run": ""})
+    assert call("GET", "/jobs")["items"] == []
+    call("POST", "/jobs", {"document": WEB})
+    call("POST", "/jobs/apply", {"documents": [WEB, HUGE]})
+    assert list(events(JOB + "/watch", ""))[-1][1]["settled"]["state"] == "yes"
+    NAMES["node"] = call("GET", TASK)["node"]
+
+
+def users():
+    token = call("POST", "/tokens", {"role": "user", "name": "ann"})["token"]
+    login = [COVEY, "login", "--node", call("GET", "/nodes")["items"][0]["addr"], "--token", token]
+    subprocess.run(login, env={"XDG_CONFIG_HOME": os.path.abspath("ann")}, check=True)
+    call("POST", "/users/{user}/grants", {"give": ["read.jobs"]})
+    call("POST", "/quotas/{owner}/{band}", {"limits": {"cpu_milli": 100}}, owner="ann")
+    call("POST", "/bounds/{owner}", {"jobs": 5}, owner="ann")
+    call("POST", "/tokens", {})
+
+
+def streams():
+    for path in ["/events", "/audit"]:
+        stream = events(path)
+        _, (second, _), (_, third) = next(stream), next(stream), next(stream)
+        assert next(events(path, after=second))[1] == third
+    next(events("/endpoints"))
+    next(events(TASK + "/logs"))
+    stream = events("/stream", "of=/v1/nodes")
+    next(stream)
+    call("POST", "/nodes/{node}/labels", {"labels": {"rack": "r1"}})
+    assert any(event["data"]["items"][0]["labels"].get("rack") == "r1" for _, event in stream)
+
+
+def reads():
+    for path in ["/whatif/crash", "/whatif/drain"]:
+        assert call("GET", path, query={"nodes": "rack=r1"})["tasks"]
+    for by in ["band", "owner", "job", "node", "task"]:
+        call("GET", "/usage", query={"by": by})
+    call("POST", "/whatif/add", {"count": 2})
+    call("POST", "/whatif/run", {"documents": [HUGE]})
+    call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
+    for method, path in sorted(unused):
+        if method == "GET":
+            call(method, path)
+    for path in ["/events", "/audit", "/endpoints", "/jobs", TASK + "/logs"]:
+        call("GET", path)
+    for path in [JOB, JOB + "/why", TASK, TASK + "/why"]:
+        call("GET", path, name="huge")
+
+
+def changes():
+    once, read = {"Idempotency-Key": "once"}, call("GET", JOB)["read"]
+    call("POST", JOB + "/scale", {"count": 2, "read": read}, headers=once)
+    call("POST", JOB + "/scale", {"count": 1})
+    call("POST", JOB + "/scale", {"count": 2, "read": read}, headers=once)
+    call("POST", JOB + "/scale", {"count": 2, "read": read}, status=409)
+    assert call("POST", JOB + "/scale", {"count": 3}, {"dry_run": ""})["jobs"][0]["tasks"]
+    assert call("GET", JOB)["count"] == 1
+    call("POST", JOB + "/set", {"patch": {"task": {"env": {"A": "1"}}, "update": {"watch": "4m"}}})
+    call("POST", JOB + "/limits", {"cpu": 0.25})
+    task = call("GET", JOB, query={"show_env": ""})["document"]["task"]
+    assert task == WEB["task"] | {"cpu": 0.25, "env": {"A": "1"}}, task
+    for verb in ["pause", "resume", "abort"]:
+        call("POST", f"{JOB}/{verb}")
+    call("POST", JOB + "/limits", {"memory": "99MiB"})
+    for path in [JOB + "/promote", JOB + "/rollback", JOB + "/restart", TASK + "/restart", TASK + "/stop", JOB + "/stop"]:
+        call("POST", path)
+    call("POST", JOB + "/stop", name="huge")
+    call("DELETE", JOB, name="huge")
+    call("POST", "/nodes/{node}/drain", query={"dry_run": ""})
+    call("POST", "/nodes/{node}/drain")
+    call("POST", "/nodes/{node}/undrain")
+    call("DELETE", "/registries/{registry}")
+    call("POST", "/cell", {"lost_after_ms": 2000})
+    call("POST", "/images/prune", {"unused_ms": 10**9})
+    call("DELETE", "/quotas/{owner}/{band}", owner="ann")
+    call("DELETE", "/tokens/{id}", id=call("GET", "/tokens")["items"][0]["id"])
+    call("DELETE", "/users/{user}")
+
+
+def refusals():
+    """Their success needs a registry, an archive, or another node. Or it would stop containers of other tests."""
+    call("POST", "/session", {"code": "0"}, status=401)
+    call("POST", "/images/pull", {"reference": "NONE"}, status=400)
+    call("POST", "/images/load", {"path": "none"}, status=400)
+    call("DELETE", "/images", query={"reference": "none:1"}, status=404)
+    call("POST", "/registries/{registry}", {"user": "a", "password": "b"}, status=503)
+    call("DELETE", TASK + "/volumes", name="none", status=404)
+    call("POST", "/nodes/{node}/prune", node="none", status=404)
+    call("DELETE", "/nodes/{node}", status=409)
+    call("POST", "/leave", status=409)
+
+
+def generated():
+    # A stream has no end.
+    for methods in API["paths"].values():
+        for operation in methods.values():
+            operation["parameters"] = [it for it in operation["parameters"] if it["name"] != "follow"]
+    with open("api.json", "w") as file:
+        json.dump(API, file)
+    with open("schemathesis.toml", "w") as file:
+        file.write('checks.not_a_server_error.expected-statuses = ["2xx", "4xx", "503"]')
+    command = [os.path.join(os.path.dirname(sys.executable), "schemathesis"), "run", "api.json", "--url", URL]
+    command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
+    command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
+    command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|watch|session|nodes/.*/prune)$"], check=True)
+
+
+SCHEMA.validate()
+for step in [submit, users, streams, reads, changes, refusals, generated]:
+    step()
+call("DELETE", "/session")
+assert not unused, f"add requests for these: {unused}"
