@@ -116,7 +116,12 @@ impl DataDir {
     /// Removes the data of the cell that the node has left: the next agent here is a new node. Images are
     /// kept.
     pub(crate) fn forget_cell(&self) -> Result<(), DirError> {
-        OF_THE_CELL.iter().try_for_each(|name| remove(&self.path.join(name)))
+        OF_THE_CELL.iter().try_for_each(|name| remove(&self.path.join(name)))?;
+        let history = self.path.join("history");
+        match history.exists() {
+            true => fs::remove_dir_all(&history).map_err(io_error("remove", &history)),
+            false => Ok(()),
+        }
     }
 }
 

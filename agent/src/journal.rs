@@ -1,17 +1,16 @@
-//! The events of this node, for users: a ring buffer of limited size, which is also stored on disk and can be
-//! followed.
+//! The events of this node, for users. The journal numbers them, and passes them to the history and to followers.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use agent_core::event::TaskEvent;
+use history::{History, bounded};
 use host::clock;
+use placement::ids::{JobKey, Principal};
 use tokio::sync::broadcast;
-use wire::{EventRecord, diagnosis::NodeWarning};
-
-use crate::store::{MAX_LOADED_EVENTS, Store, bounded};
+use wire::{EventRecord, EventsCall, diagnosis::NodeWarning, history::Query};
 
 /// Number of events that a follower can be behind. After that it misses some, and receives their number.
 const MAX_BUFFERED_EVENTS: usize = 1_024;
@@ -27,56 +26,58 @@ const MAX_WARNINGS: usize = 32;
 #[derive(Clone)]
 pub struct Journal {
     node: Arc<str>,
-    ring: Arc<Mutex<Ring>>,
+    state: Arc<Mutex<State>>,
     live: broadcast::Sender<Arc<EventRecord>>,
-    store: Store,
+    history: History,
 }
 
-struct Ring {
+struct State {
     next: u64,
-    records: VecDeque<Arc<EventRecord>>,
     /// Warnings since the agent's start, oldest first, without duplicates.
     warnings: VecDeque<NodeWarning>,
 }
 
 impl Journal {
-    /// `held`: the stored events, oldest first.
-    pub fn new(node: &str, held: Vec<EventRecord>, store: Store) -> Journal {
-        let next = held.last().map_or(0, |last| last.seq + SKIPPED_NUMBERS);
-        let records = held.into_iter().map(Arc::new).collect();
+    /// `last_seq`: the number of the last stored event.
+    pub fn new(node: &str, last_seq: u64, history: History) -> Journal {
+        // Not below the time, so that numbers also grow if the history was lost, or a new node has the name of an earlier one.
+        let next = (last_seq + SKIPPED_NUMBERS).max(clock::now().wall_ms);
         Journal {
             node: node.into(),
-            ring: Arc::new(Mutex::new(Ring { next, records, warnings: VecDeque::new() })),
+            state: Arc::new(Mutex::new(State { next, warnings: VecDeque::new() })),
             live: broadcast::channel(MAX_BUFFERED_EVENTS).0,
-            store,
+            history,
         }
+    }
+
+    /// Where the events are stored.
+    pub fn history(&self) -> &History {
+        &self.history
     }
 
     /// Adds an event of the core, about a task or the node.
     pub fn note(&self, note: TaskEvent) {
-        let mut record = plain(note.kind, note.text);
-        record.detail.extend(note.duration_ms.map(|ms| ("ms".to_string(), ms.into())));
-        if let Some(about) = note.task {
-            record.owner = Some(about.job.owner);
-            record.job = Some(about.job.name);
-            record.index = Some(about.index);
-            record.generation = Some(about.generation);
-        }
-        self.add(record);
+        let mut record = match note.task {
+            Some(task) => EventRecord {
+                index: Some(task.index),
+                generation: Some(task.generation),
+                ..of_job(note.kind, &task.job, note.text)
+            },
+            None => of_node(note.kind, &self.node, note.text),
+        };
+        let detail = note.detail.into_iter().chain(note.duration_ms.map(|ms| ("ms", ms.into())));
+        record.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
+        self.add(EventRecord { by: note.by, ..record });
     }
 
-    /// Adds an event about a job that a user has changed.
-    pub fn job(&self, kind: &str, owner: &str, job: &str, text: String) {
-        self.add(EventRecord {
-            job: Some(job.to_string()),
-            owner: Some(owner.to_string()),
-            ..plain(kind, text)
-        });
+    /// Adds an event that a user has caused.
+    pub fn by(&self, user: &Principal, event: EventRecord) {
+        self.add(EventRecord { by: Some(user.0.clone()), ..event });
     }
 
-    /// Adds an event about the node.
+    /// Adds an event about this node.
     pub fn node(&self, kind: &str, text: String) {
-        self.add(plain(kind, text));
+        self.add(of_node(kind, &self.node, text));
     }
 
     /// Adds a warning about a limitation of the node, and writes it to the log.
@@ -87,89 +88,105 @@ impl Journal {
 
     /// The warnings since the agent's start, each with the time of its last occurrence, oldest first.
     pub fn warnings(&self) -> Vec<NodeWarning> {
-        self.ring().warnings.iter().cloned().collect()
+        self.state().warnings.iter().cloned().collect()
     }
 
-    fn add(&self, record: EventRecord) {
+    /// Adds an event, with the time and this node as its writer.
+    pub fn add(&self, record: EventRecord) {
         let mut record = bounded(record);
         let at_ms = clock::now().wall_ms;
         record.node = self.node.to_string();
         record.time = clock::rfc3339(at_ms);
-        let mut ring = self.ring();
+        let mut state = self.state();
         if record.kind == WARNING {
-            ring.warnings.retain(|warned| warned.text != record.text);
-            if ring.warnings.len() == MAX_WARNINGS {
-                ring.warnings.pop_front();
+            state.warnings.retain(|warned| warned.text != record.text);
+            if state.warnings.len() == MAX_WARNINGS {
+                state.warnings.pop_front();
             }
-            ring.warnings.push_back(NodeWarning { text: record.text.clone(), at_ms });
+            state.warnings.push_back(NodeWarning { text: record.text.clone(), at_ms });
         }
-        record.seq = ring.next;
-        ring.next += 1;
+        record.seq = state.next;
+        state.next += 1;
         let record = Arc::new(record);
-        if ring.records.len() == MAX_LOADED_EVENTS {
-            ring.records.pop_front();
-        }
-        ring.records.push_back(record.clone());
-        // Sent under the lock, so that followers and the store receive the events in order.
-        self.store.add_event(EventRecord::clone(&record));
+        // Sent under the lock, so that followers and the history receive the events in order.
+        self.history.add_event(EventRecord::clone(&record));
         let _ = self.live.send(record);
     }
 
-    /// The events so far, oldest first, and a receiver of all later ones, without a gap.
-    pub fn read(&self) -> (Vec<Arc<EventRecord>>, broadcast::Receiver<Arc<EventRecord>>) {
-        let ring = self.ring();
-        (ring.records.iter().cloned().collect(), self.live.subscribe())
+    /// The selected events so far, oldest first, and a receiver of all later ones. An event may be in both. `owners`: those whose
+    /// jobs the reader may see; none: all.
+    pub async fn read(
+        &self,
+        call: EventsCall,
+        owners: Option<BTreeSet<String>>,
+    ) -> (Vec<EventRecord>, broadcast::Receiver<Arc<EventRecord>>) {
+        let live = self.live.subscribe();
+        (self.history.read(Query::Events { call, owners }, None).await.events, live)
     }
 
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        // After a panic in another thread, the ring buffer is still usable.
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        // After a panic in another thread, the state is still usable.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn plain(kind: &str, text: String) -> EventRecord {
-    EventRecord {
-        time: String::new(),
-        node: String::new(),
-        seq: 0,
-        kind: kind.to_string(),
-        job: None,
-        owner: None,
-        index: None,
-        generation: None,
-        text,
-        detail: BTreeMap::new(),
-    }
+/// An event about the cell as a whole.
+pub(crate) fn of_cell(kind: &str, text: String) -> EventRecord {
+    EventRecord { kind: kind.to_string(), text, ..EventRecord::default() }
+}
+
+/// An event about the node of this name.
+pub(crate) fn of_node(kind: &str, node: &str, text: String) -> EventRecord {
+    EventRecord { about: Some(node.to_string()), ..of_cell(kind, text) }
+}
+
+/// An event about a job.
+pub(crate) fn of_job(kind: &str, job: &JobKey, text: String) -> EventRecord {
+    EventRecord { owner: Some(job.owner.clone()), job: Some(job.name.clone()), ..of_cell(kind, text) }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use placement::ids::NodeId;
+
     use super::*;
 
-    /// A user whose request is denied chooses the contents of the event: here 200 names of 1 MB.
-    #[test]
-    fn what_users_put_into_events_is_cut() {
+    fn open(dir: &std::path::Path) -> Journal {
+        let (history, last) = History::open(dir, NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
+        Journal::new("n1", last.seq, history)
+    }
+
+    /// A user whose request is denied chooses the contents of the event: here names of 1 MB.
+    #[tokio::test]
+    async fn what_users_put_into_events_is_cut() {
         let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("agent.redb");
-        let (gone, written) = std::sync::mpsc::channel::<()>();
-        let stored = Box::new(move |_, _| gone.send(()).unwrap_or_default());
-        let (store, held) = Store::open(&path, true, 0, stored).unwrap();
-        let journal = Journal::new("n1", held.events, store);
+        let journal = open(temp.path());
         let long = "ä".repeat(500_000);
-        for _ in 0..200 {
-            journal.node("denied", format!("ann: the job root/{long} is not its own"));
-            journal.job("volume_removed", &long, &long, long.clone());
-        }
+        journal.node("denied", format!("ann: the job root/{long} is not its own"));
+        let job = JobKey { owner: long.clone(), name: long.clone() };
+        journal.by(&Principal(long.clone()), of_job("volume_removed", &job, long.clone()));
         journal.warn(long);
         assert!(journal.warnings()[0].text.len() < 1_100);
-        let (events, _) = journal.read();
+        let (events, _) = journal.read(EventsCall::default(), None).await;
         assert!(events[0].text.starts_with("ann: the job root/ää") && events[0].text.ends_with('…'));
-        let bytes = |event: &EventRecord| serde_json::to_vec(event).unwrap().len();
-        assert!(events.iter().all(|event| bytes(event) < 2_000));
-        drop(journal);
-        // The store's thread has ended, so all events are on disk.
-        assert!(written.recv().is_err());
-        assert!(std::fs::metadata(path).unwrap().len() < 8 << 20);
+        assert!(events.iter().all(|event| serde_json::to_vec(event).unwrap().len() < 2_000));
+    }
+
+    #[tokio::test]
+    async fn the_next_agent_has_the_events_but_not_the_warnings() {
+        let temp = tempfile::tempdir().unwrap();
+        let journal = open(temp.path());
+        ["it is dark", "it is cold", "it is dark"].into_iter().for_each(|text| journal.warn(text.into()));
+        let warned: Vec<String> = journal.warnings().into_iter().map(|warned| warned.text).collect();
+        assert_eq!(warned, ["it is cold", "it is dark"]);
+        journal.history().close().await;
+
+        let journal = open(temp.path());
+        assert_eq!(journal.warnings(), []);
+        journal.node("agent_started", "again".into());
+        let (events, _) = journal.read(EventsCall::default(), None).await;
+        assert_eq!(events.len(), 4);
+        assert!(events[3].seq >= events[2].seq + SKIPPED_NUMBERS);
     }
 }

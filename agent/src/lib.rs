@@ -30,6 +30,7 @@ mod own_thread;
 pub mod peers;
 pub mod placer_handle;
 pub mod probe;
+mod recording;
 mod removed;
 pub mod retained;
 pub mod runner;

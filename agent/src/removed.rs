@@ -87,7 +87,9 @@ pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> 
             | Call::Usage { .. }
             | Call::Top
             | Call::Audit { .. }
-            | Call::Events { .. }
+            | Call::Events(_)
+            | Call::Series(_)
+            | Call::UsageSince(_)
             | Call::Logs { .. }
             | Call::ImageLs
             | Call::Doctor

@@ -24,6 +24,7 @@ mod locate;
 mod log;
 mod member;
 mod orphans;
+mod past;
 mod quota;
 mod reach;
 mod read;
@@ -99,6 +100,7 @@ pub(crate) struct Services {
     pub(crate) intake: Intake,
     /// None: this node has no HTTPS port.
     pub(crate) https: Option<crate::https::Site>,
+    pub(crate) queries: past::Queries,
     pub(crate) computations: compute::Turns,
     pub(crate) containers: Arc<Containers>,
     pub(crate) storage: Storage,

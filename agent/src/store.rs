@@ -1,7 +1,6 @@
 //! `DIR/agent.redb`: the state that the node must keep over restarts. One thread writes it; all changes that
 //! wait share one transaction.
 
-mod bounds;
 mod load;
 mod owners;
 #[cfg(test)]
@@ -11,11 +10,7 @@ mod writer;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-        mpsc,
-    },
+    sync::mpsc,
     thread,
 };
 
@@ -24,16 +19,16 @@ use agent_core::{
     record::TaskRecord,
 };
 use estimate::SavedState;
+use host::compact::compact;
 use placement::{ids::Activation, node::FailureRecord};
 use redb::TableDefinition;
 use tokio::sync::oneshot;
 use wire::EventRecord;
 
-pub(crate) use self::bounds::bounded;
 use self::owners::KnownOwners;
 pub use self::owners::MAX_OWNERS;
 use self::{
-    load::{load, open, truncate_long_events},
+    load::{load, open},
     writer::{Job, Writer},
 };
 
@@ -43,19 +38,12 @@ const TASKS: TableDefinition<&str, &[u8]> = TableDefinition::new("tasks");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// `OWNER/NAME` → the usage history of the job, in JSON.
 const HISTORY: TableDefinition<&str, &[u8]> = TableDefinition::new("history");
-/// Sequence number → `EventRecord`; the last `MAX_STORED_EVENTS`.
+/// Sequence number → `EventRecord`. Only earlier versions have written it.
 const EVENTS: TableDefinition<u64, &[u8]> = TableDefinition::new("events");
 /// Owner → the number of its range of user ids on this node.
 const OWNERS: TableDefinition<&str, u32> = TableDefinition::new("owners");
 /// Task key → a record that could not be decoded.
 const QUARANTINE: TableDefinition<&str, &[u8]> = TableDefinition::new("quarantine");
-
-/// Most events that a node has in memory: the last of the stored ones.
-pub const MAX_LOADED_EVENTS: usize = 2_000;
-/// Most events that a node stores.
-pub const MAX_STORED_EVENTS: u64 = 10_000;
-/// Most events that wait for the disk. Users can cause them faster than a slow disk writes them.
-const MAX_PENDING_EVENTS: usize = 5_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -86,6 +74,7 @@ pub struct StoredState {
     pub restored: bool,
     /// It is the first start since the machine was switched on: the machine has no record of an earlier one.
     pub after_boot: bool,
+    /// Events of an earlier version, for the history. They are deleted here.
     pub events: Vec<EventRecord>,
     /// Records that could not be decoded, by key, and why. They are kept in a table of their own.
     pub quarantined: Vec<(String, String)>,
@@ -102,8 +91,6 @@ pub struct StoredState {
 pub struct Store {
     jobs: mpsc::Sender<Job>,
     owners: KnownOwners,
-    /// The number of events that wait for the disk.
-    pending_events: Arc<AtomicUsize>,
 }
 
 fn is_full(error: &std::io::Error) -> bool {
@@ -128,36 +115,29 @@ impl Store {
             }
             source => StoreError::Open { path: path.to_path_buf(), source },
         })?;
-        let state = truncate_long_events(path, &mut db).and_then(|()| load(&db, known)).map_err(
-            |source| match source {
-                redb::Error::Io(error) if is_full(&error) => StoreError::Full { path: path.to_path_buf() },
-                source => StoreError::Read { path: path.to_path_buf(), source },
-            },
-        )?;
+        let state =
+            load(&db, known).and_then(|state| compact(path, &mut db).map(|()| state)).map_err(|source| {
+                match source {
+                    redb::Error::Io(error) if is_full(&error) => {
+                        StoreError::Full { path: path.to_path_buf() }
+                    }
+                    source => StoreError::Read { path: path.to_path_buf(), source },
+                }
+            })?;
         let (jobs, inbox) = mpsc::channel();
-        let pending_events = Arc::<AtomicUsize>::default();
         let path = path.to_path_buf();
-        let mut writer = Writer::new(db, path.clone(), durable, stored, pending_events.clone());
+        let mut writer = Writer::new(db, path.clone(), durable, stored);
         let owners = writer.owners.clone();
         thread::Builder::new()
             .name("store".into())
             .spawn(move || writer.run(&inbox))
             .map_err(|source| StoreError::Thread { path, source })?;
-        Ok((Store { jobs, owners, pending_events }, state))
+        Ok((Store { jobs, owners }, state))
     }
 
     /// Writes the changes. The result goes to [`OnStored`].
     pub fn write(&self, ticket: Ticket, changes: Vec<StoreChange>) {
         let _ = self.jobs.send(Job::Changes(ticket, changes));
-    }
-
-    /// Stores an event with the next durable write, or after a short time without one. Drops it if too many wait already.
-    pub fn add_event(&self, event: EventRecord) {
-        if self.pending_events.fetch_add(1, Relaxed) < MAX_PENDING_EVENTS {
-            let _ = self.jobs.send(Job::Event(Box::new(event)));
-        } else {
-            self.pending_events.fetch_sub(1, Relaxed);
-        }
     }
 
     /// Replaces the saved state of the estimator.
@@ -174,7 +154,7 @@ impl Store {
         self.request(|reply| Job::History(jobs, endings, reply)).await
     }
 
-    /// Waits until all earlier changes are on disk, including events.
+    /// Waits until all earlier changes are on disk.
     pub async fn flush(&self) -> Result<(), String> {
         self.request(Job::Flush).await
     }

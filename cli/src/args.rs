@@ -114,7 +114,7 @@ pub(crate) enum Verb {
         show_env: bool,
     },
     Tasks(Tasks),
-    /// Show a task
+    /// Show a task and its history
     #[command(after_help = "Example: covey task web/0")]
     Task {
         /// The task
@@ -375,13 +375,15 @@ pub(crate) struct Endpoints {
 
 /// List events of jobs and nodes
 ///
-/// Each node keeps the latest events of its tasks.
+/// Events are kept for a week, also those of deleted jobs and of nodes that are gone.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey events --job web --since 10m\n  covey events -f --json")]
+#[command(
+    after_help = "Examples:\n  covey events --job web --since 10m\n  covey events web/0 -n 20\n  covey events -f --json"
+)]
 pub(crate) struct Events {
-    /// The same as --job
-    #[arg(value_name = "JOB", value_parser = crate::names::parse_job, conflicts_with = "job")]
-    pub(crate) of: Option<JobName>,
+    /// The same as --job; with an index, the history of one task
+    #[arg(value_name = "JOB[/INDEX]", conflicts_with = "job")]
+    pub(crate) of: Option<Target>,
     /// Only events of this job: NAME or OWNER/NAME
     #[arg(long, value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
@@ -391,6 +393,15 @@ pub(crate) struct Events {
     /// Only newer events: an age (10m) or a time (2026-05-04T12:00:00Z)
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<TimeArg>,
+    /// Only older events
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    pub(crate) until: Option<TimeArg>,
+    /// Only events of this kind, such as exited, moved or submitted
+    #[arg(long, value_name = "KIND")]
+    pub(crate) kind: Option<String>,
+    /// Only the latest N events [default and maximum: 10000]
+    #[arg(short = 'n', long, value_name = "N")]
+    pub(crate) last: Option<u32>,
     /// Print new events as they happen
     #[arg(short, long)]
     pub(crate) follow: bool,

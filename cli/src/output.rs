@@ -14,6 +14,7 @@ mod job;
 mod node;
 mod overcommit;
 mod packing;
+mod past_usage;
 mod table;
 mod task;
 mod top;
@@ -42,12 +43,13 @@ pub(crate) use self::{
     copy::copied,
     doctor::doctor,
     endpoint::{endpoints, service},
-    event::event_line,
+    event::{event_line, events, task_history},
     image::{images, logged_in, pruned, removed},
     job::{environment, job, jobs, version},
     node::{drain_notes, nodes},
     overcommit::{PolicyScore, overcommit},
     packing::{Packing, packing},
+    past_usage::past_usage,
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,

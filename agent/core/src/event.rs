@@ -353,7 +353,7 @@ pub struct UpdateRun {
 }
 
 /// An event for users. The agent adds time, node and number.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct TaskEvent {
     /// `accepted`, `started`, `exited`, …: one word, for filters.
     pub kind: &'static str,
@@ -362,6 +362,10 @@ pub struct TaskEvent {
     pub text: String,
     /// How long it took, if that is of interest.
     pub duration_ms: Option<u64>,
+    /// Who caused it: a user or a job.
+    pub by: Option<String>,
+    /// Parts of the text as values, for programs.
+    pub detail: Vec<(&'static str, serde_json::Value)>,
 }
 
 /// The copy of a task that an event is about.

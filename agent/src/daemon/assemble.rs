@@ -115,6 +115,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         journal: journal.clone(),
         https,
         intake: Intake::default(),
+        queries: Default::default(),
         computations: Default::default(),
         storage: containers.storage.clone(),
         containers,

@@ -88,6 +88,7 @@ impl Running {
         // Each of these parts may be the one that has failed, so they have a timeout.
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;
+        let _ = timeout(WRITE_TIMEOUT, journal.history().close()).await;
         let stays = matches!(end, End::Told | End::Fault(_)) && !dev;
         if let End::Left = end {
             let _ = spawn_blocking(move || driver.leave()).await;

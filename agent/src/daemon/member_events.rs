@@ -21,7 +21,7 @@ use crate::{
     dir::{self, DataDir},
     identity::IdentityHandle,
     join,
-    journal::Journal,
+    journal::{Journal, of_node},
     node_handle::NodeHandle,
     removed,
 };
@@ -61,12 +61,13 @@ pub(super) async fn note(
                 let (cell, journal) = (cell.clone(), journal.clone());
                 tokio::spawn(async move {
                     let name = name_soon(&cell, peer.id).await;
-                    journal.node("node_alive", format!("{name} is here, at {}", peer.addr));
+                    journal.add(of_node("node_alive", &name, format!("{name} is here, at {}", peer.addr)));
                 });
             }
             MembershipEvent::Down(peer) => {
                 cell.peers.remember(peer.id, peer.addr);
-                journal.node("node_gone", format!("{} at {} is gone", cell.name(peer.id), peer.addr));
+                let name = cell.name(peer.id);
+                journal.add(of_node("node_gone", &name, format!("{name} at {} is gone", peer.addr)));
             }
             MembershipEvent::DuplicateNode { addr, first } => {
                 record_duplicate_node(&cell, &journal, addr);

@@ -12,6 +12,7 @@ use gossip::{
     driver::{self, Driver, Settings},
     token::Token,
 };
+use history::History;
 use host::clock;
 use ledger::{LedgerCopy, LedgerHandle, known_level};
 use oci::cgroup::Tree;
@@ -37,7 +38,7 @@ use crate::{
     limits, measure,
     node_handle::{NodeHandle, NodeMsg},
     peers::Peers,
-    server, session,
+    recording, server, session,
     store::{Store, StoredState},
 };
 
@@ -98,7 +99,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
 
     let (to_node, inbox) = unbounded_channel();
     let node = NodeHandle::new(to_node);
-    let (store, state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
+    let (store, mut state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
     let (driver, addr) = driver(config, &dir, &identity, state.epoch)?;
     let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone());
     peers.remember(identity.node, addr);
@@ -110,7 +111,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     create_cell(&ledger, &dir, &identity, state.promise).await?;
     let copy = ledger.open_copy(&dir.join("copy.redb")).await?;
     let cell = Cell::new(peers, ledger);
-    let journal = Journal::new(&identity.name, state.events.clone(), store.clone());
+    let journal = open_journal(&dir, &identity, std::mem::take(&mut state.events), &mut warnings)?;
     Ok(Opened {
         dir,
         identity,
@@ -150,18 +151,32 @@ fn open_store(
     if state.restored {
         warnings.push(RESTORED.to_string());
     }
-    warnings.extend(clock_warning(&state.events, clock::now().wall_ms));
     for (key, why) in &state.quarantined {
         warnings.push(format!("the record of task {key} cannot be read and was put aside: {why}"));
     }
     Ok((store, state))
 }
 
+/// Opens the history. `earlier`: the events that an earlier version has stored elsewhere.
+fn open_journal(
+    dir: &DataDir,
+    identity: &Identity,
+    earlier: Vec<EventRecord>,
+    warnings: &mut Vec<String>,
+) -> Result<Journal, AgentError> {
+    let path = dir.join("history");
+    let (history, last) =
+        History::open(&path, identity.node, &identity.name, recording::spare_bytes(dir.path()))
+            .map_err(|source| AgentError::Io { what: "start the thread for", path, source })?;
+    warnings.extend(clock_warning(last.time_ms, clock::now().wall_ms));
+    earlier.into_iter().for_each(|event| history.add_event(event));
+    Ok(Journal::new(&identity.name, last.seq, history))
+}
+
 /// A warning if this node has recorded events later than now.
-fn clock_warning(events: &[EventRecord], now_ms: u64) -> Option<String> {
-    // RFC 3339 times sort as texts.
-    let last = events.iter().map(|event| event.time.as_str()).max()?;
-    (last > clock::rfc3339(now_ms + MAX_SETBACK_MS).as_str()).then(|| {
+fn clock_warning(last_ms: u64, now_ms: u64) -> Option<String> {
+    (last_ms > now_ms + MAX_SETBACK_MS).then(|| {
+        let last = clock::rfc3339(last_ms);
         format!(
             "the clock of this machine is wrong: it says {}, and this node has recorded events until {last}. The nodes refuse \
              each other's certificates until it is set: timedatectl set-ntp true, or chrony",
@@ -282,24 +297,11 @@ mod tests {
 
     #[test]
     fn a_clock_in_the_past_is_named_at_the_start() {
-        let event = |time: &str| EventRecord {
-            time: time.into(),
-            node: "n1".into(),
-            seq: 1,
-            kind: "agent_started".into(),
-            job: None,
-            owner: None,
-            index: None,
-            generation: None,
-            text: String::new(),
-            detail: Default::default(),
-        };
-        let events = [event("2026-05-04T12:00:00.000Z"), event("2000-01-01T00:00:00.000Z")];
         let noon = 1_777_896_000_000;
-        assert_eq!(clock_warning(&events, noon), None);
-        assert_eq!(clock_warning(&events, noon - MAX_SETBACK_MS), None);
-        let warning = clock_warning(&events, 946_684_800_000).unwrap_or_default();
+        assert_eq!(clock_warning(noon, noon), None);
+        assert_eq!(clock_warning(noon, noon - MAX_SETBACK_MS), None);
+        let warning = clock_warning(noon, 946_684_800_000).unwrap_or_default();
         assert!(warning.contains("it says 2000-01-01") && warning.contains("timedatectl"), "{warning}");
-        assert_eq!(clock_warning(&[], 0), None);
+        assert_eq!(clock_warning(0, 0), None);
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     dir::reserve,
     discovery::{self, Discovery},
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
-    gates, history_file, images, measure, memory, orphans, removed,
+    gates, history_file, images, measure, memory, orphans, recording, removed,
     server::{self, Services},
     volumes::{self, anonymous},
 };
@@ -75,6 +75,8 @@ impl Agent {
         let (node, store, journal) = (node.clone(), store.clone(), journal.clone());
         supervisor.spawn("estimates", measure::learned::keep(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
+        supervisor.spawn("usage samples", recording::sample(node.clone(), journal.history().clone()));
+        supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
         supervisor.spawn("fork server", containers.clone().keep_server());
         supervisor.spawn("own memory", memory::keep());
@@ -155,7 +157,10 @@ fn start_evictors(supervisor: &Supervisor, services: &Services, tasks: Snapshots
     let (node, journal, tree) = (|| node.clone(), || journal.clone(), || containers.tree.clone());
     let bounds = Bounds { data: config.data.clone(), limit: config.capacity.clone() };
     eviction::memory::start(tree(), tasks.clone(), node(), journal(), bounds);
-    supervisor.spawn("disk evictor", eviction::disk::run(containers.clone(), tasks.clone(), node()));
+    supervisor.spawn(
+        "disk evictor",
+        eviction::disk::run(containers.clone(), tasks.clone(), node(), services.journal.history().clone()),
+    );
     let shared = containers.clone();
     let address_of = Box::new(move |run| shared.reach(run).into());
     let gated = tasks.clone();

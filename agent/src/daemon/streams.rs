@@ -10,7 +10,7 @@ use wire::peer_request::{PeerRequest, PeerResponse};
 use super::{ledger_copy, member_events, raft_transport, session_stream::SessionStream};
 use crate::{
     cell::Acting,
-    images, join, removed,
+    images, join, recording, removed,
     server::{self, Services},
     session::{self, AgentEnd},
 };
@@ -111,6 +111,10 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         }
         PeerRequest::Image(request) => {
             images::handle_request(request, stream, &services.storage.images).await
+        }
+        PeerRequest::StoreHistory(batch) => {
+            tell(stream, recording::store(services.journal.history(), &services.cell, from, *batch).await)
+                .await
         }
         request => {
             let told = match join::asked(&services.cell, &services.identity, from, &request).await {

@@ -20,7 +20,7 @@ use crate::{
     cell::Cell,
     certificates::{CertificateError, hand_authority},
     identity::IdentityHandle,
-    journal::Journal,
+    journal::{Journal, of_node},
 };
 
 /// Interval between checks, much shorter than the timeouts in `placement::voters`.
@@ -154,9 +154,11 @@ async fn take(cell: &Cell, journal: &Journal, step: VoterStep) {
         Ok(()) => {
             let who = |node: NodeId| cell.name(node);
             match step {
-                VoterStep::Promote(node) => journal.node("voter_added", format!("{} votes now", who(node))),
+                VoterStep::Promote(node) => {
+                    journal.add(of_node("voter_added", &who(node), format!("{} votes now", who(node))))
+                }
                 VoterStep::Demote(node) => {
-                    journal.node("voter_removed", format!("{} votes no more", who(node)))
+                    journal.add(of_node("voter_removed", &who(node), format!("{} votes no more", who(node))))
                 }
                 VoterStep::Finish | VoterStep::AddLearner(_) | VoterStep::RemoveLearner(_) => {}
             }

@@ -1,5 +1,5 @@
-//! The disk evictor: frees disk before production or the agent's own records find it full. It deletes unused images and old
-//! logs first, then evicts the batch and free tasks that have written most.
+//! The disk evictor: frees disk before production or the agent's own records find it full. It deletes history, unused images and
+//! old logs first, then evicts the batch and free tasks that have written most.
 
 use std::{
     collections::BTreeMap,
@@ -15,6 +15,7 @@ use agent_core::{
         victims::{Candidate, Shortage, VictimSelector},
     },
 };
+use history::History;
 use host::clock;
 use oci::bundle::Bundle;
 use tokio::{task::spawn_blocking, time::sleep};
@@ -38,10 +39,10 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_WRITTEN: u64 = 1 << 20;
 
 /// Runs until the node's loop ends.
-pub(crate) async fn run(containers: Arc<Containers>, tasks: Snapshots, node: NodeHandle) {
+pub(crate) async fn run(containers: Arc<Containers>, tasks: Snapshots, node: NodeHandle, history: History) {
     let mut pressure = DiskPressure::default();
     let (victims, evicted) = (VictimSelector::default(), BTreeMap::new());
-    let mut evictor = DiskEvictor { containers, tasks, node, victims, evicted, collected: None };
+    let mut evictor = DiskEvictor { containers, tasks, node, history, victims, evicted, collected: None };
     let mut reported = false;
     let mut pause = Duration::from_millis(0);
     loop {
@@ -71,6 +72,7 @@ struct DiskEvictor {
     containers: Arc<Containers>,
     tasks: Snapshots,
     node: NodeHandle,
+    history: History,
     victims: VictimSelector,
     /// Evicted tasks whose bundles are not deleted yet: their files still take up disk.
     evicted: BTreeMap<RunId, Candidate>,
@@ -91,8 +93,10 @@ impl DiskEvictor {
             self.collected = Some(Instant::now());
             let limit = if shortage.urgent { URGENT_COLLECT_TIMEOUT } else { COLLECT_TIMEOUT };
             let (containers, until) = (self.containers.clone(), bundles.clone());
+            let history = self.history.clone();
             // A task of its own: it goes on after the timeout.
             let collecting = tokio::spawn(async move {
+                let _ = tokio::time::timeout(limit / 2, history.give_way()).await;
                 containers
                     .storage
                     .images

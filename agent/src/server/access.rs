@@ -1,11 +1,11 @@
 //! Decides who may make which request, by the table in `wire::access`. What a job's document needs, such as a band or a device, is
 //! decided when its entry is proposed (`Ledger::authorize`).
 
-use std::{collections::BTreeSet, future::pending, time::Duration};
+use std::{future::pending, time::Duration};
 
 use placement::{
     ids::Principal,
-    ledger::{Ledger, Refusal, RequestStamp, Role, grants::READ_JOBS},
+    ledger::{Ledger, Refusal, Role, grants::READ_JOBS},
 };
 use serde_json::Value;
 use tokio::time::timeout;
@@ -143,26 +143,6 @@ pub(super) fn redact(ledger: &Ledger, principal: &Principal, owner: &str, docume
     // A short password could be guessed from the hash.
     fields.remove("summary");
     Value::Object(fields)
-}
-
-/// Who reads events. Those of jobs that he may not read are left out: they contain commands, paths and reasons.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Reader {
-    /// The owners whose jobs he may read. None: all.
-    pub(super) owners: Option<BTreeSet<String>>,
-}
-
-impl Reader {
-    pub(super) fn new(services: &Services, stamp: &RequestStamp) -> Reader {
-        Reader { owners: services.cell.ledger.state().readable_owners(&stamp.principal) }
-    }
-
-    pub(super) fn sees(&self, owner: Option<&str>) -> bool {
-        match (owner, &self.owners) {
-            (Some(owner), Some(readable)) => readable.contains(owner),
-            _ => true,
-        }
-    }
 }
 
 #[cfg(test)]

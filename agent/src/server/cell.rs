@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
 
 use super::{Services, change::propose, forward::ForwardError, quota};
+use crate::journal::of_cell;
 
 /// `covey cell`.
 pub(super) fn cell(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
@@ -61,9 +62,10 @@ pub(super) async fn grant(
             rights.iter().map(|right| format!("{sign}{right}")).collect()
         };
         let rights = [signed("+", give), signed("-", take)].concat().join(" ");
-        services
-            .journal
-            .node("granted", format!("{} changed the rights of {}: {rights}", stamp.principal.0, whom.0));
+        services.journal.by(
+            &stamp.principal,
+            of_cell("granted", format!("{} changed the rights of {}: {rights}", stamp.principal.0, whom.0)),
+        );
     }
     let ledger = services.cell.ledger.state();
     let rights = ledger.principals.get(whom).map(rights);
@@ -89,7 +91,9 @@ pub(super) async fn set(
     let (_, changed) = propose(services, stamp, Command::Set { lost_after_ms, host_network }).await?;
     if changed {
         let now = json!(settings(&services.cell.ledger.state()));
-        services.journal.node("cell_set", format!("{by} changed the cell's settings to {now}"));
+        services
+            .journal
+            .by(&stamp.principal, of_cell("cell_set", format!("{by} changed the cell's settings to {now}")));
     }
     let cell = cell(&services.cell.ledger.state(), &services.cell.ledger.voters());
     Ok(json!(Cell { changed: Some(changed), ..cell }))
@@ -128,7 +132,7 @@ pub(super) async fn token(
         let whom = name.as_deref().map(|name| format!(" for {name}")).unwrap_or_default();
         let times = if uses == 1 { "for one use".to_owned() } else { format!("for {uses} uses") };
         let text = format!("{by} made a token of role {role}{whom}, {times} until {expires}");
-        services.journal.node("token_made", text);
+        services.journal.by(&stamp.principal, of_cell("token_made", text));
     }
     let cell = ledger.cell.as_ref();
     Ok(json!(Token {

@@ -16,12 +16,13 @@ use placement::{
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use wire::{
-    Call, ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
+    Call, ChangeCall, EventRecord, JobName, ReadCall, ReadVersion, RunJob,
     access::Action,
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
 use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota};
+use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
     if count <= MAX_JOB_TASKS {
@@ -220,10 +221,31 @@ async fn run(
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        services.journal.job("submitted", &key.owner, &key.name, text);
+        record_submission(services, stamp, &key, text);
     }
     let JobKey { owner, name } = key;
     Ok(json!(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed }))
+}
+
+/// Records what was submitted. The environment and the command are left out: they may contain passwords.
+fn record_submission(services: &Services, stamp: &RequestStamp, key: &JobKey, text: String) {
+    let mut event = of_job("submitted", key, text);
+    if let Some(record) = services.cell.state().jobs.get(key)
+        && let Ok(job) = record.job()
+    {
+        let detail = [
+            ("version", json!(record.version.number)),
+            ("kind", json!(job.kind)),
+            ("count", json!(job.count)),
+            ("band", json!(job.band)),
+            ("priority", json!(job.priority)),
+            ("image", json!(job.task.image)),
+            ("digest", json!(record.images.get(&job.task.image))),
+            ("limit", json!(job.task.limit)),
+        ];
+        event.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
+    }
+    services.journal.by(&stamp.principal, event);
 }
 
 /// The owner of a new job: the one that the request names, or who asks.
@@ -272,7 +294,7 @@ async fn run_all(
         if changed {
             let by = &stamp.principal.0;
             let text = format!("{by} submitted version {version} together with other jobs");
-            services.journal.job("submitted", &job.owner, &job.name, text);
+            record_submission(services, stamp, job, text);
         }
         Submitted {
             name: job.name.clone(),
@@ -337,9 +359,15 @@ async fn change(
     text: &str,
 ) -> Result<Value, ForwardError> {
     let by = &stamp.principal.0;
+    let index = match &command {
+        Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
+        _ => None,
+    };
     let (done, changed) = propose(services, stamp, command).await?;
     if changed {
-        services.journal.job(kind, &key.owner, &key.name, format!("{by} {text}"));
+        services
+            .journal
+            .by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, format!("{by} {text}")) });
     }
     let version = done.map(|(_, version)| version.number);
     Ok(json!(Changed { name: key.name, owner: key.owner, version, changed }))

@@ -6,35 +6,36 @@ use std::{
     time::Duration,
 };
 
+use history::answer::FAN_OUT;
 use host::clock;
 use placement::{
-    ids::{JobKey, NodeId},
+    ids::NodeId,
     ledger::{Refusal, RequestStamp},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     sync::{broadcast::error::RecvError, mpsc},
-    task::{AbortHandle, JoinSet},
-    time::{Instant, sleep_until, timeout},
+    task::AbortHandle,
+    time::{Instant, sleep_until},
 };
 use wire::{
-    EventRecord, JobName, Reply,
-    documents::Coverage,
+    Call, EventRecord, EventsCall, Reply,
+    history::Query,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
 
 use super::{
     Out, Services, Stopped,
-    access::Reader,
-    change::key,
     forward::{ForwardError, pass},
-    member::find,
+    past::{self, Found},
 };
 use crate::{api, journal::Journal};
 
-/// Timeout for a node's past events. A node that exceeds it is listed as missing; a follower can still
-/// receive its events later.
-const PAST_EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
+/// In a large cell, a short list of events is used again for this long for each node: open pages ask again and again.
+const REUSE_PER_NODE: Duration = Duration::from_millis(5);
+const MAX_REUSED_EVENTS: u32 = 500;
+/// The most moves in a task's history whose cause is looked up.
+const MAX_EXPLAINED_MOVES: usize = 3;
 /// Interval at which a follower reconnects to live nodes whose streams have broken.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of events that are buffered for a slow follower.
@@ -43,35 +44,34 @@ const MAX_BUFFERED_EVENTS: usize = 256;
 /// Selects the requested events.
 #[derive(Debug, Clone)]
 pub(super) struct EventFilter {
-    pub(super) job: Option<JobName>,
-    pub(super) node: Option<String>,
-    pub(super) since_ms: Option<u64>,
-    reader: Reader,
+    call: EventsCall,
+    /// The owners whose jobs the reader may see; none: all. Events contain commands, paths and reasons.
+    owners: Option<BTreeSet<String>>,
 }
 
 impl EventFilter {
-    /// Completes the job's name with its owner. A name without an owner is a job of the requesting principal.
     pub(super) fn of(
         services: &Services,
         stamp: &RequestStamp,
-        (job, node, since_ms): (Option<JobName>, Option<String>, Option<u64>),
-    ) -> EventFilter {
-        let whole = |job: JobName| {
-            let JobKey { owner, name } = key(stamp, &job);
-            JobName { owner: Some(owner), name }
-        };
-        EventFilter { job: job.map(whole), node, since_ms, reader: Reader::new(services, stamp) }
+        mut call: EventsCall,
+    ) -> Result<EventFilter, Refusal> {
+        past::complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
+        Ok(EventFilter { call, owners: services.cell.state().readable_owners(&stamp.principal) })
     }
 
-    /// Whether the filter selects an event. The node is not checked: the events are those of one node.
     fn takes(&self, event: &EventRecord) -> bool {
-        let of_job = self.job.as_ref().is_none_or(|wanted| {
-            event.job.as_ref() == Some(&wanted.name)
-                && wanted.owner.as_ref().is_none_or(|o| event.owner.as_ref() == Some(o))
-        });
-        let since = self.since_ms.map(clock::rfc3339);
-        // All times have the same format, so they can be compared as text.
-        of_job && since.is_none_or(|since| event.time >= since) && self.reader.sees(event.owner.as_deref())
+        history::selects(&self.call, self.owners.as_ref(), event)
+    }
+
+    /// The past events of the whole cell.
+    async fn gather(&self, services: &Services) -> Result<Arc<Found>, Refusal> {
+        let query = Query::Events { call: self.call.clone(), owners: self.owners.clone() };
+        let work = past::gather(services, &query, self.call.node.as_deref());
+        let nodes = services.cell.state().roster.len();
+        match nodes > FAN_OUT && self.call.limit() <= MAX_REUSED_EVENTS {
+            true => services.queries.shared(format!("{query:?}"), REUSE_PER_NODE * nodes as u32, work).await,
+            false => work.await,
+        }
     }
 }
 
@@ -82,9 +82,8 @@ struct Own {
 }
 
 impl Own {
-    fn past(&self) -> (Vec<EventRecord>, tokio::sync::broadcast::Receiver<Arc<EventRecord>>) {
-        let (past, live) = self.journal.read();
-        (past.iter().filter(|event| self.filter.takes(event)).map(|e| EventRecord::clone(e)).collect(), live)
+    async fn past(&self) -> (Vec<EventRecord>, tokio::sync::broadcast::Receiver<Arc<EventRecord>>) {
+        self.journal.read(self.filter.call.clone(), self.filter.owners.clone()).await
     }
 }
 
@@ -110,16 +109,13 @@ async fn next(
 }
 
 /// Answers another node: sends one list and, with `follow`, one item for each new event.
-pub(super) async fn here(
-    services: &Services,
-    filter: EventFilter,
-    follow: bool,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn here(services: &Services, filter: EventFilter, out: &mut Out) -> Result<(), Stopped> {
     let own = Own { journal: services.journal.clone(), filter };
-    let (past, mut live) = own.past();
+    let (past, mut live) = own.past().await;
     out.item(json!(past)).await?;
-    while follow && let Some(event) = next(&mut live, &own.filter).await? {
+    while own.filter.call.follow
+        && let Some(event) = next(&mut live, &own.filter).await?
+    {
         out.item(json!(*event)).await?;
     }
     Ok(())
@@ -129,67 +125,68 @@ pub(super) async fn here(
 pub(super) async fn all(
     services: &Services,
     forwarded: &ForwardedRequest,
-    filter: EventFilter,
-    follow: bool,
+    mut filter: EventFilter,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let only = match &filter.node {
-        Some(name) => Some(find(&services.cell.ledger.state(), name)?),
-        None => None,
-    };
-    let forwarded = ForwardedRequest { to: ForwardTarget::Node, ..forwarded.clone() };
-    match follow {
-        true => Following::new(services, forwarded, filter, only).run(out).await,
-        false => out.item(past(services, &forwarded, filter, only).await).await,
+    let found = filter.gather(services).await?;
+    let Found { answer, coverage, as_of_ms } = Arc::unwrap_or_clone(found);
+    let mut events = answer.events;
+    if !filter.call.follow {
+        if filter.call.index.is_some() && filter.call.kind.is_none() {
+            explain_moves(services, &mut events).await?;
+        }
+        return out.item(json!(api::list(as_of_ms, coverage, events))).await;
     }
+    // Each node sends its past events again, so that none is missed in between; but not those that the limit has left out.
+    if events.len() == filter.call.limit() as usize {
+        filter.call.since_ms =
+            events.first().and_then(|first| clock::parse_rfc3339(&first.time)).or(Some(as_of_ms));
+    }
+    filter.call.last = None;
+    let mut forwarded = ForwardedRequest { to: ForwardTarget::Node, ..forwarded.clone() };
+    forwarded.request.call = Call::Events(filter.call.clone());
+    let mut following = Following::new(services, forwarded, filter);
+    for event in events {
+        following.passed_on.is_news(&event);
+        out.item(json!(event)).await?;
+    }
+    following.run(out).await
 }
 
-async fn past(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    filter: EventFilter,
-    only: Option<NodeId>,
-) -> Value {
-    let (cell, me) = (&services.cell, services.cell.me());
-    let ledger = services.cell.ledger.state();
-    let wanted: BTreeSet<NodeId> = match only {
-        Some(node) => [node].into(),
-        // This node is added because it may have been removed from the roster; its past events remain.
-        None => ledger.roster.keys().copied().chain([me]).collect(),
-    };
-    let mut missing: BTreeMap<NodeId, String> = wanted.iter().map(|node| (*node, cell.name(*node))).collect();
-    let mut events = Vec::new();
-    let mut asked = JoinSet::new();
-    for node in wanted {
-        if node == me {
-            events.extend(Own { journal: services.journal.clone(), filter: filter.clone() }.past().0);
-            missing.remove(&me);
-        } else if cell.peers.is_alive(node) {
-            let (cell, forwarded) = (cell.clone(), forwarded.clone());
-            asked.spawn(async move {
-                let list = async { pass(&cell, node, &forwarded).await?.document().await };
-                (node, timeout(PAST_EVENTS_TIMEOUT, list).await)
-            });
-        }
+/// A new placer does not know where a task was whose node has failed, so there is no event `moved`. The task's history and the
+/// events about that node tell it: they are added to the event `accepted`.
+async fn explain_moves(services: &Services, events: &mut [EventRecord]) -> Result<(), Refusal> {
+    for (before, at) in unexplained_moves(events).into_iter().rev().take(MAX_EXPLAINED_MOVES) {
+        let from = events[before].node.clone();
+        let [since_ms, until_ms] = [before, at].map(|at| clock::parse_rfc3339(&events[at].time));
+        let (about, kind) = (Some(from.clone()), Some("node_gone".to_string()));
+        let call = EventsCall { about, kind, since_ms, until_ms, last: Some(20), ..EventsCall::default() };
+        let found = EventFilter { call, owners: None }.gather(services).await?;
+        let is_gone = found.answer.events.iter().any(|event| event.about.as_ref() == Some(&from));
+        let event = &mut events[at];
+        event.text += &format!("; moved from {from}{}", if is_gone { ", which is gone" } else { "" });
+        event
+            .detail
+            .extend([("from".to_string(), from.into()), ("to".to_string(), event.node.clone().into())]);
     }
-    while let Some(answer) = asked.join_next().await {
-        let Ok((node, Ok(Ok(list)))) = answer else { continue };
-        match serde_json::from_value::<Vec<EventRecord>>(list) {
-            Ok(list) => {
-                events.extend(list);
-                missing.remove(&node);
+    Ok(())
+}
+
+/// The positions of an `accepted` on one node, and of the next one on another, if no event in between says why.
+fn unexplained_moves(events: &[EventRecord]) -> Vec<(usize, usize)> {
+    let (mut moves, mut before) = (Vec::new(), None::<usize>);
+    for (at, event) in events.iter().enumerate() {
+        match event.kind.as_str() {
+            "moved" | "stopped" | "deleted" => before = None,
+            "removed" => before = before.filter(|before| events[*before].generation != event.generation),
+            "accepted" => {
+                let elsewhere = before.replace(at).filter(|before| events[*before].node != event.node);
+                moves.extend(elsewhere.map(|before| (before, at)));
             }
-            Err(error) => tracing::warn!("the events of {} make no sense: {error}", cell.name(node)),
+            _ => {}
         }
     }
-    sort(&mut events);
-    let missing: Vec<String> = missing.into_values().collect();
-    json!(api::list(clock::now().wall_ms, Coverage::without(missing), events))
-}
-
-/// Orders by time, then by node, then by the node's sequence number.
-fn sort(events: &mut [EventRecord]) {
-    events.sort_by(|a, b| (&a.time, &a.node, a.seq).cmp(&(&b.time, &b.node, b.seq)));
+    moves
 }
 
 /// A message from the task that follows one node.
@@ -207,7 +204,6 @@ struct Following<'a> {
     services: &'a Services,
     forwarded: ForwardedRequest,
     filter: EventFilter,
-    only: Option<NodeId>,
     tell: mpsc::Sender<(NodeId, Heard)>,
     heard: mpsc::Receiver<(NodeId, Heard)>,
     /// The nodes that are followed now.
@@ -218,13 +214,13 @@ struct Following<'a> {
 /// The last event of each node that was sent to the reader. A node sends its past events again after a
 /// reconnection, so duplicates must be dropped.
 #[derive(Debug, Default)]
-struct PassedOn(BTreeMap<NodeId, u64>);
+struct PassedOn(BTreeMap<String, u64>);
 
 impl PassedOn {
-    fn is_news(&mut self, node: NodeId, event: &EventRecord) -> bool {
-        let news = self.0.get(&node).is_none_or(|last| event.seq > *last);
+    fn is_news(&mut self, event: &EventRecord) -> bool {
+        let news = self.0.get(&event.node).is_none_or(|last| event.seq > *last);
         if news {
-            self.0.insert(node, event.seq);
+            self.0.insert(event.node.clone(), event.seq);
         }
         news
     }
@@ -237,19 +233,14 @@ impl Drop for Following<'_> {
 }
 
 impl<'a> Following<'a> {
-    fn new(
-        services: &'a Services,
-        forwarded: ForwardedRequest,
-        filter: EventFilter,
-        only: Option<NodeId>,
-    ) -> Following<'a> {
+    fn new(services: &'a Services, forwarded: ForwardedRequest, filter: EventFilter) -> Following<'a> {
         let (tell, heard) = mpsc::channel(MAX_BUFFERED_EVENTS);
         let (nodes, passed_on) = (BTreeMap::new(), PassedOn::default());
-        Following { services, forwarded, filter, only, tell, heard, nodes, passed_on }
+        Following { services, forwarded, filter, tell, heard, nodes, passed_on }
     }
 
     async fn run(mut self, out: &mut Out) -> Result<(), Stopped> {
-        self.begin(out).await?;
+        self.ask();
         let mut members = self.services.cell.peers.watch();
         let mut again = Instant::now() + RECONNECT_INTERVAL;
         loop {
@@ -257,7 +248,7 @@ impl<'a> Following<'a> {
                 heard = self.heard.recv() => match heard {
                     Some((node, heard)) => {
                         let events = self.take(node, heard)?;
-                        self.pass_on(node, events, out).await?;
+                        self.pass_on(events, out).await?;
                     }
                     None => return Ok(()),
                 },
@@ -271,32 +262,10 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// Sends the past events of all nodes that answer before the timeout, in order.
-    async fn begin(&mut self, out: &mut Out) -> Result<(), Stopped> {
-        self.ask();
-        let until = Instant::now() + PAST_EVENTS_TIMEOUT;
-        let mut waiting: Vec<NodeId> = self.nodes.keys().copied().collect();
-        let mut all: Vec<(NodeId, EventRecord)> = Vec::new();
-        while !waiting.is_empty() {
-            let heard = tokio::select! {
-                heard = self.heard.recv() => heard,
-                () = sleep_until(until) => break,
-            };
-            let Some((node, heard)) = heard else { break };
-            waiting.retain(|waiting| *waiting != node);
-            all.extend(self.take(node, heard)?.into_iter().map(|event| (node, event)));
-        }
-        all.sort_by(|(_, a), (_, b)| (&a.time, &a.node, a.seq).cmp(&(&b.time, &b.node, b.seq)));
-        for (node, event) in all {
-            self.pass_on(node, vec![event], out).await?;
-        }
-        Ok(())
-    }
-
     fn take(&mut self, node: NodeId, heard: Heard) -> Result<Vec<EventRecord>, Refusal> {
         match heard {
             Heard::Past(mut events) => {
-                sort(&mut events);
+                events.sort_by_key(|event| event.seq);
                 Ok(events)
             }
             Heard::Live(event) => Ok(vec![*event]),
@@ -308,14 +277,9 @@ impl<'a> Following<'a> {
         }
     }
 
-    async fn pass_on(
-        &mut self,
-        node: NodeId,
-        events: Vec<EventRecord>,
-        out: &mut Out,
-    ) -> Result<(), Stopped> {
+    async fn pass_on(&mut self, events: Vec<EventRecord>, out: &mut Out) -> Result<(), Stopped> {
         for event in events {
-            if self.passed_on.is_news(node, &event) {
+            if self.passed_on.is_news(&event) {
                 out.item(json!(event)).await?;
             }
         }
@@ -325,7 +289,10 @@ impl<'a> Following<'a> {
     /// Follows all live nodes that are not followed yet.
     fn ask(&mut self) {
         let cell = &self.services.cell;
-        for node in cell.peers.alive().into_iter().filter(|node| self.only.is_none_or(|only| only == *node)) {
+        let only = self.filter.call.node.as_ref();
+        for node in
+            cell.peers.alive().into_iter().filter(|node| only.is_none_or(|only| *only == cell.name(*node)))
+        {
             if self.nodes.contains_key(&node) {
                 continue;
             }
@@ -342,7 +309,7 @@ impl<'a> Following<'a> {
 }
 
 async fn follow_own(own: Own, node: NodeId, tell: mpsc::Sender<(NodeId, Heard)>) {
-    let (past, mut live) = own.past();
+    let (past, mut live) = own.past().await;
     let mut heard = Heard::Past(past);
     // Sending fails when the reader has disconnected.
     while tell.send((node, heard)).await.is_ok() {
@@ -385,44 +352,25 @@ async fn follow_other(
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn event(time: &str, node: &str, seq: u64) -> EventRecord {
-        let event = json!({"time": time, "node": node, "seq": seq, "kind": "started", "text": "", "job": "web",
-            "owner": "ann"});
-        serde_json::from_value(event).unwrap()
-    }
-
-    #[test]
-    fn events_go_by_time_then_node_then_number() {
-        let mut events = vec![event("2", "b", 1), event("1", "b", 9), event("2", "a", 7), event("2", "a", 5)];
-        sort(&mut events);
-        let order: Vec<_> = events.iter().map(|e| (e.node.as_str(), e.seq)).collect();
-        assert_eq!(order, [("b", 9), ("a", 5), ("a", 7), ("b", 1)]);
+    fn event(node: &str, seq: u64, kind: &str) -> EventRecord {
+        EventRecord { node: node.into(), seq, kind: kind.into(), ..EventRecord::default() }
     }
 
     #[test]
     fn what_a_node_tells_again_is_no_news() {
         let mut passed_on = PassedOn::default();
-        let mut news = |node, seq| passed_on.is_news(NodeId(node), &event("1", "a", seq));
-        assert!(news(1, 0) && news(1, 5) && news(2, 0));
+        let mut news = |node, seq| passed_on.is_news(&event(node, seq, "started"));
+        assert!(news("a", 0) && news("a", 5) && news("b", 0));
         // The stream broke. After the reconnection, the node sends its past events again.
-        assert!(!news(1, 0) && !news(1, 5) && news(1, 6));
+        assert!(!news("a", 0) && !news("a", 5) && news("a", 6));
     }
 
     #[test]
-    fn a_filter_takes_a_job_of_its_owner_since_a_time() {
-        let job = |owner: &str, name: &str| JobName { owner: Some(owner.into()), name: name.into() };
-        let filter = |job, since_ms| EventFilter { job, node: None, since_ms, reader: Reader::default() };
-        let event = event("1970-01-01T00:00:05.000Z", "a", 1);
-        assert!(filter(None, None).takes(&event));
-        assert!(filter(Some(job("ann", "web")), Some(5_000)).takes(&event));
-        assert!(!filter(Some(job("bob", "web")), None).takes(&event));
-        assert!(!filter(Some(job("ann", "db")), None).takes(&event));
-        assert!(!filter(None, Some(6_000)).takes(&event));
-        // Who may not read the job does not see its events.
-        let reader = Reader { owners: Some(["bob".to_string()].into()) };
-        assert!(!EventFilter { reader, ..filter(None, None) }.takes(&event));
+    fn only_a_change_of_node_without_a_cause_is_explained() {
+        let story = "a accepted,b moved,b accepted,b accepted,c accepted,c removed,a accepted";
+        let events: Vec<_> = story.split(',').map(|step| event(&step[..1], 0, &step[2..])).collect();
+        assert_eq!(unexplained_moves(&events), [(3, 4)]);
     }
 }

@@ -16,7 +16,7 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, admit, advise, attach, change, doctor, end_of_way, events, finish, follow,
-    gather, gone, invalid, log, orphans,
+    gather, gone, invalid, log, orphans, past,
     read::{self, Read},
     volume, watch,
 };
@@ -112,9 +112,8 @@ async fn as_node(
     out: &mut Out,
 ) -> Result<(), Stopped> {
     match forwarded.request.call {
-        Call::Events { job, node, since_ms, follow } => {
-            let filter = events::EventFilter::of(services, &stamp, (job, node, since_ms));
-            events::here(services, filter, follow, out).await
+        Call::Events(call) => {
+            events::here(services, events::EventFilter::of(services, &stamp, call)?, out).await
         }
         Call::Logs { job, index, follow, previous, tail, from, since_ms } => {
             let job = change::key(&stamp, &job);
@@ -150,6 +149,9 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
                 Err(refusal) => PeerResponse::Refused(refusal),
             })
         }
+        PeerRequest::ReadHistory { query, others, copy } => Some(PeerResponse::HistoryRead(Box::new(
+            past::answer_query(services, query, others, *copy).await,
+        ))),
         PeerRequest::Ping => Some(PeerResponse::Pong { wall_ms: clock::now().wall_ms }),
         PeerRequest::EndOrphans => Some(match orphans::here(services).await {
             Ok(ended) => PeerResponse::Orphans(ended),

@@ -18,6 +18,7 @@ use wire::{
 };
 
 use super::{Out, Services, Stopped, change, forward};
+use crate::recording;
 
 /// Interval at which the remaining tasks are counted.
 const COUNT_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,6 +58,7 @@ pub(super) async fn leave(
         insist(services, request, "vote-kept", drain(false)).await?;
         return Err(refusal.into());
     }
+    recording::copy_now(services.journal.history(), &services.cell).await;
     services.identity.set_leaving(true);
     let removed = insist(
         services,

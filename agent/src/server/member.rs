@@ -7,14 +7,19 @@ use agent_core::{
     doctor::voter_loss,
 };
 use placement::{
-    ids::{NodeId, RequestId},
+    ids::{JobKey, NodeId, RequestId},
     job::name::is_node_label,
     ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
+    task::State,
 };
 use serde_json::{Value, json};
-use wire::documents::node::{Drained, Labelled, Removed};
+use wire::{
+    EventRecord,
+    documents::node::{Drained, Labelled, Removed},
+};
 
 use super::{Services, change::propose, forward::ForwardError, invalid, leave::hand_over};
+use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
 pub(super) async fn label(
@@ -42,7 +47,10 @@ pub(super) async fn label(
     let member = ledger.roster.get(&id);
     let name = member.map_or(node, |member| &member.name).to_owned();
     if changed {
-        services.journal.node("labelled", format!("{by} labelled {name}: {}", shown.join(" ")));
+        services.journal.by(
+            &stamp.principal,
+            of_node("labelled", &name, format!("{by} labelled {name}: {}", shown.join(" "))),
+        );
     }
     let labels = member.map(|member| member.labels.clone());
     Ok(json!(Labelled { id, name, labels, changed }))
@@ -61,6 +69,8 @@ pub(super) async fn drain(
         Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
         _ => Command::Drain { node: id, on, leaves },
     };
+    // Read first: some tasks have moved when the answer comes.
+    let tasks = if on { tasks_on(services, id).await } else { Vec::new() };
     let (_, changed) = propose(services, stamp, command).await?;
     let name = services.cell.name(id);
     if changed {
@@ -69,7 +79,11 @@ pub(super) async fn drain(
             true => ("drain", format!("{by} drains {name}: its tasks move to other nodes")),
             false => ("undrain", format!("{by} lets {name} take tasks again")),
         };
-        services.journal.node(kind, text);
+        services.journal.by(&stamp.principal, of_node(kind, &name, text));
+        for (job, index) in tasks {
+            let event = of_job("node_drained", &job, format!("{by} drains its node {name}"));
+            services.journal.by(&stamp.principal, EventRecord { index: Some(index), ..event });
+        }
     }
     let (voters, here) = (services.cell.ledger.voters(), services.cell.peers.alive());
     let next_loss = voter_loss::consequence_without(id, &voters, &here).filter(|_| on && !leaves);
@@ -78,6 +92,16 @@ pub(super) async fn drain(
     let drain = services.placer.read(move |core| core.drain_status(id)).await.flatten();
     let drain = drain.as_ref().map(crate::api::drain);
     Ok(json!(Drained { id, name, draining: on, changed, next_loss, drain }))
+}
+
+/// The tasks that start or run on a node, as the placer knows them.
+async fn tasks_on(services: &Services, node: NodeId) -> Vec<(JobKey, u32)> {
+    let tasks = services.placer.read(move |core| {
+        let reports = core.view()?.1.nodes.get(&node)?.tasks.values();
+        let live = reports.filter(|report| matches!(report.state, State::Starting | State::Running));
+        Some(live.map(|report| (report.job.clone(), report.key.index)).collect())
+    });
+    tasks.await.flatten().unwrap_or_default()
 }
 
 /// `covey node rm NAME`. Only the placer decides this: when it reports a node as gone, that node's tasks are
@@ -117,7 +141,10 @@ pub(super) async fn remove(
     let proof = services.identity.authority().and_then(|authority| authority.prove_removal(id).ok());
     let (_, changed) = propose(services, stamp, Command::Remove { node: id, proof }).await?;
     if changed {
-        services.journal.node("node_removed", format!("{by} removed the node {name} ({id}) from the cell"));
+        services.journal.by(
+            &stamp.principal,
+            of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell")),
+        );
     }
     Ok(json!(Removed { id: Some(id), name, changed }))
 }

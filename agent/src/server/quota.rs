@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 
 use super::{Services, change::propose, forward::ForwardError, invalid};
+use crate::journal::of_cell;
 
 /// The capacity of all nodes that are not gone.
 pub(super) fn capacity(view: &View) -> Resources {
@@ -164,7 +165,7 @@ pub(super) async fn set(
         propose(services, stamp, Command::SetQuota { owner: owner.into(), band, quota }).await?;
     if changed {
         let text = format!("{} set the {band} quota of {owner} to {}", stamp.principal.0, json!(limits));
-        services.journal.node("quota_set", text);
+        services.journal.by(&stamp.principal, of_cell("quota_set", text));
     }
     Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
 }
@@ -175,7 +176,10 @@ pub(super) async fn remove(
     (owner, band): (&str, Band),
 ) -> Result<Value, ForwardError> {
     let (_, changed) = propose(services, stamp, Command::RemoveQuota { owner: owner.into(), band }).await?;
-    services.journal.node("quota_set", format!("{} removed the {band} quota of {owner}", stamp.principal.0));
+    services.journal.by(
+        &stamp.principal,
+        of_cell("quota_set", format!("{} removed the {band} quota of {owner}", stamp.principal.0)),
+    );
     Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
 }
 
@@ -195,7 +199,10 @@ pub(super) async fn remove_user(
     let what = login.as_ref().map_or("the user".to_string(), |login| format!("the login {login} of"));
     let command = Command::RemoveUser { principal: whom.clone(), login };
     let (_, changed) = propose(services, stamp, command).await?;
-    services.journal.node("user_removed", format!("{} removed {what} {}", stamp.principal.0, whom.0));
+    services.journal.by(
+        &stamp.principal,
+        of_cell("user_removed", format!("{} removed {what} {}", stamp.principal.0, whom.0)),
+    );
     Ok(json!(Removed { name: whom.0.clone(), changed, nodes: Vec::new() }))
 }
 
@@ -215,7 +222,10 @@ pub(super) async fn remove_token(
     };
     let (_, changed) = propose(services, stamp, Command::RemoveToken { hash: hash.clone() }).await?;
     let name = short(&hash);
-    services.journal.node("token_removed", format!("{} removed the token {name}", stamp.principal.0));
+    services.journal.by(
+        &stamp.principal,
+        of_cell("token_removed", format!("{} removed the token {name}", stamp.principal.0)),
+    );
     // The ledger from before knows nodes that joined before members had their tokens.
     let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), services.cell.state().nodes_of_token(&hash)]
         .into_iter()

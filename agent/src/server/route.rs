@@ -11,7 +11,7 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
-    gather, image, invalid, leave, locate::exists, log, orphans, reach, read::Read, registries, usage,
+    gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, registries, usage,
     volume, watch,
 };
 use crate::removed;
@@ -37,10 +37,11 @@ pub(super) async fn route(
         }
         Call::Watch { job } => watch::watch(services, &forwarded, &change::key(&stamp, &job), out).await,
         // This node answers all other requests. It queries other nodes if it does not have all the data.
-        Call::Events { job, node, since_ms, follow } => {
-            let filter = events::EventFilter::of(services, &stamp, (job, node, since_ms));
-            events::all(services, &forwarded, filter, follow, out).await
+        Call::Events(call) => {
+            events::all(services, &forwarded, events::EventFilter::of(services, &stamp, call)?, out).await
         }
+        Call::Series(call) => out.item(past::series(services, &stamp, call).await?).await,
+        Call::UsageSince(call) => out.item(past::usage_since(services, call).await?).await,
         Call::Audit { filter, follow } => audit::show(services, filter, follow, out).await,
         Call::Endpoints { job, follow } => {
             let job = job.map(|job| change::key(&stamp, &job));

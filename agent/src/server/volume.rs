@@ -19,6 +19,7 @@ use wire::{
 };
 
 use super::{Services, invalid, member::find};
+use crate::journal::of_job;
 use crate::{api, volumes::VolumeList};
 
 /// Timeouts for a node to find the volumes, and to delete them. A volume can contain much data.
@@ -61,7 +62,7 @@ pub(super) async fn remove(
     for (node, VolumeList { names, bytes }) in done.found {
         let node = services.cell.name(node);
         let text = format!("{} removed {} from {node}", stamp.principal.0, names.join(", "));
-        services.journal.job("volume_removed", &of.job.owner, &of.job.name, text);
+        services.journal.by(&stamp.principal, of_job("volume_removed", &of.job, text));
         items.push(NodeVolumesRemoved { node, names, freed_bytes: bytes });
     }
     let freed_bytes: u64 = items.iter().map(|item| item.freed_bytes).sum();

@@ -2,49 +2,18 @@
 
 use std::path::Path;
 
-use host::{
-    compact::{compact, is_large},
-    private_files,
-};
+use history::bounded;
+use host::private_files;
 use placement::ids::Activation;
 use redb::{Database, ReadableTable};
 
-use super::bounded;
-use super::{EVENTS, HISTORY, MAX_LOADED_EVENTS, META, OWNERS, QUARANTINE, StoredState, TASKS, writer::json};
+use super::{EVENTS, HISTORY, META, OWNERS, QUARANTINE, StoredState, TASKS};
 
-/// Stored events above this size are from earlier versions, which did not limit their texts.
-const MAX_EVENT_BYTES: usize = 16 << 10;
 /// redb's default cache may grow to a gigabyte.
 const CACHE_BYTES: usize = 2 << 20;
 
 pub(super) fn open(path: &Path) -> Result<Database, redb::DatabaseError> {
     private_files::open_database(Database::builder().set_cache_size(CACHE_BYTES), path)
-}
-
-/// Truncates the long events of earlier versions, if they have made the file large.
-pub(super) fn truncate_long_events(path: &Path, db: &mut Database) -> Result<(), redb::Error> {
-    if !is_large(path) {
-        return Ok(());
-    }
-    let write = db.begin_write()?;
-    {
-        let mut events = write.open_table(EVENTS)?;
-        let mut long = Vec::new();
-        for row in events.iter()? {
-            let (seq, bytes) = row?;
-            if bytes.value().len() > MAX_EVENT_BYTES {
-                long.push(seq.value());
-            }
-        }
-        for seq in long {
-            let event = events.remove(seq)?.and_then(|bytes| serde_json::from_slice(bytes.value()).ok());
-            if let Some(event) = event.map(bounded) {
-                events.insert(seq, json(&event)?.as_slice())?;
-            }
-        }
-    }
-    write.commit()?;
-    compact(path, db)
 }
 
 /// Reads the state and counts this start. `known`: the last `epoch` that the machine has recorded.
@@ -99,10 +68,10 @@ pub(super) fn load(db: &Database, known: u64) -> Result<StoredState, redb::Error
             let (job, bytes) = row?;
             state.history.push((job.value().to_string(), bytes.value().to_vec()));
         }
-        for row in write.open_table(EVENTS)?.iter()?.rev().take(MAX_LOADED_EVENTS) {
+        for row in write.open_table(EVENTS)?.iter()? {
             state.events.extend(serde_json::from_slice(row?.1.value()).ok().map(bounded));
         }
-        state.events.reverse();
+        write.delete_table(EVENTS)?;
         write.open_table(OWNERS)?;
     }
     write.commit()?;

@@ -1,13 +1,11 @@
 #![allow(clippy::unwrap_used)]
 use std::{fs, io::ErrorKind};
 
-use host::clock;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use redb::Database;
 use serde_json::json;
 
 use super::*;
-use crate::journal::Journal;
 
 type Answers = mpsc::Receiver<(Ticket, Result<(), String>)>;
 
@@ -39,26 +37,10 @@ async fn what_was_stored_is_there_at_the_next_start() {
     assert_eq!(store.owner_id_range("ann".into()).await, Ok(0));
     assert_eq!(store.owner_id_range("bob".into()).await, Ok(1));
     assert_eq!(store.owner_id_range("ann".into()).await, Ok(0));
-    let journal = Journal::new("n1", state.events, store.clone());
-    journal.node("agent_started", "started".into());
-    ["it is dark", "it is cold", "it is dark"].into_iter().for_each(|text| journal.warn(text.into()));
-    let warned: Vec<String> = journal.warnings().into_iter().map(|warned| warned.text).collect();
-    assert_eq!(warned, ["it is cold", "it is dark"]);
-    drop(journal);
 
     let (store, state, results) = reopen(&path, store, results);
     assert_eq!((state.epoch, state.promise), (2, promise));
-    assert_eq!(state.events.len(), 4);
     assert_eq!(store.owner_id_range("bob".into()).await, Ok(1));
-    let last = state.events[3].seq;
-    let journal = Journal::new("n1", state.events, store.clone());
-    // Warnings are not loaded: after a start each problem is checked again.
-    assert_eq!(journal.warnings(), []);
-    journal.node("agent_started", "again".into());
-    let (events, _) = journal.read();
-    // Sequence numbers never repeat, even if a crash lost some events.
-    assert!(events[4].seq > last && events[4].time <= clock::rfc3339(clock::now().wall_ms));
-    drop(journal);
     reopen(&path, store, results);
 }
 
@@ -84,7 +66,7 @@ fn long_events_are_cut_when_they_are_read_back_and_the_file_shrinks() {
     assert!(state.events.iter().all(|event| event.text.len() < 1_100));
     assert!(fs::metadata(&path).unwrap().len() < 8_000_000);
     let (_store, state, _told) = reopen(&path, store, results);
-    assert_eq!(state.events.len(), 20);
+    assert_eq!(state.events, [], "they are handed over once");
 }
 
 #[test]

@@ -1,37 +1,22 @@
 //! The thread that writes the store.
 
-use std::{
-    collections::BTreeMap,
-    io::ErrorKind,
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-        mpsc::{self, RecvTimeoutError},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, io::ErrorKind, path::PathBuf, sync::mpsc};
 
 use agent_core::event::{StoreChange, Ticket};
 use estimate::SavedState;
-use redb::{Database, Durability, ReadableTableMetadata, WriteTransaction};
+use redb::{Database, Durability, WriteTransaction};
 use tokio::sync::oneshot;
-use wire::EventRecord;
 
 use super::{
-    EVENTS, HISTORY, MAX_STORED_EVENTS, META, OnStored, StoreError, TASKS,
+    HISTORY, META, OnStored, StoreError, TASKS,
     load::open,
     owners::{self, KnownOwners, MAX_OWNERS},
 };
-
-/// After this time without another change, events are forced to disk.
-const EVENT_FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 
 type Reply<T> = oneshot::Sender<Result<T, String>>;
 
 pub(super) enum Job {
     Changes(Ticket, Vec<StoreChange>),
-    Event(Box<EventRecord>),
     History(BTreeMap<String, Vec<u8>>, Vec<u8>, Reply<()>),
     Learned(Box<SavedState>, Reply<()>),
     Owner(String, Reply<u32>),
@@ -44,49 +29,20 @@ pub(super) struct Writer {
     path: PathBuf,
     durable: bool,
     stored: OnStored,
-    /// Whether the last write was not durable. It contained only events.
-    is_unflushed: bool,
     pub(super) owners: KnownOwners,
-    pending_events: Arc<AtomicUsize>,
 }
 
 impl Writer {
-    pub(super) fn new(
-        db: Database,
-        path: PathBuf,
-        durable: bool,
-        stored: OnStored,
-        pending_events: Arc<AtomicUsize>,
-    ) -> Writer {
-        Writer {
-            db: Some(db),
-            path,
-            durable,
-            stored,
-            is_unflushed: false,
-            owners: KnownOwners::default(),
-            pending_events,
-        }
+    pub(super) fn new(db: Database, path: PathBuf, durable: bool, stored: OnStored) -> Writer {
+        Writer { db: Some(db), path, durable, stored, owners: KnownOwners::default() }
     }
 
     /// Runs until all handles are dropped and everything is written.
     pub(super) fn run(&mut self, inbox: &mpsc::Receiver<Job>) {
-        loop {
-            let first = match inbox.recv_timeout(EVENT_FLUSH_INTERVAL) {
-                Ok(first) => Some(first),
-                Err(_) if self.is_unflushed => None,
-                Err(RecvTimeoutError::Timeout) => match inbox.recv() {
-                    Ok(first) => Some(first),
-                    Err(_) => return,
-                },
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
+        while let Ok(first) = inbox.recv() {
             // Everything that arrived during the last transaction goes into this one.
-            let jobs: Vec<Job> = first.into_iter().chain(inbox.try_iter()).collect();
-            // Events alone are not forced to disk. The next durable transaction includes them, at the latest an empty one.
-            let events_only = !jobs.is_empty() && jobs.iter().all(|job| matches!(job, Job::Event(_)));
-            self.is_unflushed = events_only;
-            let result = self.write(&jobs, !events_only);
+            let jobs: Vec<Job> = [first].into_iter().chain(inbox.try_iter()).collect();
+            let result = self.write(&jobs);
             let result = result.map_err(|source| write_error(self.path.clone(), source).to_string());
             jobs.into_iter().for_each(|job| self.reply(job, &result));
         }
@@ -96,7 +52,6 @@ impl Writer {
         let done = || result.as_ref().map(|_| ()).map_err(Clone::clone);
         match job {
             Job::Changes(ticket, _) => (self.stored)(ticket, done()),
-            Job::Event(_) => drop(self.pending_events.fetch_sub(1, Relaxed)),
             Job::History(_, _, reply) | Job::Learned(_, reply) | Job::Flush(reply) => {
                 let _ = reply.send(done());
             }
@@ -112,13 +67,13 @@ impl Writer {
     }
 
     /// Writes all jobs in one transaction. Returns the id ranges of the requested owners.
-    fn write(&mut self, jobs: &[Job], flush: bool) -> Result<BTreeMap<String, u32>, redb::Error> {
+    fn write(&mut self, jobs: &[Job]) -> Result<BTreeMap<String, u32>, redb::Error> {
         let db = match self.db.take() {
             Some(db) => db,
             None => open(&self.path)?,
         };
         let mut write = db.begin_write()?;
-        if !(flush && self.durable) {
+        if !self.durable {
             write.set_durability(Durability::None)?;
         }
         let mut numbers = BTreeMap::new();
@@ -126,7 +81,6 @@ impl Writer {
             match job {
                 Job::Flush(_) => {}
                 Job::Changes(_, changes) => write_changes(&write, changes)?,
-                Job::Event(event) => write_event(&write, event)?,
                 Job::History(jobs, endings, _) => write_history(&write, jobs, endings)?,
                 Job::Learned(learned, _) => {
                     write.open_table(META)?.insert("learned", json(learned)?.as_slice())?;
@@ -166,15 +120,6 @@ fn write_changes(write: &WriteTransaction, changes: &[StoreChange]) -> Result<()
     Ok(())
 }
 
-fn write_event(write: &WriteTransaction, event: &EventRecord) -> Result<(), redb::Error> {
-    let mut events = write.open_table(EVENTS)?;
-    events.insert(event.seq, json(event)?.as_slice())?;
-    if events.len()? > MAX_STORED_EVENTS {
-        events.pop_first()?;
-    }
-    Ok(())
-}
-
 fn write_history(
     write: &WriteTransaction,
     jobs: &BTreeMap<String, Vec<u8>>,
@@ -196,6 +141,6 @@ fn write_error(path: PathBuf, source: redb::Error) -> StoreError {
     }
 }
 
-pub(super) fn json<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, redb::Error> {
+fn json<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, redb::Error> {
     serde_json::to_vec(value).map_err(|e| redb::Error::Io(e.into()))
 }

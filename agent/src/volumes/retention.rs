@@ -22,7 +22,10 @@ use super::{
     remove::{DELETED_SUFFIX, delete_removed},
     subdirectories, write_json,
 };
-use crate::{cell::Cell, journal::Journal};
+use crate::{
+    cell::Cell,
+    journal::{Journal, of_job},
+};
 
 /// How long volumes are kept after their job has ended: the user may run it again.
 const MAX_UNUSED_AGE_MS: u64 = 24 * 3_600_000;
@@ -66,7 +69,7 @@ pub(crate) async fn remove_expired(volumes: Volumes, bundles: PathBuf, cell: Cel
             match result {
                 Ok(()) => {
                     let text = format!("the volumes of {job} were removed: it ended more than 24 hours ago");
-                    journal.job("volume_removed", &job.owner, &job.name, text);
+                    journal.add(of_job("volume_removed", &job, text));
                     volumes.request_report();
                 }
                 Err(error) => tracing::warn!("cannot remove the volumes of {job}: {error}"),

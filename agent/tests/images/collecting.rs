@@ -50,7 +50,7 @@ async fn prune_removes_unused_images_on_all_nodes() {
 
 /// Waits for the node's event about removed images.
 async fn collected(node: &Node) -> String {
-    let (seen, mut live) = node.journal.read();
+    let (seen, mut live) = node.journal.read(Default::default(), None).await;
     if let Some(event) = seen.iter().find(|event| event.kind == "images_collected") {
         return event.text.clone();
     }

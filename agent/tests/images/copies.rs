@@ -47,7 +47,7 @@ async fn a_load_is_kept_on_three_nodes_in_different_racks() {
     for node in [&nodes[3], &nodes[4]] {
         assert!(node.whole(&image), "{}", node.name);
         assert_eq!(node.set_ms("web:1"), nodes[0].set_ms("web:1"), "the time is that of the load");
-        let (events, _) = node.journal.read();
+        let (events, _) = node.journal.read(Default::default(), None).await;
         assert!(events.iter().any(|event| event.kind == "image_copied"), "{}", node.name);
     }
     // All nodes return the same list, with the nodes that have the image.

@@ -17,7 +17,6 @@ use agent::{
     journal::Journal,
     node_handle::{NodeHandle, NodeMsg},
     peers::Peers,
-    store::Store,
 };
 use agent_core::node::{NodeConfig, NodeCore};
 use gossip::{
@@ -139,8 +138,9 @@ impl Node {
         }
         let entry = |command| Entry::new(None, 0, command);
         ledger.initialize(entries.into_iter().map(entry).collect()).await.unwrap();
-        let (store, _) = Store::open(&dir.path().join("agent.redb"), false, 0, Box::new(|_, _| {})).unwrap();
-        let journal = Journal::new(name, Vec::new(), store);
+        let (history, _) =
+            history::History::open(&dir.path().join("history"), id, name, Box::new(|| 0)).unwrap();
+        let journal = Journal::new(name, 0, history);
         let content = oci::content::Store::open(&dir.path().join("content")).unwrap();
         let cell = Cell::new(Peers::new(id, driver.transport.clone(), driver.members.clone()), ledger);
         let node = read_only_node(id, name);

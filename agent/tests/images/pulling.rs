@@ -47,7 +47,14 @@ async fn a_pulled_image_has_a_name_and_an_event() {
     let FetchPhase::Done(fetched) = end else { panic!("{end:?}") };
     assert_eq!(fetched.sources, ["h1"]);
     assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image);
-    let told: Vec<String> = nodes[0].journal.read().0.iter().map(|event| event.text.clone()).collect();
+    let told: Vec<String> = nodes[0]
+        .journal
+        .read(Default::default(), None)
+        .await
+        .0
+        .iter()
+        .map(|event| event.text.clone())
+        .collect();
     assert!(
         told.iter().any(|text| text.starts_with(&format!("pulled {name} ({image}): 3.0 MiB"))),
         "{told:?}"
@@ -236,7 +243,11 @@ async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     assert_eq!((done.nodes, done.changed), (vec!["h1".to_string(), "h2".to_string()], true));
     assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image);
     pull(&nodes[1], &name).await.unwrap();
-    for event in nodes.iter().flat_map(|node| node.journal.read().0) {
+    let mut events = Vec::new();
+    for node in &nodes {
+        events.extend(node.journal.read(Default::default(), None).await.0);
+    }
+    for event in events {
         assert!(!event.text.contains("secret"), "{}", event.text);
     }
     let done = nodes[1].images.logout(&fake.host).await.map_err(|e| e.to_string()).unwrap();

@@ -38,7 +38,10 @@ impl Cursor {
                 *from = id.map(|id| log_position(id).ok_or_else(wrong)).transpose()?;
                 return Ok(Cursor::Log(from.clone().unwrap_or_default()));
             }
-            Call::Events { since_ms, .. } => since_ms,
+            Call::Events(call) => {
+                call.last.take_if(|_| id.is_some());
+                &mut call.since_ms
+            }
             Call::Audit { filter, .. } => {
                 filter.limit = id.map_or(filter.limit, |_| MAX_ENTRIES);
                 &mut filter.since_ms

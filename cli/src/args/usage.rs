@@ -5,7 +5,10 @@ use std::str::FromStr;
 use clap::Args;
 use wire::{JobName, usage::UsageBy};
 
-use crate::{output::Sort, times::DurationArg};
+use crate::{
+    output::Sort,
+    times::{DurationArg, TimeArg},
+};
 
 /// Show limits, reservations and usage by band, owner, job, node or task
 ///
@@ -17,11 +20,16 @@ use crate::{output::Sort, times::DurationArg};
 /// many of the terminated tasks got SIGTERM and their full grace period (notice). Tasks that were killed without SIGTERM, at a
 /// limit of their own or for lack of time, are not counted there.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey usage\n  covey usage --by job\n  covey usage --by node --json")]
+#[command(
+    after_help = "Examples:\n  covey usage\n  covey usage --by job\n  covey usage --by owner --since 6d\n  covey usage --by node --json"
+)]
 pub(crate) struct Usage {
     /// Group by band, owner, job, node or task
     #[arg(long, value_name = "WHAT", default_value = "band")]
     pub(crate) by: By,
+    /// Show what was used since an age (6d) or a time, also by deleted jobs; the history has a week
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Option<TimeArg>,
     #[command(flatten)]
     pub(crate) wide: super::Wide,
 }

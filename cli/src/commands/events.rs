@@ -2,34 +2,35 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow, time::UNIX_EPOCH};
 
-use wire::{Call, EventRecord, JobName, Reply, documents::List};
+use wire::{Call, EventRecord, EventsCall, Reply};
 
 use crate::{
     args, document,
     failure::Failure,
-    output::{Output, event_line},
+    output::{self, Output, event_line},
     session::{ReplyReader, Session},
 };
 
 pub(super) async fn events(args: args::Events, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let since_ms = args.since.map(|since| since.0);
-    let node = args.node.into_iter().find(|node| !node.contains(':'));
-    let job = args.job.or(args.of);
-    if args.follow {
-        return session.follow(&mut Follower { job, node, since_ms, seen: BTreeMap::new(), out }).await;
+    let call = EventsCall {
+        index: args.of.as_ref().and_then(|target| target.index),
+        job: args.job.or(args.of.map(|target| target.job)),
+        node: args.node.into_iter().find(|node| !node.contains(':')),
+        about: None,
+        kind: args.kind,
+        since_ms: args.since.map(|since| since.0),
+        until_ms: args.until.map(|until| until.0),
+        last: args.last,
+        follow: args.follow,
+    };
+    if call.follow {
+        return session.follow(&mut Follower { call, seen: BTreeMap::new(), out }).await;
     }
-    let call = Call::Events { job, node, since_ms, follow: false };
-    let list = session.ask(call).await?;
-    out.print(&list, |list: &List<EventRecord>| {
-        let lines: Vec<_> = list.items.iter().map(event_line).collect();
-        if lines.is_empty() { "no events".to_owned() } else { lines.join("\n") }
-    })
+    out.print(&session.ask(Call::Events(call)).await?, output::events)
 }
 
 struct Follower<'o> {
-    job: Option<JobName>,
-    node: Option<String>,
-    since_ms: Option<u64>,
+    call: EventsCall,
     /// The last sequence number of each node, to skip events that are sent again after a reconnect.
     seen: BTreeMap<String, u64>,
     out: &'o mut Output,
@@ -37,8 +38,7 @@ struct Follower<'o> {
 
 impl ReplyReader for Follower<'_> {
     fn call(&self) -> Call {
-        let (job, node) = (self.job.clone(), self.node.clone());
-        Call::Events { job, node, since_ms: self.since_ms, follow: true }
+        Call::Events(self.call.clone())
     }
 
     fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
@@ -59,7 +59,8 @@ impl Follower<'_> {
     fn is_new(&mut self, event: &EventRecord) -> bool {
         if let Ok(time) = humantime::parse_rfc3339_weak(&event.time) {
             let ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            self.since_ms = self.since_ms.max(u64::try_from(ms).ok());
+            self.call.since_ms = self.call.since_ms.max(u64::try_from(ms).ok());
+            self.call.last = None;
         }
         match self.seen.insert(event.node.clone(), event.seq) {
             Some(last) if last >= event.seq => {

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use placement::job::document::hide_env;
 use wire::{
-    Call, JobName, ReadCall,
+    Call, EventsCall, JobName, ReadCall,
     documents::{List, why::Why},
 };
 
@@ -45,8 +45,16 @@ pub(super) async fn tasks(args: args::Tasks, session: &Session, out: &mut Output
 }
 
 pub(super) async fn task(task: TaskName, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let document = session.ask(Call::Read(ReadCall::Task { job: task.job, index: task.index })).await?;
-    out.print(&document, |task| output::task(task, SystemTime::now()))
+    let (job, index) = (task.job.clone(), task.index);
+    let document = session.ask(Call::Read(ReadCall::Task { job: job.clone(), index })).await?;
+    out.print(&document, |task| output::task(task, SystemTime::now()))?;
+    if out.is_json() {
+        return Ok(());
+    }
+    let call = EventsCall { job: Some(job), index: Some(index), last: Some(200), ..EventsCall::default() };
+    out.print(&session.ask(Call::Events(call)).await?, |events| {
+        output::task_history(events, &task.to_string())
+    })
 }
 
 pub(super) async fn nodes(wide: bool, session: &Session, out: &mut Output) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! `covey usage`.
 
-use wire::Call;
+use wire::{Call, series::UsageSinceCall};
 
 use crate::{
     args::usage::Usage,
@@ -10,6 +10,10 @@ use crate::{
 };
 
 pub(super) async fn usage(args: &Usage, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    if let Some(since) = &args.since {
+        let call = Call::UsageSince(UsageSinceCall { by: args.by.0, since_ms: since.0 });
+        return out.print(&session.ask(call).await?, output::past_usage);
+    }
     out.print(&session.ask(Call::Usage { by: args.by.0 }).await?, |usage| {
         output::usage(usage, args.wide.is_wide())
     })

@@ -1,19 +1,56 @@
 //! Events (`covey events`).
 
-use wire::EventRecord;
+use wire::{EventRecord, MAX_LISTED_EVENTS, documents::List};
 
-use super::{full_name, text};
+use super::{full_name, notes, text};
+
+/// The most events that `covey task` prints.
+const HISTORY_LINES: usize = 20;
+
+/// A list of events, with notes about those that it lacks.
+pub(crate) fn events(list: &List<EventRecord>) -> String {
+    let lines: String = list.items.iter().map(|event| event_line(event) + "\n").collect();
+    let note = match list.items.len() {
+        0 => "no events\n",
+        count if count >= MAX_LISTED_EVENTS as usize => {
+            "note: these are the latest events; --until TIME shows earlier ones\n"
+        }
+        _ => "",
+    };
+    lines + note + &notes(&list.coverage)
+}
+
+/// The latest events of a task, without the steps of its starts.
+pub(crate) fn task_history(list: &List<EventRecord>, task: &str) -> String {
+    let events: Vec<_> = list.items.iter().filter(|event| !event.detail.contains_key("ms")).collect();
+    let (earlier, latest) = events.split_at(events.len().saturating_sub(HISTORY_LINES));
+    let head = match (earlier, latest) {
+        (_, []) => "\nhistory: no events that you may read\n".to_owned(),
+        ([], _) => "\nhistory\n".to_owned(),
+        _ => format!("\nhistory (`covey events {task}` shows all of it)\n"),
+    };
+    let width = latest.iter().map(|event| event.node.len()).max().unwrap_or(0);
+    let line = |event: &&EventRecord| {
+        // The placer records what users do, wherever the task is.
+        let node = text(if event.generation.is_some() { event.node.as_str() } else { "" });
+        format!("  {}  {node:<width$}  {:<12}  {}\n", time(event), text(&event.kind), text(&event.text))
+    };
+    head + &latest.iter().map(line).collect::<String>() + &notes(&list.coverage)
+}
+
+/// Without fractions of a second: the lines are in order anyway.
+fn time(event: &EventRecord) -> String {
+    let time = text(&event.time);
+    format!("{}Z", time.split_once('.').map_or(time.as_str(), |(seconds, _)| seconds).trim_end_matches('Z'))
+}
 
 /// One event on one line. The columns have fixed widths, because with `-f` later lines are not known yet.
 pub(crate) fn event_line(event: &EventRecord) -> String {
-    let time = text(&event.time);
-    // Without fractions of a second: the lines are in order anyway.
-    let time =
-        time.split_once('.').map_or(time.as_str(), |(seconds, _)| seconds).trim_end_matches('Z').to_owned();
+    let time = time(event);
     let owner = event.owner.as_deref().unwrap_or_default();
     let task = event.job.as_ref().map_or_else(|| "-".to_owned(), |job| full_name(owner, job, event.index));
     format!(
-        "{time}Z  {:<10}  {:<12}  {:<12}  {}",
+        "{time}  {:<10}  {:<12}  {:<12}  {}",
         text(&event.node),
         task,
         text(&event.kind),

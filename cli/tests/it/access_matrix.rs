@@ -64,6 +64,8 @@ const CALLS: &str = r#"
 {"attach": {"copy_out": {JOB, "index": 0, "path": "/a"}}}
 {"attach": {"copy_in": {JOB, "index": 0, "path": "/a"}}}
 {"usage": {"by": "band"}}
+{"usage_since": {"by": "band", "since_ms": 0}}
+{"series": {JOB}}
 "top"
 "doctor"
 {"new_http_key": {"for_page": true, "read_only": false, "ttl_ms": 1}}

@@ -30,7 +30,13 @@ fn without_a_login_requests_go_to_the_local_agent() {
 fn node_addresses_have_a_default_port() {
     let fake = FakeAgent::new(|_, _| vec![item(json!({"items": []})), end()]);
     assert_eq!(fake.covey(&["events", "--node", "n1"]).code, Some(0));
-    let of_n1 = Call::Events { job: None, node: Some("n1".into()), since_ms: None, follow: false };
+    let of_n1 = Call::Events(wire::EventsCall {
+        job: None,
+        node: Some("n1".into()),
+        since_ms: None,
+        follow: false,
+        ..Default::default()
+    });
     assert_eq!(fake.calls(), [of_n1]);
     for args in [
         &["events", "--node", "n1:7411"][..],

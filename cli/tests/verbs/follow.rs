@@ -117,8 +117,13 @@ fn events_are_printed_as_lines_or_as_one_document() {
     let line = "2026-05-04T12:00:01Z  n1          web/0         started       started, number 1";
     assert_eq!(done.out.lines().next(), Some(line));
     assert_eq!(fake.covey(&["events", "--json"]).json(), list);
-    let Call::Events { job: Some(job), node: Some(node), since_ms: Some(1000), follow: false } =
-        &fake.calls()[0]
+    let Call::Events(wire::EventsCall {
+        job: Some(job),
+        node: Some(node),
+        since_ms: Some(1000),
+        follow: false,
+        ..
+    }) = &fake.calls()[0]
     else {
         panic!("{:?}", fake.calls())
     };
@@ -138,6 +143,8 @@ fn events_continue_after_a_reconnect_without_duplicates() {
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["seq"].as_u64().unwrap())
         .collect();
     assert_eq!(seqs, [1, 2, 3]);
-    let Call::Events { since_ms: Some(since), .. } = fake.calls()[1] else { panic!("{:?}", fake.calls()) };
+    let Call::Events(wire::EventsCall { since_ms: Some(since), .. }) = fake.calls()[1] else {
+        panic!("{:?}", fake.calls())
+    };
     assert_eq!(since, 1_777_896_002_250);
 }

@@ -25,7 +25,13 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Read(ReadCall::Tasks { job: None }),
         Call::Read(ReadCall::Task { job: name(), index: 1 }),
         Call::Read(ReadCall::Why { job: name(), index: Some(1) }),
-        Call::Events { job: None, node: Some("n1".into()), since_ms: Some(5), follow: true },
+        Call::Events(wire::EventsCall {
+            job: None,
+            node: Some("n1".into()),
+            since_ms: Some(5),
+            follow: true,
+            ..Default::default()
+        }),
         Call::Change(ChangeCall::Run {
             document: json!({"name": "web", "task": {"image": "hello:1"}, "later": true}),
             owner: None,

@@ -9,6 +9,7 @@ mod corpus;
 mod driver;
 #[path = "../golden/mod.rs"]
 mod golden;
+mod history_wire;
 mod image_wire;
 mod join;
 mod join_wire;

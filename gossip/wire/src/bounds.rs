@@ -12,8 +12,10 @@ use placement::{
 use serde_json::Value;
 
 use super::{
-    AttachCall, Call, ChangeCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob, Secret,
-    WhatIfCall, audit::AuditFilter,
+    AttachCall, Call, ChangeCall, EventsCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob,
+    Secret, WhatIfCall,
+    audit::AuditFilter,
+    series::{SeriesCall, UsageSinceCall},
 };
 
 /// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
@@ -89,6 +91,7 @@ impl Call {
             Call::Read(ReadCall::Nodes)
             | Call::Read(ReadCall::Jobs)
             | Call::Usage { by: _ }
+            | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
             | Call::Top
             | Call::Read(ReadCall::Fit)
             | Call::ImageLs
@@ -118,7 +121,8 @@ impl Call {
             Call::Audit { filter: AuditFilter { user, since_ms: _, until_ms: _, limit: _ }, follow: _ } => {
                 each(user, |user| text("user", user, MAX_NAME))
             }
-            Call::Events { job, node, since_ms: _, follow: _ } => {
+            Call::Events(call) => call.check(),
+            Call::Series(SeriesCall { job, node, span: _, band: _, index: _ }) => {
                 each(job, JobName::check)?;
                 each(node, |node| text("node", node, MAX_NAME))
             }
@@ -230,6 +234,17 @@ impl Call {
             }
             Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
         }
+    }
+}
+
+impl EventsCall {
+    fn check(&self) -> Checked {
+        let EventsCall { job, node, about, kind, index: _, since_ms: _, until_ms: _, last: _, follow: _ } =
+            self;
+        each(job, JobName::check)?;
+        each(node, |node| text("node", node, MAX_NAME))?;
+        each(about, |node| text("about", node, MAX_NAME))?;
+        each(kind, |kind| text("kind", kind, MAX_NAME))
     }
 }
 

@@ -48,14 +48,12 @@ pub enum Call {
         /// The minimum length of the usage history for a suggestion.
         enough_ms: u64,
     },
-    /// The last events, oldest first, filtered by `job` and `node`: a `List<EventRecord>`. With `follow` each event is an
-    /// `Item`, without end.
-    Events {
-        job: Option<JobName>,
-        node: Option<String>,
-        since_ms: Option<u64>,
-        follow: bool,
-    },
+    /// The latest events, oldest first: a `List<EventRecord>`. With `follow` each event is an `Item`, without end.
+    Events(crate::EventsCall),
+    /// Usage over the last hour, day or week: a `series::Series`.
+    Series(crate::series::SeriesCall),
+    /// What tasks have used since a time: a `series::PastUsage`.
+    UsageSince(crate::series::UsageSinceCall),
     /// The audit log, oldest first: a `List<audit::AuditEntry>`. With `follow` each entry is an `Item`, without end.
     Audit {
         filter: AuditFilter,

@@ -9,6 +9,8 @@ mod bounds;
 mod client;
 pub mod diagnosis;
 pub mod documents;
+mod event;
+pub mod history;
 pub mod http;
 pub mod image;
 mod job_schema;
@@ -16,17 +18,11 @@ pub mod join;
 mod keys;
 pub mod peer_request;
 pub mod profile;
+pub mod series;
 pub mod service;
 mod session;
 pub mod usage;
 mod whatif;
-
-use std::collections::BTreeMap;
-
-use placement::ids::Generation;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 pub use self::{
     attach::{AttachCall, TerminalSize},
@@ -35,6 +31,7 @@ pub use self::{
         Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request, RunJob,
         Secret,
     },
+    event::{EventRecord, EventsCall, MAX_LISTED_EVENTS},
     job_schema::job_schema,
     keys::{AuthorityKey, BadPublicKey, PublicKey, hex, unhex},
     session::{
@@ -46,23 +43,3 @@ pub use self::{
 
 /// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC.
 pub const PROTOCOL: &str = "covey/1";
-
-/// An item of `events`, as the node that observed it wrote it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct EventRecord {
-    pub time: String,
-    pub node: String,
-    pub seq: u64,
-    pub kind: String,
-    #[serde(default)]
-    pub job: Option<String>,
-    #[serde(default)]
-    pub owner: Option<String>,
-    #[serde(default)]
-    pub index: Option<u32>,
-    #[serde(default)]
-    pub generation: Option<Generation>,
-    pub text: String,
-    #[serde(default)]
-    pub detail: BTreeMap<String, Value>,
-}

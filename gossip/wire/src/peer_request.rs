@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use placement::{
-    ids::{Activation, JobKey, TaskKey},
+    ids::{Activation, JobKey, NodeId, TaskKey},
     job::Band,
     ledger::Refusal,
     node::{Allocations, NodeInfo},
@@ -18,6 +18,7 @@ use super::{
     Request,
     audit::{AuditEntry, AuditFilter, Positions},
     diagnosis::{NodeDiagnosis, Orphan},
+    history::{Answer, Batch, FileId, Position, Query},
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
     usage::EndedRuns,
@@ -111,6 +112,14 @@ pub enum PeerRequest {
         filter: AuditFilter,
         after: Positions,
     },
+    /// Add these rows to the copy of the sender's history. Answered by `HistoryStored`.
+    StoreHistory(Box<Batch>),
+    /// Answer from the node's own history and from that of `others`, or from one copy. Answered by `HistoryRead`.
+    ReadHistory {
+        query: Box<Query>,
+        others: Vec<NodeId>,
+        copy: Option<FileId>,
+    },
 }
 
 fn is_first_level(level: &u32) -> bool {
@@ -183,6 +192,9 @@ pub enum PeerResponse {
         entries: Vec<AuditEntry>,
         positions: Positions,
     },
+    /// How much of the file it has.
+    HistoryStored(Position),
+    HistoryRead(Box<Answer>),
     /// The request failed or was refused.
     Refused(Refusal),
 }

@@ -9,6 +9,7 @@ mod beside;
 mod cell;
 mod cycles;
 mod estimate;
+mod history;
 mod hog;
 mod http_load;
 mod idle;
@@ -97,6 +98,7 @@ const BENCHES: &[Bench] = &[
         cell::reclaimed::run,
     ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
+    ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", 10, updates::run),
     ("soak", "N minutes of updates, drains and batch jobs, with a fault in each", 10, soak::run),

@@ -82,7 +82,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 }
 
 /// Runs an example, and returns its figures by name. One that is missing is NaN, which meets no goal.
-fn figures(program: &str, args: &[&str]) -> Result<impl Fn(&str) -> f64 + use<>> {
+pub(crate) fn figures(program: &str, args: &[&str]) -> Result<impl Fn(&str) -> f64 + use<>> {
     let stdout = output(Command::new(example(program)?).args(args))?;
     let lines = stdout.lines().filter_map(|line| line.split_once(' '));
     let all: BTreeMap<String, f64> =

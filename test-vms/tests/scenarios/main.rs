@@ -9,6 +9,7 @@ mod antagonists;
 mod bad_token;
 mod cell_forms;
 mod free_task_evicted;
+mod history;
 mod image;
 mod job_lifecycle;
 mod memory_shrinks;

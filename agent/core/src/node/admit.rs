@@ -41,7 +41,7 @@ impl NodeCore {
                     kind: "refused",
                     task: Some(task),
                     text: offer_refusal(&refused),
-                    duration_ms: None,
+                    ..TaskEvent::default()
                 }));
                 return self.refuse(copy, refused);
             }
@@ -84,7 +84,14 @@ impl NodeCore {
             self.record_event(copy, "volume_lost", remark);
         }
         if let Some(moved) = moved {
-            self.record_event(copy, "moved", format!("moved {moved}"));
+            let detail = vec![
+                ("from", moved.split([' ', ',', ':']).nth(1).into()),
+                ("to", self.config.node.name.clone().into()),
+            ];
+            self.record(
+                copy,
+                TaskEvent { kind: "moved", text: format!("moved {moved}"), detail, ..TaskEvent::default() },
+            );
         }
     }
 

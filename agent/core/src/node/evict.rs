@@ -87,7 +87,7 @@ impl NodeCore {
                     "disk pressure is over: batch and free tasks are accepted again".to_string(),
                 ),
             };
-            self.out.push(Action::RecordEvent(TaskEvent { kind, task: None, text, duration_ms: None }));
+            self.out.push(Action::RecordEvent(TaskEvent { kind, task: None, text, ..TaskEvent::default() }));
         }
         // The allocations contain it.
         self.node_changed |= before != kept;

@@ -19,7 +19,10 @@ use super::{
     NodeCore,
     task::{Goal, Notice, Task, Writing},
 };
-use crate::record::{CopyId, Preemption};
+use crate::{
+    event::TaskEvent,
+    record::{CopyId, Preemption},
+};
 
 /// The longest grace period of a task for which one of higher priority waits.
 const MAX_VICTIM_GRACE_MS: u64 = 30_000;
@@ -284,7 +287,8 @@ impl NodeCore {
         let alternatives = alternatives.as_ref().map(|text| format!("; {text}")).unwrap_or_default();
         let text = format!("{reason}, which is short of {shortage}{alternatives}");
         let preempted_by = by.record.spec.job.clone();
-        self.record_event(copy, "preempted", text);
+        let by = Some(preempted_by.to_string());
+        self.record(copy, TaskEvent { kind: "preempted", text, by, ..TaskEvent::default() });
         self.begin_removal(copy, reason, Some(preempted_by));
         self.cap_grace(copy);
         // A successor on trial takes over.

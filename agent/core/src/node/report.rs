@@ -182,10 +182,14 @@ impl NodeCore {
         text: String,
         ms: Option<u64>,
     ) {
+        self.record(copy, TaskEvent { kind, text, duration_ms: ms, ..TaskEvent::default() });
+    }
+
+    pub(crate) fn record(&mut self, copy: CopyId, event: TaskEvent) {
         let Some(task) = self.tasks.get(&copy) else { return };
         let about =
             TaskRef { job: task.record.spec.job.clone(), index: copy.key.index, generation: copy.generation };
-        self.out.push(Action::RecordEvent(TaskEvent { kind, task: Some(about), text, duration_ms: ms }));
+        self.out.push(Action::RecordEvent(TaskEvent { task: Some(about), ..event }));
     }
 }
 

@@ -64,7 +64,7 @@ impl NodeCore {
                 kind: "unknown_container",
                 task: None,
                 text,
-                duration_ms: None,
+                ..TaskEvent::default()
             }));
         }
     }

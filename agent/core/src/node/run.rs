@@ -5,13 +5,14 @@ use placement::{
     ledger::truncate,
     task::{Cause, Exit, State},
 };
+use serde_json::json;
 
 use super::{
     NodeCore,
     task::{Goal, Stage},
 };
 use crate::{
-    event::{Action, ContainerExit, Fault, RunEvent, RunId},
+    event::{Action, ContainerExit, Fault, RunEvent, RunId, TaskEvent},
     history::RunExit,
     record::CopyId,
 };
@@ -190,7 +191,13 @@ impl NodeCore {
             _ => exit.to_string(),
         };
         self.history.record_exit(run, &job, RunExit { band, cause, notified }, &limit, now.wall_ms);
-        self.record_event(copy, "exited", how.clone());
+        let detail = vec![
+            ("cause", json!(cause)),
+            ("code", json!(exit.code)),
+            ("signal", json!(exit.signal)),
+            ("band", json!(band)),
+        ];
+        self.record(copy, TaskEvent { kind: "exited", text: how.clone(), detail, ..TaskEvent::default() });
         if ended.log_bytes_lost > 0 {
             let lost = ended.log_bytes_lost;
             let text = format!(

@@ -110,7 +110,7 @@ impl NodeCore {
             kind: "store_failed",
             task: None,
             text,
-            duration_ms: None,
+            ..TaskEvent::default()
         }));
     }
 
@@ -160,7 +160,7 @@ impl NodeCore {
             kind: "session",
             task: None,
             text,
-            duration_ms: None,
+            ..TaskEvent::default()
         }));
     }
 

@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use placement::{
     job::Band,
     obstacle::format_amount,
-    resources::{DISK, Resources},
+    resources::{CPU, DISK, MEMORY, Resources},
     task::{Cause, ResourcePressure},
 };
+use wire::history::{Figures, Measured, Subject};
 
-use super::{NodeCore, task::Goal};
+use super::{
+    NodeCore,
+    task::{Goal, Task},
+};
 use crate::{event::RunId, record::CopyId};
 
 /// Usage is reported when it has changed by more than one in so many parts of the limit,
@@ -48,6 +52,30 @@ impl NodeCore {
                 self.history.record_throttling(id, &task.record.spec.job, held_back, self.now.wall_ms);
             }
         }
+    }
+
+    /// The last measurement of each running task that has one, with its reservation and limit.
+    pub fn measured_tasks(&self) -> Vec<(Subject, Measured)> {
+        let row = |task: &Task| {
+            let spec = &task.record.spec;
+            let reservation = task.need.reservation(&spec.limit);
+            let [cpu, memory] = [CPU, MEMORY].map(|name| {
+                let usage = task.usage.get(name);
+                Figures {
+                    usage,
+                    peak: usage,
+                    reservation: reservation.get(name),
+                    limit: spec.limit.get(name),
+                }
+            });
+            let (owner, job) = (spec.job.owner.clone(), spec.job.name.clone());
+            (
+                Subject { owner, job, index: task.record.key.index, band: spec.band },
+                Measured { slots: 1, cpu, memory },
+            )
+        };
+        let is_measured = |task: &&Task| task.running_container().is_some() && !task.usage.0.is_empty();
+        self.tasks.values().filter(is_measured).map(row).collect()
     }
 
     /// Resource pressure of each band, as last measured.

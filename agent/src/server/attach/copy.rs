@@ -40,6 +40,7 @@ pub(super) async fn out(
     here.note(
         services,
         "cp",
+        by,
         format!("{by} copies {path} out of {}", if here.over { "what it has left" } else { "it" }),
     );
     let (exe, bundle, over) = (here.exe.clone(), here.bundle.clone(), here.over);
@@ -62,7 +63,7 @@ pub(super) async fn inside(
     out: &mut Out,
 ) -> Result<(), Stopped> {
     let to = absolute(&path)?;
-    here.note(services, "cp", format!("{by} copies files to {path} in it"));
+    here.note(services, "cp", by, format!("{by} copies files to {path} in it"));
     let to = if all { Destination::Directory(to) } else { Destination::Place(to) };
     let (exe, bundle) = (here.exe.clone(), here.bundle.clone());
     let running = in_own_thread(move || copy::copy_in(&exe, &bundle, to)).await;

@@ -43,7 +43,7 @@ pub(super) async fn exec(
 ) -> Result<(), Stopped> {
     let shown = shown(&wish.command);
     let whom = wish.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
-    here.note(services, "exec", format!("{by} executes{whom}: {shown}"));
+    here.note(services, "exec", by, format!("{by} executes{whom}: {shown}"));
     let exec = Exec {
         args: wish.command,
         env: wish.env.into_iter().map(|(name, value)| format!("{name}={value}")).collect(),

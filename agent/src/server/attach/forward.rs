@@ -65,7 +65,7 @@ pub(super) async fn forward(
             "covey task {job}/{index} shows its ports, covey logs {job}/{index} whether it is up"
         )),
     })?;
-    here.note(services, "port_forward", format!("{by} connects to port {number}"));
+    here.note(services, "port_forward", by, format!("{by} connects to port {number}"));
     out.item(json!(PortForwarded { node: here.node.clone(), port: number })).await?;
 
     let (say, said) = carry::saying();

@@ -74,10 +74,16 @@ impl Here {
     }
 
     /// Records an event with the principal and its action.
-    pub(super) fn note(&self, services: &Services, kind: &'static str, text: String) {
+    pub(super) fn note(&self, services: &Services, kind: &'static str, by: &str, text: String) {
         let About { job, index } = self.about.clone();
         let about = event::TaskRef { job, index, generation: self.run.generation };
-        services.journal.note(TaskEvent { kind, task: Some(about), text, duration_ms: None });
+        services.journal.note(TaskEvent {
+            kind,
+            task: Some(about),
+            text,
+            by: Some(by.to_owned()),
+            ..TaskEvent::default()
+        });
     }
 
     /// The refusal for the client if an action in the container failed.

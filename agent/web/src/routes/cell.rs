@@ -34,7 +34,9 @@ pub(super) fn reads() -> Vec<Route> {
             |_| Call::Usage { by }),
         route!(GET "/v1/events", "Lists events, oldest first", (
             job: Option<JobText>, node: Option<String>, since_ms: Option<u64>,
-        ) -> List<EventRecord>, |c| Call::Events { job: job.map(Into::into), node, since_ms, follow: c.follow })
+        ) -> List<EventRecord>, |c| Call::Events(wire::EventsCall {
+            job: job.map(Into::into), node, since_ms, follow: c.follow, ..Default::default()
+        }))
         .follows::<EventRecord>(),
     ]
 }

@@ -43,7 +43,7 @@ impl Backend for Script {
             Call::Logs { from, .. } => {
                 stream::iter((from.as_ref().map_or(0, |from| from.stdout)..).step_by(10_000).map(log)).boxed()
             }
-            Call::Events { follow: true, .. } => stream::pending().boxed(),
+            Call::Events(call) if call.follow => stream::pending().boxed(),
             Call::Read(ReadCall::Tasks { job: Some(job) }) if job.name == "large" => {
                 item(json!("x".repeat(33 << 20)))
             }

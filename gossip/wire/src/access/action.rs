@@ -27,7 +27,7 @@ impl Action {
             Call::Read(call) => by.read(call),
             Call::Change(call) => by.change(call),
             Call::Attach(call) => by.attach(call),
-            Call::Usage { .. } => by.asks(Verb::Usage),
+            Call::Usage { .. } | Call::Series(_) | Call::UsageSince(_) => by.asks(Verb::Usage),
             Call::Top => by.asks(Verb::Top),
             Call::Advise { .. } => by.asks(Verb::Advise),
             Call::Events { .. } => by.asks(Verb::Events),

@@ -1,0 +1,154 @@
+//! Merges the answers of files and of nodes, so that each row counts once.
+
+use std::collections::BTreeMap;
+
+use placement::ids::NodeId;
+use tokio::task::JoinSet;
+use wire::{
+    EventRecord,
+    history::{Answer, Figures, Measured, Query},
+    series::{Lines, PastUsageItem},
+};
+
+/// The most nodes that one node asks for one query.
+pub const FAN_OUT: usize = 16;
+/// The most groups of totals. An answer has one more if there are more.
+pub const MAX_TOTALS: usize = 10_000;
+/// Bytes of the events of an answer, which must fit into one frame.
+const MAX_EVENT_BYTES: usize = 6 << 20;
+
+/// How peaks are combined.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Peaks {
+    /// They may have been at the same time.
+    Sum,
+    /// They were at different times.
+    Highest,
+}
+
+/// Adds `more`, multiplied by `times` except for its peaks.
+pub(crate) fn add(sum: &mut Measured, more: &Measured, times: u64, peaks: Peaks) {
+    sum.slots |= more.slots;
+    for (sum, more) in [(&mut sum.cpu, &more.cpu), (&mut sum.memory, &more.memory)] {
+        sum.usage = sum.usage.saturating_add(more.usage.saturating_mul(times));
+        sum.reservation = sum.reservation.saturating_add(more.reservation.saturating_mul(times));
+        sum.limit = sum.limit.saturating_add(more.limit.saturating_mul(times));
+        sum.peak = match peaks {
+            Peaks::Sum => sum.peak.saturating_add(more.peak),
+            Peaks::Highest => sum.peak.max(more.peak),
+        };
+    }
+}
+
+/// Divides a sum of `count` parts, except for its peaks.
+pub(crate) fn mean(sum: &Measured, count: u64) -> Measured {
+    let part = |sum: u64| sum.saturating_add(count / 2) / count.max(1);
+    let [cpu, memory] = [sum.cpu, sum.memory].map(|Figures { usage, peak, reservation, limit }| Figures {
+        usage: part(usage),
+        peak,
+        reservation: part(reservation),
+        limit: part(limit),
+    });
+    Measured { slots: sum.slots, cpu, memory }
+}
+
+pub(crate) fn add_total(totals: &mut BTreeMap<String, PastUsageItem>, name: String, more: &PastUsageItem) {
+    let sum = totals.entry(name).or_default();
+    sum.task_seconds = sum.task_seconds.saturating_add(more.task_seconds);
+    sum.peak_cpu_milli = sum.peak_cpu_milli.max(more.peak_cpu_milli);
+    sum.peak_memory_bytes = sum.peak_memory_bytes.max(more.peak_memory_bytes);
+    for (sum, more) in
+        [(&mut sum.cpu_core_hours, more.cpu_core_hours), (&mut sum.memory_gib_hours, more.memory_gib_hours)]
+    {
+        sum.usage += more.usage;
+        sum.reservation += more.reservation;
+        sum.limit += more.limit;
+    }
+    // All nodes drop the last names, so the sums of the others are complete.
+    if totals.len() > MAX_TOTALS + 1 {
+        totals.pop_last();
+    }
+}
+
+/// Adds the answer of other files. Afterwards `copies` lists the copies of files that neither has read: by file, and the most
+/// complete first.
+pub fn merge(all: &mut Answer, more: Answer, query: &Query) {
+    all.nodes.extend(more.nodes);
+    all.files.extend(more.files);
+    all.copies.extend(more.copies);
+    all.copies.retain(|copy| !all.files.contains(&copy.file));
+    all.copies.sort_by(|a, b| b.cmp(a));
+    match query {
+        Query::Events { call, .. } => {
+            all.events.extend(more.events);
+            sort(&mut all.events);
+            let mut bytes = 0;
+            let fits = |event: &&EventRecord| {
+                bytes += serde_json::to_vec(event).map_or(0, |json| json.len());
+                bytes <= MAX_EVENT_BYTES
+            };
+            let latest = all.events.iter().rev().take(call.limit() as usize);
+            // So few fit whatever they contain.
+            let kept = if latest.len() <= 500 { latest.len() } else { latest.take_while(fits).count() };
+            all.events.drain(..all.events.len() - kept);
+        }
+        Query::Series { call, .. } => {
+            let peaks = if call.index.is_some() { Peaks::Highest } else { Peaks::Sum };
+            for (step, more) in more.steps.range(..call.span.steps().1) {
+                add(all.steps.entry(*step).or_default(), more, 1, peaks);
+            }
+        }
+        Query::Totals(_) => {
+            more.totals.into_iter().for_each(|(name, more)| add_total(&mut all.totals, name, &more))
+        }
+    }
+}
+
+/// Orders by time, then by node, then by the node's sequence number.
+pub fn sort(events: &mut [EventRecord]) {
+    events.sort_by(|a, b| (&a.time, &a.node, a.seq).cmp(&(&b.time, &b.node, b.seq)));
+}
+
+/// The lines of CPU and of memory. A mean is over the time in which any node has measured.
+pub fn lines(answer: &Answer, steps: u32) -> [Lines; 2] {
+    let mut both = <[Lines; 2]>::default();
+    for step in 0..steps {
+        let mean = answer.steps.get(&step).map(|sum| mean(sum, sum.slots.count_ones().into()));
+        for (lines, figures) in both.iter_mut().zip([mean.map(|m| m.cpu), mean.map(|m| m.memory)]) {
+            lines.usage.push(figures.map(|figures| figures.usage));
+            lines.peak.push(figures.map(|figures| figures.peak));
+            lines.reservation.push(figures.map(|figures| figures.reservation));
+            lines.limit.push(figures.map(|figures| figures.limit));
+        }
+    }
+    both
+}
+
+/// The merged answers of `nodes`. They are split into at most [`FAN_OUT`] groups. `ask(node, others)` returns the answer of a
+/// node of a group for itself and the others; if it has none, the next node of the group is asked.
+pub async fn fan_out<F>(
+    nodes: &[NodeId],
+    query: &Query,
+    ask: impl Fn(NodeId, Vec<NodeId>) -> F + Clone + Send + 'static,
+) -> Answer
+where
+    F: Future<Output = Option<Answer>> + Send,
+{
+    let mut asked = JoinSet::new();
+    for group in nodes.chunks(nodes.len().div_ceil(FAN_OUT).max(1)) {
+        let (mut group, ask) = (group.to_vec(), ask.clone());
+        asked.spawn(async move {
+            loop {
+                let asking = ask(group.pop()?, group.clone());
+                if let Some(answer) = asking.await {
+                    return Some(answer);
+                }
+            }
+        });
+    }
+    let mut all = Answer::default();
+    while let Some(answer) = asked.join_next().await {
+        merge(&mut all, answer.ok().flatten().unwrap_or_default(), query);
+    }
+    all
+}

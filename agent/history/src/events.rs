@@ -1,0 +1,108 @@
+//! The table of events.
+
+use std::collections::BTreeSet;
+
+use host::clock::{parse_rfc3339, rfc3339};
+use placement::ledger::truncate;
+use rusqlite::{Connection, Result, Row, params};
+use serde_json::json;
+use wire::{EventRecord, EventsCall};
+
+use crate::number::{int, uint};
+
+/// Bytes of an event's text: a refusal with its reason is shorter.
+const MAX_TEXT_BYTES: usize = 1_000;
+/// Bytes of a name in an event.
+const MAX_NAME_BYTES: usize = 128;
+
+pub(crate) const SCHEMA: &str = "
+    CREATE TABLE events (seq INTEGER PRIMARY KEY, time_ms INTEGER, kind TEXT, owner TEXT, job TEXT, task_index INTEGER,
+        generation TEXT, about TEXT, caused_by TEXT, text TEXT, detail TEXT);
+    CREATE INDEX events_by_time ON events (time_ms);
+    CREATE INDEX events_by_job ON events (job, time_ms) WHERE job IS NOT NULL;";
+
+/// The event with its texts truncated. Users choose some of them.
+pub fn bounded(mut event: EventRecord) -> EventRecord {
+    for name in [&mut event.job, &mut event.owner, &mut event.about, &mut event.by] {
+        *name = name.take().map(|name| truncate(name, MAX_NAME_BYTES));
+    }
+    if !event.detail.is_empty() && json!(event.detail).to_string().len() > MAX_TEXT_BYTES {
+        event.detail.clear();
+    }
+    EventRecord {
+        text: truncate(event.text, MAX_TEXT_BYTES),
+        kind: truncate(event.kind, MAX_NAME_BYTES),
+        ..event
+    }
+}
+
+/// Whether a call selects an event. `owners`: those whose jobs the reader may see; none: all. `call.node` is not checked: it
+/// selects whole files.
+pub fn selects(call: &EventsCall, owners: Option<&BTreeSet<String>>, event: &EventRecord) -> bool {
+    let time = parse_rfc3339(&event.time).unwrap_or(0);
+    call.job.as_ref().is_none_or(|job| event.job.as_ref() == Some(&job.name) && event.owner == job.owner)
+        && call.index.zip(event.index).is_none_or(|(wanted, index)| wanted == index)
+        && call.about.as_ref().is_none_or(|node| *node == event.node || event.about == call.about)
+        && call.kind.as_ref().is_none_or(|kind| *kind == event.kind)
+        && (call.since_ms.unwrap_or(0)..=call.until_ms.unwrap_or(u64::MAX)).contains(&time)
+        && owners.zip(event.owner.as_ref()).is_none_or(|(owners, owner)| owners.contains(owner))
+}
+
+pub(crate) fn insert(db: &Connection, events: &[EventRecord]) -> Result<()> {
+    let Some(last) = events.iter().map(|event| event.seq).max() else { return Ok(()) };
+    let mut insert = db.prepare("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?;
+    for event in events {
+        let EventRecord { kind, owner, job, index, about, by, text, .. } = event;
+        let (seq, time) = (int(event.seq), int(parse_rfc3339(&event.time).unwrap_or(0)));
+        let generation = event.generation.map(|generation| json!(generation).to_string());
+        let detail = (!event.detail.is_empty()).then(|| json!(event.detail).to_string());
+        insert.execute(params![seq, time, kind, owner, job, index, generation, about, by, text, detail])?;
+    }
+    db.execute("UPDATE file SET last_event = max(last_event, ?)", [int(last)]).map(drop)
+}
+
+fn decode(row: &Row<'_>, node: &str) -> Result<EventRecord> {
+    let json = |column| row.get::<_, Option<String>>(column);
+    Ok(EventRecord {
+        node: node.to_owned(),
+        seq: uint(row, 0)?,
+        time: rfc3339(uint(row, 1)?),
+        kind: row.get(2)?,
+        owner: row.get(3)?,
+        job: row.get(4)?,
+        index: row.get(5)?,
+        generation: json(6)?.and_then(|text| serde_json::from_str(&text).ok()),
+        about: row.get(7)?,
+        by: row.get(8)?,
+        text: row.get(9)?,
+        detail: json(10)?.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default(),
+    })
+}
+
+/// At most `limit` events that follow a sequence number.
+pub(crate) fn after(db: &Connection, seq: u64, limit: usize) -> Result<Vec<EventRecord>> {
+    let mut select = db.prepare("SELECT * FROM events WHERE seq > ? ORDER BY seq")?;
+    select.query_map([int(seq)], |row| decode(row, ""))?.take(limit).collect()
+}
+
+/// The latest events that a call selects, newest first. The statement only saves work; `selects` decides.
+pub(crate) fn latest(
+    db: &Connection,
+    node: &str,
+    call: &EventsCall,
+    owners: Option<&BTreeSet<String>>,
+) -> Result<Vec<EventRecord>> {
+    let job = call.job.as_ref().map(|job| &job.name);
+    let of_job = if job.is_some() { "job = ?3" } else { "?3 IS NULL" };
+    let mut select = db.prepare(&format!(
+        "SELECT * FROM events WHERE time_ms BETWEEN ?1 AND ?2 AND {of_job} AND (?4 IS NULL OR about = ?4)
+            AND (?5 IS NULL OR kind = ?5) ORDER BY time_ms DESC, seq DESC"
+    ))?;
+    let (since, until) = (int(call.since_ms.unwrap_or(0)), int(call.until_ms.unwrap_or(u64::MAX)));
+    let about = call.about.as_ref().filter(|about| *about != node);
+    select
+        .query_map(params![since, until, job, about, call.kind], |row| decode(row, node))?
+        .filter(|event| event.as_ref().map_or(true, |event| selects(call, owners, event)))
+        .take(call.limit() as usize)
+        .collect()
+}

@@ -1,0 +1,246 @@
+//! The thread that owns the history files, and its handle. Recording never waits for it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use host::clock;
+use placement::ids::NodeId;
+use tokio::sync::{Semaphore, oneshot, watch};
+use wire::{
+    EventRecord,
+    history::{Answer, Batch, FileId, Position, Query},
+};
+
+use crate::{
+    directory::{Directory, SpareBytes},
+    error::{Error, Result},
+    sampler::Slot,
+};
+
+/// How long an event and a slot wait for others to share their transaction.
+const EVENT_DELAY: Duration = Duration::from_millis(200);
+const SLOT_DELAY: Duration = Duration::from_secs(21);
+/// The most events and slots that wait for the disk. Users can cause events faster than a slow disk writes them.
+const MAX_PENDING: usize = 12_000;
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The least time between two batches of one node.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+enum Job {
+    Event(Box<EventRecord>),
+    Slot(Slot),
+    /// `true`: all that waits is written first.
+    Call(bool, Box<dyn FnOnce(&mut Directory) + Send>),
+    Close(oneshot::Sender<()>),
+}
+
+/// The last event that an earlier agent has recorded; zeros if there is none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LastEvent {
+    pub seq: u64,
+    /// In milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+/// A handle of the history; cheap to clone.
+#[derive(Clone)]
+pub struct History {
+    jobs: mpsc::Sender<Job>,
+    pending: Arc<AtomicUsize>,
+    /// One query at a time is in the thread's queue, so that writes and copies wait for no more.
+    queries: Arc<Semaphore>,
+    /// The nodes whose batches are being stored.
+    senders: Arc<Mutex<BTreeSet<NodeId>>>,
+    written: watch::Receiver<()>,
+}
+
+impl History {
+    /// Opens the files in a directory, and starts the thread. Files that cannot be used lead to warnings.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn open(
+        path: &Path,
+        me: NodeId,
+        name: &str,
+        spare: SpareBytes,
+    ) -> std::io::Result<(History, LastEvent)> {
+        let directory = Directory::open(path, me, name, spare);
+        let last = directory.of(me).last().map_or_else(LastEvent::default, |(_, file)| LastEvent {
+            seq: file.position.event,
+            time_ms: file.last_event_ms().unwrap_or(0),
+        });
+        let ((jobs, inbox), (wrote, written)) = (mpsc::channel(), watch::channel(()));
+        let pending = Arc::<AtomicUsize>::default();
+        let (events, slots, due, expired) = Default::default();
+        let writer = Writer { directory, events, slots, due, expired, pending: pending.clone(), wrote };
+        thread::Builder::new().name("history".into()).spawn(move || writer.run(&inbox))?;
+        Ok((
+            History { jobs, pending, queries: Arc::new(Semaphore::new(1)), senders: Arc::default(), written },
+            last,
+        ))
+    }
+
+    /// Records an event. Drops it if too many wait for the disk.
+    pub fn add_event(&self, event: EventRecord) {
+        self.add(Job::Event(Box::new(event)));
+    }
+
+    /// Records the usage in a slot, like an event.
+    pub fn add_slot(&self, slot: Slot) {
+        self.add(Job::Slot(slot));
+    }
+
+    fn add(&self, job: Job) {
+        if self.pending.fetch_add(1, Relaxed) >= MAX_PENDING || self.jobs.send(job).is_err() {
+            self.pending.fetch_sub(1, Relaxed);
+        }
+    }
+
+    /// None: the history is closed.
+    async fn call<T: Send + 'static>(
+        &self,
+        flush: bool,
+        work: impl FnOnce(&mut Directory) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (reply, result) = oneshot::channel();
+        self.jobs
+            .send(Job::Call(flush, Box::new(move |directory| drop(reply.send(work(directory))))))
+            .ok()?;
+        result.await.ok()
+    }
+
+    /// Answers from all that this node has recorded so far, and lists the copies that it has. With `copy`, answers from that
+    /// copy only.
+    pub async fn read(&self, query: Query, copy: Option<FileId>) -> Answer {
+        let turn = self.queries.clone().acquire_owned().await;
+        let read = move |directory: &mut Directory| {
+            let _turn = turn;
+            directory.read(&query, copy)
+        };
+        self.call(true, read).await.unwrap_or_default()
+    }
+
+    /// Changes when this node has written rows of its own.
+    pub fn written(&self) -> watch::Receiver<()> {
+        self.written.clone()
+    }
+
+    /// The next rows for a keeper that has these positions, by file number. None: it has everything.
+    pub async fn next_batch(&self, known: BTreeMap<u64, Position>) -> Option<Batch> {
+        self.call(false, move |directory| directory.next_batch(&known)).await?
+    }
+
+    /// Adds a batch to the copy of a node's file, and returns the position of the copy. Not cancel-safe.
+    ///
+    /// # Errors
+    /// The node's last batch is not answered yet, the batch is not valid, or the disk does not take it.
+    pub async fn store(
+        &self,
+        node: NodeId,
+        name: String,
+        batch: Batch,
+        alive: BTreeSet<NodeId>,
+    ) -> Result<Position> {
+        let senders = || self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        if !senders().insert(node) {
+            return Err(Error::Refused("it stores one batch at a time"));
+        }
+        let position = self.call(false, move |directory| directory.store((node, &name), batch, &alive)).await;
+        tokio::time::sleep(BATCH_INTERVAL).await;
+        senders().remove(&node);
+        position.unwrap_or(Err(Error::Refused("the agent is ending")))
+    }
+
+    /// Deletes history if the disk is short of space.
+    pub async fn give_way(&self) {
+        self.call(false, Directory::give_way).await;
+    }
+
+    /// The problems since the last call.
+    pub async fn take_warnings(&self) -> BTreeSet<String> {
+        self.call(false, |directory| std::mem::take(&mut directory.warnings)).await.unwrap_or_default()
+    }
+
+    /// Writes all that waits.
+    pub async fn flush(&self) {
+        self.call(true, |_| ()).await;
+    }
+
+    /// Writes all that waits, and ends the thread. Later events are dropped.
+    pub async fn close(&self) {
+        let (reply, closed) = oneshot::channel();
+        let _ = self.jobs.send(Job::Close(reply));
+        let _ = closed.await;
+    }
+}
+
+struct Writer {
+    directory: Directory,
+    events: Vec<EventRecord>,
+    slots: Vec<Slot>,
+    /// When they must be written.
+    due: Option<Instant>,
+    expired: Option<Instant>,
+    pending: Arc<AtomicUsize>,
+    wrote: watch::Sender<()>,
+}
+
+impl Writer {
+    fn run(mut self, inbox: &mpsc::Receiver<Job>) {
+        loop {
+            let wait = self.due.map_or(EXPIRY_INTERVAL, |due| due.saturating_duration_since(Instant::now()));
+            match inbox.recv_timeout(wait) {
+                Ok(Job::Event(event)) => {
+                    self.events.push(*event);
+                    self.write_within(EVENT_DELAY);
+                }
+                Ok(Job::Slot(slot)) => {
+                    self.slots.push(slot);
+                    self.write_within(SLOT_DELAY);
+                }
+                Ok(Job::Call(flush, work)) => {
+                    if flush || wait.is_zero() {
+                        self.write();
+                    }
+                    work(&mut self.directory);
+                }
+                Ok(Job::Close(_answered_when_dropped)) => {
+                    self.write();
+                    return drop(self);
+                }
+                Err(RecvTimeoutError::Timeout) => self.write(),
+                Err(RecvTimeoutError::Disconnected) => return self.write(),
+            }
+        }
+    }
+
+    fn write_within(&mut self, delay: Duration) {
+        let due = Instant::now() + delay;
+        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+    }
+
+    fn write(&mut self) {
+        if self.due.take().is_none() {
+            return;
+        }
+        let (events, slots) = (std::mem::take(&mut self.events), std::mem::take(&mut self.slots));
+        self.directory.give_way();
+        self.directory.record(&events, &slots);
+        self.pending.fetch_sub(events.len() + slots.len(), Relaxed);
+        self.wrote.send_replace(());
+        if !slots.is_empty() && self.expired.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
+            self.expired = Some(Instant::now());
+            self.directory.expire(clock::now().wall_ms / 1000);
+        }
+    }
+}

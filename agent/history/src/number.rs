@@ -1,0 +1,11 @@
+//! SQLite has no unsigned numbers.
+
+/// A number as SQLite stores it. The maximum leaves room for sums.
+pub(crate) fn int(number: u64) -> i64 {
+    number.min(1 << 56).cast_signed()
+}
+
+/// Reads a column that `int` has written.
+pub(crate) fn uint(row: &rusqlite::Row<'_>, column: usize) -> rusqlite::Result<u64> {
+    row.get::<_, i64>(column).map(|number| number.max(0).cast_unsigned())
+}

@@ -1,0 +1,296 @@
+//! Queries over the history of the whole cell. Each node answers from its own files; for a file that nobody has read, one copy is
+//! read afterwards. Nodes pass a query on in a tree, so that none has much to do in a large cell.
+
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use history::{
+    answer::{FAN_OUT, MAX_TOTALS, fan_out, lines, merge},
+    sampler::SLOT_S,
+};
+use host::clock;
+use placement::{
+    ids::NodeId,
+    ledger::{Refusal, RequestStamp},
+};
+use serde_json::{Value, json};
+use tokio::{
+    sync::{OnceCell, Semaphore},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use wire::{
+    JobName,
+    documents::Coverage,
+    history::{Answer, FileId, KeptCopy, Query},
+    peer_request::{PeerRequest, PeerResponse},
+    series::{PastUsage, PastUsageItem, Series, SeriesCall, Span, UsageSinceCall},
+};
+
+use super::{Services, change::key, invalid, member::find};
+use crate::{
+    peers::Peers,
+    recording::{CANDIDATES, successors},
+};
+
+/// The time for a node to read its files.
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
+/// A node that has not answered after the first time gets a ping, and is given up if it does not answer that within the second.
+const PING_AFTER: Duration = Duration::from_millis(100);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// By then all nodes have ended a slot, in seconds.
+const SLOT_LAG_S: u64 = 3;
+/// For how long a series is used again, for each node of the cell.
+const REUSE_PER_NODE: Duration = Duration::from_millis(30);
+/// The most queries of this node's clients that run at a time, and the most answers that are kept.
+const MAX_RUNNING: usize = 8;
+const MAX_KEPT: usize = 32;
+
+/// The answer of the cell to a query.
+#[derive(Clone)]
+pub(super) struct Found {
+    pub(super) answer: Answer,
+    pub(super) coverage: Coverage,
+    /// In milliseconds since 1970.
+    pub(super) as_of_ms: u64,
+}
+
+type Kept = BTreeMap<String, Arc<OnceCell<Arc<Found>>>>;
+
+/// The queries of this node's clients.
+pub(crate) struct Queries {
+    running: Semaphore,
+    kept: Arc<Mutex<Kept>>,
+}
+
+impl Default for Queries {
+    fn default() -> Queries {
+        Queries { running: Semaphore::new(MAX_RUNNING), kept: Arc::default() }
+    }
+}
+
+impl Queries {
+    /// The result of `work`, which all who ask with the same key share for some time.
+    pub(super) async fn shared(
+        &self,
+        key: String,
+        time: Duration,
+        work: impl Future<Output = Result<Arc<Found>, Refusal>>,
+    ) -> Result<Arc<Found>, Refusal> {
+        fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
+            kept.lock().unwrap_or_else(PoisonError::into_inner)
+        }
+        let place = {
+            let mut kept = lock(&self.kept);
+            let place = kept.get(&key).cloned().unwrap_or_default();
+            if kept.len() < MAX_KEPT && kept.insert(key.clone(), place.clone()).is_none() {
+                let kept = self.kept.clone();
+                tokio::spawn(async move {
+                    sleep(time).await;
+                    lock(&kept).remove(&key);
+                });
+            }
+            place
+        };
+        place.get_or_try_init(|| work).await.cloned()
+    }
+}
+
+/// Completes the names in a call: the job's with its owner, and the node's as the roster spells it.
+pub(super) fn complete(
+    services: &Services,
+    stamp: &RequestStamp,
+    (job, index): (&mut Option<JobName>, Option<u32>),
+    node: &mut Option<String>,
+) -> Result<(), Refusal> {
+    match job {
+        Some(job) => job.owner = Some(key(stamp, job).owner),
+        None if index.is_some() => {
+            return Err(invalid("`index` names a task of a job, so it needs `job`".into()));
+        }
+        None => {}
+    }
+    if let Some(Ok(id)) = node.as_ref().map(|node| find(&services.cell.state(), node)) {
+        *node = Some(services.cell.name(id));
+    }
+    Ok(())
+}
+
+/// Asks the cell. `node`: the name of the only node that the query is about.
+///
+/// # Errors
+/// `not_found` if there is neither such a node nor history of it.
+pub(super) async fn gather(
+    services: &Services,
+    query: &Query,
+    node: Option<&str>,
+) -> Result<Arc<Found>, Refusal> {
+    let (as_of_ms, cell) = (clock::now().wall_ms, &services.cell);
+    gather_at(services, query, node.map(|node| find(&cell.state(), node)), as_of_ms).await
+}
+
+async fn gather_at(
+    services: &Services,
+    query: &Query,
+    only: Option<Result<NodeId, Refusal>>,
+    as_of_ms: u64,
+) -> Result<Arc<Found>, Refusal> {
+    let (_turn, cell) = (services.queries.running.acquire().await, &services.cell);
+    let members: Vec<NodeId> = cell.state().roster.keys().copied().collect();
+    let (wanted, mut asked) = match only {
+        Some(Ok(node)) if cell.peers.is_alive(node) => {
+            (vec![node], [vec![node], successors(cell, node, CANDIDATES)].concat())
+        }
+        Some(Ok(node)) => (vec![node], members),
+        _ => (members.clone(), members),
+    };
+    asked.retain(|node| *node != cell.me() && cell.peers.is_alive(*node));
+    let mut answer = answer_query(services, query, &asked, None).await;
+    let missing = wanted.into_iter().filter(|node| !answer.nodes.contains(node));
+    let mut missing: Vec<String> = missing.map(|node| cell.name(node)).collect();
+    missing.sort();
+    read_copies(services, query, &mut answer).await;
+    match only {
+        Some(Err(unknown)) if answer.files.is_empty() => Err(unknown),
+        _ => Ok(Arc::new(Found { answer, coverage: Coverage::without(missing), as_of_ms })),
+    }
+}
+
+/// Adds the files that were not read, each from the most complete copy that can be read.
+async fn read_copies(services: &Services, query: &Query, all: &mut Answer) {
+    let copies = std::mem::take(&mut all.copies);
+    let mut files = copies.chunk_by(|a, b| a.file == b.file).map(<[KeptCopy]>::to_vec).collect::<Vec<_>>();
+    let mut asked = JoinSet::new();
+    loop {
+        while asked.len() < FAN_OUT
+            && let Some(copies) = files.pop()
+        {
+            let (peers, history, query) =
+                (services.cell.peers.clone(), services.journal.history().clone(), query.clone());
+            asked.spawn(async move {
+                for KeptCopy { file, keeper, .. } in copies {
+                    let answer = match keeper == peers.me() {
+                        true => timeout(READ_TIMEOUT, history.read(query.clone(), Some(file))).await.ok(),
+                        false => ask(peers.clone(), keeper, query.clone(), Vec::new(), Some(file)).await,
+                    };
+                    if let Some(answer) = answer.filter(|answer| answer.files.contains(&file)) {
+                        return answer;
+                    }
+                }
+                Answer::default()
+            });
+        }
+        let Some(answer) = asked.join_next().await else { return };
+        merge(all, answer.unwrap_or_default(), query);
+    }
+}
+
+/// The answer of this node and of `others`; with `copy`, of that copy.
+pub(super) async fn answer_query(
+    services: &Services,
+    query: &Query,
+    others: &[NodeId],
+    copy: Option<FileId>,
+) -> Answer {
+    // A node that is named many times must not multiply the work.
+    let mut others = others.to_vec();
+    let ledger = services.cell.state();
+    others.sort();
+    others.dedup();
+    others.retain(|node| ledger.roster.contains_key(node) && *node != services.cell.me());
+    let (peers, passed_on) = (services.cell.peers.clone(), query.clone());
+    let (own, mut all) = tokio::join!(
+        timeout(READ_TIMEOUT, services.journal.history().read(query.clone(), copy)),
+        fan_out(&others, query, move |node, others| ask(
+            peers.clone(),
+            node,
+            passed_on.clone(),
+            others,
+            None
+        )),
+    );
+    merge(&mut all, own.unwrap_or_default(), query);
+    all
+}
+
+async fn ask(
+    peers: Peers,
+    node: NodeId,
+    query: Query,
+    others: Vec<NodeId>,
+    copy: Option<FileId>,
+) -> Option<Answer> {
+    let levels = others.len().checked_ilog(FAN_OUT).map_or(1, |below| below + 2);
+    let request = PeerRequest::ReadHistory { query: Box::new(query), others, copy };
+    let is_silent = async {
+        sleep(PING_AFTER).await;
+        if peers.ask_within(node, &PeerRequest::Ping, PING_TIMEOUT).await.is_ok() {
+            pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = peers.ask_within(node, &request, READ_TIMEOUT * levels) => match answer {
+            Ok(PeerResponse::HistoryRead(answer)) => Some(*answer),
+            _ => None,
+        },
+        () = is_silent => None,
+    }
+}
+
+/// The beginning and the end of a series that is asked for at a time, in seconds since 1970. It ends with the last slot or
+/// minute that all nodes have recorded.
+fn period(span: Span, now_ms: u64) -> (u64, u64) {
+    let (step_s, steps) = span.steps();
+    let row_s = if span == Span::Hour { SLOT_S } else { 60 };
+    let end_s = (now_ms / 1000).saturating_sub(SLOT_LAG_S) / row_s * row_s;
+    (end_s.next_multiple_of(step_s.into()).saturating_sub((step_s * steps).into()), end_s)
+}
+
+/// A `Series`.
+pub(super) async fn series(
+    services: &Services,
+    stamp: &RequestStamp,
+    mut call: SeriesCall,
+) -> Result<Value, Refusal> {
+    complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
+    let (ledger, now_ms, span) = (services.cell.state(), clock::now().wall_ms, call.span);
+    let only = call.node.as_ref().map(|node| find(&ledger, node));
+    let nodes = if only.is_some() { 1 } else { ledger.roster.len() as u32 };
+    let reuse =
+        Duration::from_secs(if span == Span::Hour { SLOT_S / 2 } else { 60 }).max(REUSE_PER_NODE * nodes);
+    let (key, (start_s, end_s)) = (format!("{call:?}"), period(span, now_ms));
+    let query = Query::Series { call, start_s, end_s };
+    let found = services.queries.shared(key, reuse, gather_at(services, &query, only, now_ms)).await?;
+    let (step_s, steps) = span.steps();
+    let [cpu_milli, memory_bytes] = lines(&found.answer, steps);
+    Ok(json!(Series {
+        as_of: clock::rfc3339(found.as_of_ms),
+        coverage: found.coverage.clone(),
+        start_ms: period(span, found.as_of_ms).0 * 1000,
+        step_ms: u64::from(step_s) * 1000,
+        refresh_ms: reuse.as_millis() as u64,
+        cpu_milli,
+        memory_bytes,
+    }))
+}
+
+/// A `PastUsage`.
+pub(super) async fn usage_since(services: &Services, call: UsageSinceCall) -> Result<Value, Refusal> {
+    let found = gather(services, &Query::Totals(call), None).await?;
+    let totals = &found.answer.totals;
+    let items =
+        totals.iter().take(MAX_TOTALS).map(|(name, sum)| PastUsageItem { name: name.clone(), ..*sum });
+    Ok(json!(PastUsage {
+        as_of: clock::rfc3339(found.as_of_ms),
+        coverage: found.coverage.clone(),
+        since: clock::rfc3339(call.since_ms.min(found.as_of_ms) / 60_000 * 60_000),
+        by: call.by,
+        items: items.collect(),
+        truncated: totals.len() > MAX_TOTALS,
+    }))
+}

@@ -1,0 +1,41 @@
+//! The format of copies of the history, and of queries. `UPDATE=1` rewrites the golden file.
+
+use placement::{ids::NodeId, job::Band};
+use wire::{
+    Call, EventRecord, EventsCall,
+    history::{Answer, Batch, FileId, KeptCopy, Measured, Minute, Position, Query, Subject},
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use crate::golden::{frozen, lines};
+
+#[test]
+fn the_wire_is_as_it_was() {
+    let (file, position) = (FileId { node: NodeId(7), number: 3 }, Position { minute: 1, event: 2 });
+    let events = vec![EventRecord { about: Some("n1".into()), by: Some("ann".into()), ..Default::default() }];
+    let subject = Subject { owner: "ann".into(), job: "web".into(), index: 1, band: Band::Batch };
+    let minutes = vec![Minute { seq: 2, time_s: 60, rows: vec![(subject, Measured::default())] }];
+    let (about, kind) = (Some("n1".into()), Some("moved".into()));
+    let call =
+        EventsCall { index: Some(1), about, kind, until_ms: Some(9), last: Some(5), ..Default::default() };
+    let read = |query| PeerRequest::ReadHistory {
+        query: Box::new(query),
+        others: vec![NodeId(8)],
+        copy: Some(file),
+    };
+    let requests = vec![
+        PeerRequest::StoreHistory(Box::new(Batch { file: 3, after: position, events, minutes })),
+        read(Query::Events { call, owners: Some(["ann".into()].into()) }),
+        read(Query::Series { call: Default::default(), start_s: 10, end_s: 20 }),
+        read(Query::Totals(Default::default())),
+    ];
+    let answer = Answer {
+        copies: vec![KeptCopy { file, position, keeper: NodeId(8) }],
+        steps: [(4, Measured::default())].into(),
+        totals: [("ann".into(), Default::default())].into(),
+        ..Default::default()
+    };
+    let responses = vec![PeerResponse::HistoryStored(position), PeerResponse::HistoryRead(Box::new(answer))];
+    let calls = vec![Call::Series(Default::default()), Call::UsageSince(Default::default())];
+    frozen("history", &[lines(requests), lines(responses), lines(calls)].concat());
+}

@@ -1,0 +1,72 @@
+//! Events, and the call that lists them.
+
+use std::collections::BTreeMap;
+
+use placement::ids::Generation;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::JobName;
+
+/// The most events in one answer.
+pub const MAX_LISTED_EVENTS: u32 = 10_000;
+
+/// An item of `events`, as the node that observed it wrote it.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct EventRecord {
+    pub time: String,
+    pub node: String,
+    pub seq: u64,
+    pub kind: String,
+    #[serde(default)]
+    pub job: Option<String>,
+    #[serde(default)]
+    pub owner: Option<String>,
+    #[serde(default)]
+    pub index: Option<u32>,
+    #[serde(default)]
+    pub generation: Option<Generation>,
+    pub text: String,
+    #[serde(default)]
+    pub detail: BTreeMap<String, Value>,
+    /// The name of the node that the event is about. None: it is about a job or the cell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub about: Option<String>,
+    /// Who caused it: a user, or the job (`OWNER/NAME`) that preempted a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+}
+
+/// Selects events. All conditions must hold.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct EventsCall {
+    pub job: Option<JobName>,
+    /// With `job`: the events of this task, and those of the job as a whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index: Option<u32>,
+    /// Written by this node.
+    pub node: Option<String>,
+    /// Written by the node of this name, or about it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub about: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// Not before this time, in milliseconds since 1970.
+    pub since_ms: Option<u64>,
+    /// Not after this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
+    /// Only so many of the past events: the latest. The default and maximum is 10,000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last: Option<u32>,
+    pub follow: bool,
+}
+
+impl EventsCall {
+    /// The most past events in the answer.
+    pub fn limit(&self) -> u32 {
+        self.last.map_or(MAX_LISTED_EVENTS, |last| last.min(MAX_LISTED_EVENTS))
+    }
+}
