@@ -95,6 +95,7 @@ def reads():
         assert call("GET", path, query={"nodes": "rack=r1"})["tasks"]
     for by in ["band", "owner", "job", "node", "task"]:
         call("GET", "/usage", query={"by": by})
+        call("GET", "/usage/past", query={"by": by, "since_ms": 0})
     call("POST", "/whatif/add", {"count": 2})
     call("POST", "/whatif/run", {"documents": [HUGE]})
     call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
@@ -108,6 +109,7 @@ def reads():
 
 
 def changes():
+    call("POST", JOB + "/scale", {"count": 0})
     once, read = {"Idempotency-Key": "once"}, call("GET", JOB)["read"]
     call("POST", JOB + "/scale", {"count": 2, "read": read}, headers=once)
     call("POST", JOB + "/scale", {"count": 1})
@@ -115,7 +117,8 @@ def changes():
     call("POST", JOB + "/scale", {"count": 2, "read": read}, status=409)
     assert call("POST", JOB + "/scale", {"count": 3}, {"dry_run": ""})["jobs"][0]["tasks"]
     assert call("GET", JOB)["count"] == 1
-    call("POST", JOB + "/set", {"patch": {"task": {"env": {"A": "1"}}, "update": {"watch": "4m"}}})
+    list(events(JOB + "/watch", ""))
+    call("POST", JOB + "/set", {"patch": {"task": {"env": {"A": "1"}}, "update": {"watch": "4m", "stages": [1, "approve", 2, "approve"]}}})
     call("POST", JOB + "/limits", {"cpu": 0.25})
     task = call("GET", JOB, query={"show_env": ""})["document"]["task"]
     assert task == WEB["task"] | {"cpu": 0.25, "env": {"A": "1"}}, task
@@ -129,7 +132,6 @@ def changes():
     call("POST", "/nodes/{node}/drain", query={"dry_run": ""})
     call("POST", "/nodes/{node}/drain")
     call("POST", "/nodes/{node}/undrain")
-    call("DELETE", "/registries/{registry}")
     call("POST", "/cell", {"lost_after_ms": 2000})
     call("POST", "/images/prune", {"unused_ms": 10**9})
     call("DELETE", "/quotas/{owner}/{band}", owner="ann")
@@ -144,6 +146,7 @@ def refusals():
     call("POST", "/images/load", {"path": "none"}, status=400)
     call("DELETE", "/images", query={"reference": "none:1"}, status=404)
     call("POST", "/registries/{registry}", {"user": "a", "password": "b"}, status=503)
+    call("DELETE", "/registries/{registry}", status=404)
     call("DELETE", TASK + "/volumes", name="none", status=404)
     call("POST", "/nodes/{node}/prune", node="none", status=404)
     call("DELETE", "/nodes/{node}", status=409)

@@ -38,9 +38,9 @@ impl Cursor {
                 *from = id.map(|id| log_position(id).ok_or_else(wrong)).transpose()?;
                 return Ok(Cursor::Log(from.clone().unwrap_or_default()));
             }
-            Call::Events(call) => {
-                call.last.take_if(|_| id.is_some());
-                &mut call.since_ms
+            Call::Events(events) => {
+                events.last = events.last.filter(|_| id.is_none());
+                &mut events.since_ms
             }
             Call::Audit { filter, .. } => {
                 filter.limit = id.map_or(filter.limit, |_| MAX_ENTRIES);

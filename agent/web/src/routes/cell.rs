@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use placement::{ledger::HostNetwork, resources::Resources};
+use placement::{job::Band, ledger::HostNetwork, resources::Resources};
 use serde_json::Value;
 use wire::{
-    Call, ChangeCall, EventRecord, ReadCall, Secret, WhatIfCall,
+    Call, ChangeCall, EventRecord, EventsCall, ReadCall, Secret, WhatIfCall,
     documents::{
         List, Single,
         cell::Cell,
@@ -16,6 +16,7 @@ use wire::{
         whatif::{More, WhatIf},
         why::Fit,
     },
+    series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
     usage::UsageBy,
 };
 
@@ -32,11 +33,28 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| Call::Top),
         route!(GET "/v1/usage", "Shows limits, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
             |_| Call::Usage { by }),
+        route!(GET "/v1/usage/past", "Shows the usage since a time, from the history",
+            (by: UsageBy = UsageBy::Band, since_ms: u64) -> PastUsage,
+            |_| Call::UsageSince(UsageSinceCall { by, since_ms })),
+        route!(GET "/v1/series", "Shows the usage of the cell, a band, a node, a job or a task over time", (
+            span: Span = Span::Hour,
+            band: Option<Band>, node: Option<String>, job: Option<JobText>, index: Option<u32>,
+        ) -> Series, |_| Call::Series(SeriesCall { span, band, node, job: job.map(Into::into), index })),
         route!(GET "/v1/events", "Lists events, oldest first", (
-            job: Option<JobText>, node: Option<String>, since_ms: Option<u64>,
-        ) -> List<EventRecord>, |c| Call::Events(wire::EventsCall {
-            job: job.map(Into::into), node, since_ms, follow: c.follow, ..Default::default()
-        }))
+            job: Option<JobText>,
+            /// With `job`: of this task, and of the job as a whole.
+            index: Option<u32>,
+            /// Written by this node.
+            node: Option<String>,
+            /// Written by this node, or about it.
+            about: Option<String>,
+            kind: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,
+            /// Only so many of the newest past events.
+            last: Option<u32>,
+        ) -> List<EventRecord>, |c| {
+            let (job, follow) = (job.map(Into::into), c.follow);
+            Call::Events(EventsCall { job, index, node, about, kind, since_ms, until_ms, last, follow })
+        })
         .follows::<EventRecord>(),
     ]
 }

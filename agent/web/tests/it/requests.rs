@@ -84,3 +84,17 @@ async fn keys_expire_and_their_number_is_limited() {
     assert_eq!(site.status("GET /v1/jobs").await, 401);
     assert_eq!((0..300).filter(|_| site.keys.create(ann(), FULL).is_ok()).count(), 256);
 }
+
+#[tokio::test]
+async fn the_files_of_the_page_are_compressed_and_belong_to_one_build() {
+    let site = Site::start(FULL).await;
+    let index = site.send("GET /\nAuthorization:\nSec-Fetch-Site: cross-site", "").await;
+    assert!(index.head.contains("cache-control: no-cache"), "{}", index.head);
+    let index = String::from_utf8(index.bytes().await).unwrap();
+    let path = index.split('"').find(|text| text.ends_with("/main.js")).unwrap();
+    let script = site.send(&format!("GET {path}\nAccept-Encoding: br, gzip"), "").await;
+    assert!(script.head.contains("immutable") && script.head.contains("text/javascript"), "{}", script.head);
+    let text = std::io::read_to_string(flate2::read::GzDecoder::new(&script.bytes().await[..])).unwrap();
+    assert_eq!(text, include_str!("../../page/main.js"));
+    assert_eq!(site.status("GET /static/older/main.js").await, 404);
+}
