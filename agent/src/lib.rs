@@ -1,8 +1,9 @@
 //! The agent: the daemon on each node. This crate is the shells: they turn the world into events for `agent_core`, and carry
 //! out the actions that it returns. Begin with [`daemon`], which starts all parts.
 
+use agent_core::api;
+
 mod accept_queue;
-mod api;
 mod audit;
 pub mod cell;
 pub mod certificates;

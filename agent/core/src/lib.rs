@@ -6,8 +6,9 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `place`, `doctor`.
+//! `services`, `node`, `place`, `doctor`, `api`.
 
+pub mod api;
 pub mod cell;
 pub mod doctor;
 pub mod event;

@@ -1,25 +1,21 @@
 //! Read requests that are answered with one document: the request and the form of its answer. `gather`
 //! selects the nodes that are queried.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::BTreeMap;
 
 use agent_core::place::{JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus};
 use placement::{
     forecast::Forecast,
-    ids::{JobKey, NodeId, TaskKey},
+    ids::{JobKey, TaskKey},
     ledger::{Ledger, Refusal, RequestStamp},
     resources::Resources,
-    time::Now,
     view::NodeStatus,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 use wire::{
     ReadCall,
-    documents::{Coverage, Single, cell::Quotas, node::Node},
+    documents::{Coverage, Single, cell::Quotas},
 };
 
 use super::{
@@ -29,6 +25,7 @@ use super::{
     quota,
 };
 use crate::api;
+pub(super) use crate::api::Seen;
 
 /// A read request, with full job keys.
 #[derive(Debug, Clone, PartialEq)]
@@ -73,21 +70,6 @@ struct JobParts {
     tasks: Vec<TaskRow>,
     settled: Option<RolloutStatus>,
     update: Option<UpdateStatus>,
-}
-
-/// The state in which a read was answered.
-pub(super) struct Seen {
-    /// The ledger that the core used.
-    pub(super) ledger: Arc<Ledger>,
-    /// No placer could be queried.
-    pub(super) stale: bool,
-    /// The placer, if it is known.
-    pub(super) placer: Option<NodeId>,
-    pub(super) voters: BTreeSet<NodeId>,
-    /// The nodes that are alive according to the membership protocol. `addresses` has their addresses.
-    pub(super) alive: BTreeSet<NodeId>,
-    pub(super) addresses: BTreeMap<NodeId, String>,
-    pub(super) now: Now,
 }
 
 impl Read {
@@ -198,7 +180,7 @@ impl Read {
             }
             (_, What::Ledger) => Ok(one(coverage, cell(&seen.ledger, &seen.voters))),
             (_, What::Nodes(rows)) => {
-                Ok(list(seen, coverage, rows.iter().map(|row| node(row, seen)).collect()))
+                Ok(list(seen, coverage, rows.iter().map(|row| api::node(row, &seen.about(row.id))).collect()))
             }
             (_, What::Jobs(rows)) => Ok(list(seen, coverage, rows.iter().map(api::job).collect())),
             (_, What::Tasks(rows)) => Ok(list(seen, coverage, rows.iter().map(api::task).collect())),
@@ -215,18 +197,6 @@ pub(super) fn one<T: Serialize>(coverage: Coverage, document: T) -> Value {
 
 pub(super) fn list<T: Serialize>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> Value {
     json!(api::list(seen.now.wall_ms, coverage, items))
-}
-
-fn node(row: &NodeRow, seen: &Seen) -> Node {
-    let about = api::About {
-        placer: seen.placer == Some(row.id),
-        voter: seen.voters.contains(&row.id),
-        alive: seen.alive.contains(&row.id),
-        stale: seen.stale,
-        draining: seen.ledger.roster.get(&row.id).is_some_and(|member| member.draining),
-        addr: seen.addresses.get(&row.id).map(String::as_str),
-    };
-    api::node(row, &about)
 }
 
 pub(super) fn no_such_job(ledger: &Ledger, job: &JobKey) -> Refusal {

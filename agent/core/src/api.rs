@@ -1,21 +1,21 @@
 //! Makes the JSON documents (`wire::documents`) from the data of the placer and the ledger. Fields may be
 //! added, but existing fields must not change.
 
-use std::collections::BTreeMap;
-
-use agent_core::{
-    place::{DrainStatus, JobPreview, JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
-    usage_summary,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
 };
-use host::clock;
+
 use placement::{
     ids::NodeId,
     job::{Kind, document::difference},
-    ledger::{JobRecord, Member, VersionRecord},
+    ledger::{JobRecord, Ledger, Member, VersionRecord},
     node::IndexVolumes,
     plan::{Effect, TaskEffect},
     resources::Resources,
     task::State,
+    time::Now,
     view::NodeStatus,
     why::Why,
 };
@@ -33,36 +33,85 @@ use wire::{
     },
 };
 
+use crate::{
+    place::{DrainStatus, JobPreview, JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
+    usage_summary,
+};
+
+/// The end of the year 9999. RFC 3339 has no later times.
+const MAX_WALL_MS: u64 = 253_402_300_799_999;
+
+/// Formats milliseconds since 1970.
+pub(crate) fn rfc3339(wall_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms.min(MAX_WALL_MS))).to_string()
+}
+
+/// The state in which a read was answered.
+#[derive(Debug)]
+pub struct Seen {
+    /// The ledger that the core used.
+    pub ledger: Arc<Ledger>,
+    /// No placer could be queried.
+    pub stale: bool,
+    /// The placer, if it is known.
+    pub placer: Option<NodeId>,
+    pub voters: BTreeSet<NodeId>,
+    /// The nodes that are alive according to the membership protocol. `addresses` has their addresses.
+    pub alive: BTreeSet<NodeId>,
+    pub addresses: BTreeMap<NodeId, String>,
+    pub now: Now,
+}
+
+impl Seen {
+    /// What it says about one node.
+    pub fn about(&self, node: NodeId) -> About<'_> {
+        About {
+            placer: self.placer == Some(node),
+            voter: self.voters.contains(&node),
+            alive: self.alive.contains(&node),
+            stale: self.stale,
+            draining: self.ledger.roster.get(&node).is_some_and(|member| member.draining),
+            addr: self.addresses.get(&node).map(String::as_str),
+        }
+    }
+}
+
 /// Makes a list document. `wall_ms`: the time of the data, in milliseconds since 1970.
-pub(crate) fn list<T>(wall_ms: u64, coverage: Coverage, items: Vec<T>) -> List<T> {
-    List { as_of: clock::rfc3339(wall_ms), coverage, items }
+pub fn list<T>(wall_ms: u64, coverage: Coverage, items: Vec<T>) -> List<T> {
+    List { as_of: rfc3339(wall_ms), coverage, items }
 }
 
 /// Properties of a node that the placer's core does not know.
 #[derive(Debug, Default)]
-pub(crate) struct About<'a> {
-    pub(crate) placer: bool,
-    pub(crate) voter: bool,
+pub struct About<'a> {
+    pub placer: bool,
+    pub voter: bool,
     /// The node is alive according to the membership protocol.
-    pub(crate) alive: bool,
+    pub alive: bool,
     /// No placer was queried. In this case, a missing report does not mean that the node is gone.
-    pub(crate) stale: bool,
+    pub stale: bool,
     /// The node is being drained.
-    pub(crate) draining: bool,
+    pub draining: bool,
     /// The current or last address in the membership protocol.
-    pub(crate) addr: Option<&'a str>,
+    pub addr: Option<&'a str>,
 }
 
-pub(crate) fn node(row: &NodeRow, about: &About<'_>) -> Node {
-    let silent = about.stale && row.status == NodeStatus::NotReported;
-    let state = match about.alive && !row.suspect {
-        _ if row.status == NodeStatus::Gone => NodeState::Gone,
+/// `alive`: according to the membership protocol. `stale`: no placer was queried.
+pub(crate) fn node_state(status: NodeStatus, alive: bool, stale: bool) -> NodeState {
+    let silent = stale && status == NodeStatus::NotReported;
+    match alive {
+        _ if status == NodeStatus::Gone => NodeState::Gone,
         true if silent => NodeState::Suspect,
         true => NodeState::Alive,
         false if silent => NodeState::Gone,
         // The placer does not treat the node as gone yet.
         false => NodeState::Suspect,
-    };
+    }
+}
+
+/// An item of `covey nodes`.
+pub fn node(row: &NodeRow, about: &About<'_>) -> Node {
+    let state = node_state(row.status, about.alive && !row.suspect, about.stale);
     let admin = match about.draining {
         false => AdminState::Active,
         true if row.is_empty => AdminState::Drained,
@@ -94,14 +143,16 @@ pub(crate) fn node(row: &NodeRow, about: &About<'_>) -> Node {
     }
 }
 
-pub(crate) fn drain(status: &DrainStatus) -> Drain {
+/// The state of a drain.
+pub fn drain(status: &DrainStatus) -> Drain {
     let blocked = status.blocked.iter().cloned();
     let blocked =
         blocked.map(|(job, index, text)| BlockedTask { job: job.name, owner: job.owner, index, text });
-    Drain { deadline: status.deadline_ms.map(clock::rfc3339), blocked: blocked.collect() }
+    Drain { deadline: status.deadline_ms.map(rfc3339), blocked: blocked.collect() }
 }
 
-pub(crate) fn allocatable(from: &usage_summary::Allocatable) -> Allocatable {
+/// What tasks may still ask for.
+pub fn allocatable(from: &usage_summary::Allocatable) -> Allocatable {
     Allocatable { prod: from.prod.clone(), non_prod: from.non_prod.clone() }
 }
 
@@ -117,7 +168,8 @@ fn volumes(held: &BTreeMap<String, BTreeMap<u32, IndexVolumes>>) -> Vec<NodeVolu
     rows.map(row).collect()
 }
 
-pub(crate) fn task(row: &TaskRow) -> Task {
+/// An item of `covey tasks`.
+pub fn task(row: &TaskRow) -> Task {
     let copy = row.report.as_ref();
     let runs = row.state == State::Running;
     Task {
@@ -137,7 +189,7 @@ pub(crate) fn task(row: &TaskRow) -> Task {
         healthy: copy.and_then(|c| c.healthy),
         ready: runs && copy.is_some_and(|c| c.ready),
         settling_ms: copy.filter(|_| runs).and_then(|c| c.settling_ms),
-        since: copy.map(|c| clock::rfc3339(c.since_ms)),
+        since: copy.map(|c| rfc3339(c.since_ms)),
         reason: row.reason.clone(),
         exit: row.exit.as_ref().map(Into::into),
         limit: row.limit.clone(),
@@ -149,7 +201,7 @@ pub(crate) fn task(row: &TaskRow) -> Task {
 }
 
 /// The obstacles that prevent a task from running, and possible fixes.
-pub(crate) fn why(row: &TaskRow, why: Option<&Why>) -> why::Why {
+pub fn why(row: &TaskRow, why: Option<&Why>) -> why::Why {
     let obstacles = why.map(|w| w.obstacles.as_slice()).unwrap_or_default();
     let fixes = why.map(|w| w.fixes.as_slice()).unwrap_or_default();
     why::Why {
@@ -178,7 +230,8 @@ fn image(name: &str, digest: &str) -> String {
     }
 }
 
-pub(crate) fn job(row: &JobRow) -> JobSummary {
+/// An item of `covey jobs`.
+pub fn job(row: &JobRow) -> JobSummary {
     JobSummary {
         name: row.job.name.clone(),
         owner: row.job.owner.clone(),
@@ -192,13 +245,13 @@ pub(crate) fn job(row: &JobRow) -> JobSummary {
         version: row.version.number,
         state: row.state.into(),
         reason: row.reason.clone(),
-        created: clock::rfc3339(row.created_ms),
-        changed: clock::rfc3339(row.changed_ms),
+        created: rfc3339(row.created_ms),
+        changed: rfc3339(row.changed_ms),
     }
 }
 
 /// The complete document of one job, with its versions, its tasks and its rollout status.
-pub(crate) fn whole_job(
+pub fn whole_job(
     row: &JobRow,
     record: &JobRecord,
     tasks: &[TaskRow],
@@ -232,7 +285,7 @@ pub(crate) fn whole_job(
 fn version(record: &VersionRecord) -> JobVersion {
     JobVersion {
         version: record.version.number,
-        time: clock::rfc3339(record.at_ms),
+        time: rfc3339(record.at_ms),
         by: record.by.clone(),
         images: record.images.clone(),
         document: record.document.clone(),
@@ -240,7 +293,7 @@ fn version(record: &VersionRecord) -> JobVersion {
     }
 }
 
-fn job_update(status: &UpdateStatus) -> JobUpdate {
+pub(crate) fn job_update(status: &UpdateStatus) -> JobUpdate {
     JobUpdate {
         from: status.from.number,
         to: status.to.number,
@@ -251,13 +304,13 @@ fn job_update(status: &UpdateStatus) -> JobUpdate {
         stage: status.stage + 1,
         stages: status.stages.clone(),
         released: status.released,
-        until: status.until_ms.map(clock::rfc3339),
+        until: status.until_ms.map(rfc3339),
         unavailable: status.unavailable.clone(),
     }
 }
 
 /// The versions of a job, newest first.
-pub(crate) fn history(record: &JobRecord, roster: &BTreeMap<NodeId, Member>) -> Vec<HistoryItem> {
+pub fn history(record: &JobRecord, roster: &BTreeMap<NodeId, Member>) -> Vec<HistoryItem> {
     let before = std::iter::once(None).chain(record.versions.iter().map(Some));
     let item = |(old, new): (Option<&VersionRecord>, &VersionRecord)| HistoryItem {
         version: new.version.number,
@@ -270,7 +323,7 @@ pub(crate) fn history(record: &JobRecord, roster: &BTreeMap<NodeId, Member>) -> 
         }
         .into(),
         by: new.by.clone(),
-        time: clock::rfc3339(new.at_ms),
+        time: rfc3339(new.at_ms),
         node: new.node.and_then(|node| roster.get(&node)).map(|member| member.name.clone()),
         changed: old.map_or(String::new(), |old| changed(old, new)),
         reason: new.went_back.clone(),
@@ -298,7 +351,8 @@ fn changed(old: &VersionRecord, new: &VersionRecord) -> String {
     images.join(", ")
 }
 
-pub(crate) fn diff(preview: &JobPreview) -> JobDiff {
+/// What a submission would change of one job.
+pub fn diff(preview: &JobPreview) -> JobDiff {
     let task = |task: &TaskEffect| TaskDiff {
         index: task.index,
         change: match task.effect {
