@@ -31,6 +31,8 @@ mod read;
 mod registries;
 mod request_limits;
 mod route;
+pub(crate) mod self_check;
+mod survey;
 mod usage;
 mod volume;
 mod watch;
@@ -102,6 +104,9 @@ pub(crate) struct Services {
     pub(crate) https: Option<crate::https::Site>,
     pub(crate) queries: past::Queries,
     pub(crate) computations: compute::Turns,
+    pub(crate) survey: survey::LastSurvey,
+    /// This node's last diagnosis for `covey doctor`.
+    pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,
     pub(crate) storage: Storage,
     /// Notified when this node has left the cell. The agent then stops and ends all remaining containers.

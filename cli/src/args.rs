@@ -187,15 +187,17 @@ pub(crate) enum Verb {
     Cp(attach::Cp),
     PortForward(attach::PortForward),
     Endpoints(Endpoints),
-    /// Show why a job or task does not run, and which changes would make it run
+    /// Show what is wrong in the cell, or why a job or task does not run, and what helps
     ///
-    /// Each fix is a command that needs no job file. It was tried on a copy of the cell's state: no task of the job that is like
+    /// Without an argument: all problems of the cell, one for each cause, worst first.
+    ///
+    /// For a job, each fix is a command that needs no job file. It was tried on a copy of the cell's state: no task of the job that is like
     /// this one waits after it. Changes of nodes come first, then those with which the job gets less, then those at the cost of
     /// other jobs.
-    #[command(after_help = "Examples:\n  covey why web\n  covey why web/2\n  covey why --fit")]
+    #[command(after_help = "Examples:\n  covey why\n  covey why web\n  covey why web/2\n  covey why --fit")]
     Why {
         /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]", required_unless_present = "fit")]
+        #[arg(value_name = "JOB[/INDEX]")]
         target: Option<Target>,
         /// Show the largest tasks that fit now, by band
         #[arg(long, conflicts_with = "target")]

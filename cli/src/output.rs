@@ -15,6 +15,7 @@ mod node;
 mod overcommit;
 mod packing;
 mod past_usage;
+mod problems;
 mod table;
 mod task;
 mod top;
@@ -50,6 +51,7 @@ pub(crate) use self::{
     overcommit::{PolicyScore, overcommit},
     packing::{Packing, packing},
     past_usage::past_usage,
+    problems::problems,
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,

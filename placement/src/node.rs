@@ -43,6 +43,24 @@ pub struct NodeInfo {
     /// Tasks that failed repeatedly on this node, including those that have moved since. Each record expires.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
+    /// What the checks of `covey doctor` have found on this node. Placement does not use it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<NodeFinding>,
+}
+
+/// A problem that a node has found about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFinding {
+    /// One word, as in `covey doctor --json`.
+    pub kind: String,
+    pub text: String,
+    /// What to do.
+    pub hint: String,
+    /// The node that it does not reach. The finding counts only while that node reports to the placer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<NodeId>,
+    /// When it was first found, in milliseconds since 1970.
+    pub since_ms: u64,
 }
 
 /// The volumes of one index on a node.

@@ -8,3 +8,10 @@ pub struct Now {
     /// Milliseconds since 1970, UTC.
     pub wall_ms: u64,
 }
+
+impl Now {
+    /// The wall time of an earlier monotonic time, in milliseconds.
+    pub fn wall_at(self, mono_ms: u64) -> u64 {
+        self.wall_ms.saturating_sub(self.mono_ms.saturating_sub(mono_ms))
+    }
+}

@@ -47,7 +47,7 @@ pub(crate) fn rfc3339(wall_ms: u64) -> String {
 }
 
 /// The state in which a read was answered.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Seen {
     /// The ledger that the core used.
     pub ledger: Arc<Ledger>,

@@ -4,6 +4,7 @@
 mod memory;
 mod network;
 mod node;
+mod own;
 mod quota;
 mod services;
 pub mod voter_loss;
@@ -14,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{ids::NodeId, resources::Resources};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
+
+pub use self::own::own_findings;
+pub(crate) use self::quota::unmet_promise;
 
 /// What the node that runs the checks knows about the cell.
 #[derive(Debug, Default)]

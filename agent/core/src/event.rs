@@ -11,7 +11,7 @@ use std::{
 use placement::{
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
     job::{Band, Check, Health, container::Container},
-    node::{FailureRecord, IndexVolumes},
+    node::{FailureRecord, IndexVolumes, NodeFinding},
     resources::Resources,
     task::{Cause, ResourcePressure, TaskSpec},
 };
@@ -101,6 +101,8 @@ pub enum Event {
     ImagesChanged(BTreeSet<String>),
     /// The volumes that the node has, as in `NodeInfo`.
     VolumesChanged(BTreeMap<String, BTreeMap<u32, IndexVolumes>>),
+    /// What the node has found about itself, as in `NodeInfo`.
+    FindingsChanged(Vec<NodeFinding>),
     /// The node's capacity changed.
     CapacityChanged(Resources),
     /// Evict a batch or free run because production needs the resource. `immediate`: without its grace period; this may follow

@@ -6,7 +6,7 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `place`, `doctor`, `api`.
+//! `services`, `node`, `place`, `doctor`, `api`, `problems`, `summary`.
 
 pub mod api;
 pub mod cell;
@@ -18,7 +18,9 @@ pub mod history;
 pub mod metrics;
 pub mod node;
 pub mod place;
+pub mod problems;
 pub mod record;
 mod refusal;
 pub mod services;
+pub mod summary;
 pub mod usage_summary;

@@ -44,6 +44,7 @@ use placement::{
 use wire::{AgentReport, PlacerCommand};
 
 pub use self::estimate::EstimatorConfig;
+pub(crate) use self::task::total_backoff_ms;
 use self::{
     estimate::Estimation,
     ports::Ports,
@@ -217,6 +218,10 @@ impl NodeCore {
             Event::VolumesChanged(volumes) => {
                 self.node_changed |= self.config.node.volumes != volumes;
                 self.config.node.volumes = volumes;
+            }
+            Event::FindingsChanged(findings) => {
+                self.node_changed |= self.config.node.findings != findings;
+                self.config.node.findings = findings;
             }
             Event::CapacityChanged(capacity) => {
                 self.node_changed |= self.config.node.capacity != capacity;

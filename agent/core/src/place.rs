@@ -2,10 +2,11 @@
 //! the ledger. The rules are in docs/protocol.md.
 //!
 //! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone
-//! - `rows`, `jobs` and `rollout_status` answer users; `leaderless` does so while no placer is active
+//! - `rows`, `jobs`, `census` and `rollout_status` answer users; `leaderless` does so while no placer is active
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
 
+pub(crate) mod census;
 mod drain_status;
 mod instruct;
 mod jobs;

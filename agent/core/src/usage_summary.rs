@@ -213,6 +213,7 @@ pub mod tests {
             images: BTreeSet::new(),
             volumes: BTreeMap::new(),
             failures: Vec::new(),
+            findings: Vec::new(),
         };
         let (books, usage, promise) = (Allocations::default(), Resources::default(), Activation::default());
         NodeSnapshot {

@@ -117,6 +117,8 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         intake: Intake::default(),
         queries: Default::default(),
         computations: Default::default(),
+        survey: Default::default(),
+        examined: Default::default(),
         storage: containers.storage.clone(),
         containers,
         left: Arc::new(Notify::new()),
@@ -165,6 +167,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         images: Default::default(),
         volumes: Default::default(),
         failures: Vec::new(),
+        findings: Vec::new(),
     }
 }
 

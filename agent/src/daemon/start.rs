@@ -79,6 +79,7 @@ impl Agent {
         supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
         supervisor.spawn("fork server", containers.clone().keep_server());
+        supervisor.spawn("self-check", server::self_check::run(services.clone()));
         supervisor.spawn("own memory", memory::keep());
         if !config.dev {
             supervisor.spawn("disk reserve", reserve::keep(dir.path().to_path_buf()));

@@ -9,8 +9,11 @@ const LINKS: &str = "cv+";
 /// The ports of tasks, as firewalls write the range.
 const PORTS: [&str; 2] = ["20000:31999", "20000-31999"];
 
-/// `problem`: why names do not work. Runs commands of other firewalls, if there are any. Blocks.
-pub(crate) fn diagnose(problem: Option<String>) -> ServiceDiagnosis {
+/// `problem`: why names do not work. Runs commands of other firewalls, unless `firewalls` has their result. Blocks.
+pub(crate) fn diagnose(
+    problem: Option<String>,
+    firewalls: Option<Vec<BlockingFirewall>>,
+) -> ServiceDiagnosis {
     let setting = |name: &str| {
         let text = fs::read_to_string(Path::new("/proc/sys/net/netfilter").join(name)).ok()?;
         text.trim().parse().ok()
@@ -20,7 +23,7 @@ pub(crate) fn diagnose(problem: Option<String>) -> ServiceDiagnosis {
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),
-        firewalls: [ufw(), firewalld()].into_iter().flatten().collect(),
+        firewalls: firewalls.unwrap_or_else(|| [ufw(), firewalld()].into_iter().flatten().collect()),
     }
 }
 

@@ -2,6 +2,7 @@
 //! request merges the findings.
 
 use std::{
+    collections::BTreeSet,
     path::Path,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -17,7 +18,7 @@ use tokio::{
     time::Instant,
 };
 use wire::{
-    diagnosis::{DiskState, NodeDiagnosis, Reachability},
+    diagnosis::{BlockingFirewall, DiskState, NodeDiagnosis, Reachability},
     documents::{
         Coverage,
         doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, Warning},
@@ -88,13 +89,30 @@ pub(super) async fn doctor(services: &Services) -> Value {
 
 /// Examines this node and its connections to other nodes.
 pub(crate) async fn examine(services: &Services) -> NodeDiagnosis {
+    let peers = next_nodes(services).into_iter().take(MAX_PINGED_NODES).collect();
+    let diagnosis = examine_with(services, peers, None).await;
+    services.examined.send_replace(Some(diagnosis.clone()));
+    diagnosis
+}
+
+/// The nodes after this one, then the nodes before it.
+pub(super) fn next_nodes(services: &Services) -> Vec<NodeId> {
+    let (me, ledger) = (services.cell.me(), services.cell.state());
+    let next = ledger.roster.range(me..).chain(ledger.roster.range(..me));
+    next.map(|(id, _)| *id).filter(|id| *id != me).collect()
+}
+
+/// Examines this node and its connections to `peers`. `firewalls`: an earlier result that is not checked again.
+pub(super) async fn examine_with(
+    services: &Services,
+    peers: BTreeSet<NodeId>,
+    firewalls: Option<Vec<BlockingFirewall>>,
+) -> NodeDiagnosis {
     let cell = &services.cell;
     let me = cell.me();
     let ledger = cell.state();
-    // The nodes after this one, then the nodes before it.
-    let next = ledger.roster.range(me..).skip(1).chain(ledger.roster.range(..me));
     let mut reaching = JoinSet::new();
-    for node in next.map(|(id, _)| *id).filter(|id| *id != me).take(MAX_PINGED_NODES) {
+    for node in peers {
         reaching.spawn(reach(cell.peers.clone(), node));
     }
     let alive = cell.peers.alive();
@@ -115,7 +133,7 @@ pub(crate) async fn examine(services: &Services) -> NodeDiagnosis {
     let min_free_disk = services.node.read(|core| core.min_free_disk()).await.flatten();
     let certificate = services.containers.bundles.parent().and_then(certificate_validity);
     let problem = services.containers.dns.problem();
-    let discovery = spawn_blocking(move || health::diagnose(problem)).await.ok();
+    let discovery = spawn_blocking(move || health::diagnose(problem, firewalls)).await.ok();
     NodeDiagnosis {
         node: me,
         name: services.identity.identity().name,

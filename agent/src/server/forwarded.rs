@@ -137,6 +137,10 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
             Err(refusal) => PeerResponse::Refused(refusal),
         }),
         PeerRequest::Runs { task, job } => Some(follow::runs(services, *task, job.clone()).await),
+        PeerRequest::LastLine { task } => Some(match log::last_line(services, *task).await {
+            Ok(text) => PeerResponse::LastLine { text },
+            Err(refusal) => PeerResponse::Refused(refusal),
+        }),
         PeerRequest::Volumes { of, remove } => Some(volume::answer_volumes(services, of, *remove).await),
         PeerRequest::History { job } => Some(advise::answer_history(services, job.clone()).await),
         PeerRequest::StoreAudit { entries } => Some(match services.audit.store(entries.clone()).await {

@@ -27,6 +27,7 @@ use super::{
     forward::{ForwardError, RETRY_INTERVAL, another, pass},
     invalid,
     read::{Read, Rows, Seen},
+    survey,
 };
 
 /// If the placer has not answered within this time, the other nodes are queried too.
@@ -61,8 +62,11 @@ pub(super) async fn gather(
 
 /// Returns when the placer should have answered. A computation gets its time if the placer answers a simple read at once.
 async fn patience(services: &Services, forwarded: &ForwardedRequest, read: &Read) {
-    if !matches!(read, Read::Computed(_)) {
-        return sleep(PLACER_TIMEOUT).await;
+    match read {
+        Read::Computed(_) => {}
+        // Most surveys are faster, and need no probe.
+        Read::Survey(..) => sleep(PLACER_TIMEOUT).await,
+        _ => return sleep(PLACER_TIMEOUT).await,
     }
     let mut probe = forwarded.clone();
     probe.request.call = Call::Read(ReadCall::Cell);
@@ -153,6 +157,11 @@ pub(super) async fn catch_up(services: &Services) {
 /// This node's answer, if it is the placer.
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
     catch_up(services).await;
+    if let Read::Survey(part, reader) = read {
+        let seen = || view_of(services, services.cell.ledger.state(), false);
+        let answer = survey::as_placer(services, (part, reader), seen).await;
+        return Ok(answer.ok_or_else(|| ForwardError::NotPlacer(elsewhere(services)))??);
+    }
     let turn = turn(services, read).await?;
     let question = read.clone();
     // The turn goes with the read: a client that disconnects must not be able to queue further copies.
@@ -220,6 +229,9 @@ async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
     seen.voters.extend(parts.iter().filter(|part| part.voter).map(|part| part.node.id));
     let turn = turn(services, read).await?;
     let core = PlacerCore::from_node_reports(ledger, parts, seen.now);
+    if let Read::Survey(part, reader) = read {
+        return survey::without_placer(services, (part, reader), core, seen).await;
+    }
     let rows = read.look(&core);
     show(read, rows, seen, turn).await
 }

@@ -11,7 +11,7 @@ use agent_core::event::RunId;
 use oci::logs as segments;
 use placement::{
     ids::{JobKey, TaskKey},
-    ledger::Refusal,
+    ledger::{Refusal, truncate},
     task::{Report, State},
 };
 use tokio::{task::spawn_blocking, time::sleep};
@@ -38,6 +38,9 @@ pub(super) struct Wanted {
 
 /// Maximum bytes of one stream in one reply.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
+/// The last line is searched in so many bytes at the end of a stream, and is cut to this length.
+const MAX_TAIL_BYTES: usize = 4096;
+const MAX_LINE_BYTES: usize = 200;
 /// Polling interval for new output. Polling is used because inotify needs one instance per follower, and
 /// their number is limited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -128,6 +131,36 @@ async fn runs(services: &Services, task: TaskKey, wanted: &Wanted) -> Result<Vec
     let mut runs = reading(services, move |bundles, kept| logs::runs_of_task(bundles, kept, task)).await?;
     runs.retain(|(run, _)| seen.is_none_or(|seen| run.generation <= seen));
     Ok(runs)
+}
+
+/// The last line of the task's last run that has ended on this node. Empty if there is none.
+pub(super) async fn last_line(services: &Services, task: TaskKey) -> Result<String, Refusal> {
+    let open = services.node.read(move |core| core.open_runs(task)).await.unwrap_or_default();
+    let runs = reading(services, move |bundles, kept| logs::runs_of_task(bundles, kept, task)).await?;
+    let Some((_, dir)) = runs.into_iter().rfind(|(run, _)| !open.contains(run)) else {
+        return Ok(String::new());
+    };
+    let read = spawn_blocking(move || {
+        let line = last_line_in(&dir).map_err(|error| invalid(error.to_string()))?;
+        // The log of a run is moved soon after its end.
+        if dir.exists() { Ok(line) } else { Err(invalid("the log was moved while it was read".to_string())) }
+    });
+    read.await.map_err(|_| invalid("the reading of logs was interrupted".to_string()))?
+}
+
+/// The last line that is not blank, preferably of the stream that was written last.
+fn last_line_in(dir: &Path) -> Result<String, segments::Error> {
+    let (last, ends) = time_index::tail_positions(dir, 1)?;
+    let from = ends.map(|end| segments::Position::Offset(end.saturating_sub(MAX_TAIL_BYTES as u64)));
+    let [out, err] = segments::read_both(dir, from, [MAX_TAIL_BYTES; 2])?.map(|chunk| {
+        String::from_utf8_lossy(&chunk.bytes)
+            .lines()
+            .map(str::trim)
+            .rfind(|line| !line.is_empty())
+            .map(String::from)
+    });
+    let line = if last[0] < ends[0] { out.or(err) } else { err.or(out) };
+    Ok(truncate(line.unwrap_or_default(), MAX_LINE_BYTES))
 }
 
 async fn reading(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use agent_core::place::{JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus};
 use placement::{
     forecast::Forecast,
-    ids::{JobKey, TaskKey},
+    ids::{JobKey, Principal, TaskKey},
     ledger::{Ledger, Refusal, RequestStamp},
     resources::Resources,
     view::NodeStatus,
@@ -23,6 +23,7 @@ use super::{
     change::key,
     compute::{Question, Topic},
     quota,
+    survey::Part,
 };
 use crate::api;
 pub(super) use crate::api::Seen;
@@ -42,6 +43,8 @@ pub(super) enum Read {
     Task(JobKey, u32),
     /// It is answered from a copy of the state.
     Computed(Box<Question>),
+    /// It is answered by `survey`, with the rights of this reader.
+    Survey(Part, Principal),
 }
 
 /// The data that a placer core returns for a read.
@@ -83,7 +86,13 @@ impl Read {
         let computed = |topic| {
             Read::Computed(Box::new(Question { topic, stamp: stamp.clone(), images: images.cloned() }))
         };
+        let survey = |part| Read::Survey(part, stamp.principal.clone());
         match call {
+            ReadCall::Problems => survey(Part::Problems),
+            ReadCall::Summary => survey(Part::Summary),
+            ReadCall::FindJobs(filter) => survey(Part::Jobs(filter.clone())),
+            ReadCall::JobOverview { job, index } => survey(Part::Job(key(stamp, job), *index)),
+            ReadCall::NodeOverview { node } => survey(Part::Node(node.clone())),
             ReadCall::Cell => Read::Cell,
             ReadCall::Principals => Read::Principals,
             ReadCall::Quotas => Read::Quotas,
@@ -105,7 +114,9 @@ impl Read {
 
     pub(super) fn look(&self, core: &PlacerCore) -> Rows {
         let what = match self {
-            Read::Cell | Read::Principals | Read::Tokens | Read::History(_) => What::Ledger,
+            Read::Cell | Read::Principals | Read::Tokens | Read::History(_) | Read::Survey(..) => {
+                What::Ledger
+            }
             Read::Quotas => {
                 What::Capacity(core.view().map_or_else(Resources::default, |(_, view)| quota::capacity(view)))
             }
@@ -226,7 +237,7 @@ pub(super) fn task_count(count: u32) -> String {
 }
 
 /// The ledger contains the job, but the core does not yet.
-fn behind(job: &JobKey) -> Refusal {
+pub(super) fn behind(job: &JobKey) -> Refusal {
     Refusal {
         code: "no_quorum".into(),
         message: format!("the job {job} is known, but no placer acts that could say how it stands"),

@@ -233,6 +233,7 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         images: Default::default(),
         volumes: Default::default(),
         failures: Vec::new(),
+        findings: Vec::new(),
     };
     let config = NodeConfig {
         node,

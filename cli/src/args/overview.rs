@@ -17,7 +17,7 @@ Change jobs
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
   ui, endpoints              the cell in a browser; where ready tasks listen
-  why, whatif                why a task does not run; what a change would do
+  why, whatif                what is wrong, and why; what a change would do
   logs, events               output of tasks; what has happened
 Work in a task
   exec, cp, port-forward     run a command, copy files, reach its ports

@@ -82,3 +82,8 @@ pub(super) async fn why(target: Target, session: &Session, out: &mut Output) -> 
 pub(super) async fn fit(session: &Session, out: &mut Output) -> Result<(), Failure> {
     out.print(&session.ask(Call::Read(ReadCall::Fit)).await?, output::fit)
 }
+
+pub(super) async fn problems(session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let document = session.ask(Call::Read(ReadCall::Problems)).await?;
+    out.print(&document, |problems| output::problems(problems, SystemTime::now()))
+}

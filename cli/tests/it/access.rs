@@ -59,7 +59,7 @@ impl User {
 
 const TOKEN_FOR_ANN: [&str; 5] = ["token", "--role", "user", "--name", "ann"];
 
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < TIMEOUT, "{what}");

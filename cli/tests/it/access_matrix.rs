@@ -29,6 +29,11 @@ const CALLS: &str = r#"
 {"read": {"task": {JOB, "index": 0}}}
 {"read": {"why": {JOB}}}
 {"read": "fit"}
+{"read": "problems"}
+{"read": "summary"}
+{"read": {"find_jobs": {}}}
+{"read": {"job_overview": {JOB}}}
+{"read": {"node_overview": {"node": "n1"}}}
 {"read": {"what_if": {"crash": {"nodes": ["n1"]}}}}
 {"read": {"what_if": {"more": {JOB}}}}
 {"read": {"what_if": {"run": {"owner": "ann", "documents": [DOCUMENT]}}}}

@@ -17,6 +17,7 @@ mod limits;
 mod once;
 mod orphans;
 mod power;
+mod problems;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;

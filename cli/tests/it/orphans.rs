@@ -65,6 +65,9 @@ fn containers_without_a_data_directory_are_found_and_stopped() {
     assert!(covey(other.path(), &["node", "prune"]).status.success() && runs(&task));
     empty();
     assert_eq!(orphans(), 1);
+    until("the finding reaches the placer", || {
+        json(other.path(), &["why", "--json"])["items"].to_string().contains("covey node prune")
+    });
     let ended = json(other.path(), &["node", "prune", "--json"]);
     assert!(
         ended["items"].as_array().unwrap().iter().any(|item| item["dir"] == data.to_str().unwrap()),

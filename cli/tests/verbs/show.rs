@@ -19,6 +19,7 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
         (&["tasks"], Call::Read(ReadCall::Tasks { job: None })),
         (&["tasks", "web"], Call::Read(ReadCall::Tasks { job: Some(job()) })),
         (&["task", "web/2"], Call::Read(ReadCall::Task { job: job(), index: 2 })),
+        (&["why"], Call::Read(ReadCall::Problems)),
         (&["why", "web"], Call::Read(ReadCall::Why { job: job(), index: None })),
         (&["why", "web/2"], Call::Read(ReadCall::Why { job: job(), index: Some(2) })),
         (&["nodes"], Call::Read(ReadCall::Nodes)),

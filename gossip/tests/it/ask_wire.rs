@@ -79,6 +79,7 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Runs { task: TASK, job: None },
         PeerRequest::Runs { task: TASK, job: Some(of.job.clone()) },
         PeerRequest::Volumes { of, remove: true },
+        PeerRequest::LastLine { task: TASK },
         PeerRequest::EndOrphans,
         PeerRequest::StoreAudit { entries: Vec::new() },
         PeerRequest::Audit { filter: Default::default(), after: [(NodeId(7), 9)].into() },
@@ -97,6 +98,13 @@ fn told() -> Vec<PeerResponse> {
         images: BTreeSet::new(),
         volumes: Default::default(),
         failures: Vec::new(),
+        findings: vec![placement::node::NodeFinding {
+            kind: "no_connection".into(),
+            text: "n1 does not reach n2".into(),
+            hint: "let UDP through".into(),
+            peer: Some(NodeId(2)),
+            since_ms: 5,
+        }],
     };
     let own = NodeSnapshot {
         node,
@@ -128,6 +136,7 @@ fn told() -> Vec<PeerResponse> {
             runs: vec!["1.7.2-1.3.5-0".into()],
             left: Some("1.7.2-1.3.5-0".into()),
         },
+        PeerResponse::LastLine { text: "no database".into() },
         PeerResponse::Volumes { names: vec!["data".into()], bytes: 4096 },
         PeerResponse::Refused(Refusal { code: "invalid".into(), message: "no".into(), hint: None }),
         PeerResponse::Orphans(vec![Orphan { node: NodeId(9), dir: "/var/lib/covey".into(), containers: 2 }]),

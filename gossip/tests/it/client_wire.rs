@@ -58,6 +58,15 @@ pub(crate) fn requests() -> Vec<Request> {
             keep_images: false,
         }),
         Call::Read(ReadCall::Fit),
+        Call::Read(ReadCall::Problems),
+        Call::Read(ReadCall::Summary),
+        Call::Read(ReadCall::FindJobs(wire::summary::JobFilter {
+            search: Some("we".into()),
+            band: None,
+            troubled: true,
+        })),
+        Call::Read(ReadCall::JobOverview { job: name(), index: Some(1) }),
+        Call::Read(ReadCall::NodeOverview { node: "n1".into() }),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Crash { nodes: vec!["rack=r1".into()] })),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Drain { nodes: vec!["n2".into()] })),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Add {

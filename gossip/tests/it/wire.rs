@@ -150,6 +150,7 @@ fn reports() -> Vec<FromAgent> {
         images: Default::default(),
         volumes: Default::default(),
         failures: Vec::new(),
+        findings: Vec::new(),
     };
     let delta = || Delta {
         allocations: allocations.clone(),

@@ -93,7 +93,7 @@ impl Call {
             | Call::Usage { by: _ }
             | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
             | Call::Top
-            | Call::Read(ReadCall::Fit)
+            | Call::Read(ReadCall::Fit | ReadCall::Problems | ReadCall::Summary)
             | Call::ImageLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
@@ -105,7 +105,11 @@ impl Call {
             | Call::Read(ReadCall::Quotas)
             | Call::Read(ReadCall::Tokens)
             | Call::Leave { deadline_ms: _ } => Ok(()),
-            Call::Read(ReadCall::Job { job })
+            Call::Read(ReadCall::FindJobs(filter)) => {
+                each(&filter.search, |search| text("search", search, 2 * MAX_NAME + 1))
+            }
+            Call::Read(ReadCall::NodeOverview { node }) => text("node", node, MAX_NAME),
+            Call::Read(ReadCall::Job { job } | ReadCall::JobOverview { job, index: _ })
             | Call::Read(ReadCall::Task { job, index: _ })
             | Call::Read(ReadCall::Why { job, index: _ })
             | Call::Change(ChangeCall::Stop { job, index: _ })

@@ -186,6 +186,16 @@ pub enum ReadCall {
     Quotas,
     /// A `List<documents::cell::KnownToken>`.
     Tokens,
+    /// All that is wrong in the cell: a `problems::Problems`.
+    Problems,
+    /// A `summary::CellSummary`.
+    Summary,
+    /// A `summary::FoundJobs`.
+    FindJobs(crate::summary::JobFilter),
+    /// A `summary::JobOverview`. The task `index` is among its tasks, if the job has it.
+    JobOverview { job: JobName, index: Option<u32> },
+    /// A `summary::NodeOverview`. `node`: a name or an id.
+    NodeOverview { node: String },
 }
 
 /// Changes what the ledger holds. The placer decides, and answers when the change is committed.

@@ -17,10 +17,12 @@ mod job_schema;
 pub mod join;
 mod keys;
 pub mod peer_request;
+pub mod problems;
 pub mod profile;
 pub mod series;
 pub mod service;
 mod session;
+pub mod summary;
 pub mod usage;
 mod whatif;
 

@@ -88,6 +88,10 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         job: Option<JobKey>,
     },
+    /// The last line of output of the task's last run that has ended on the node. Answered by `LastLine`.
+    LastLine {
+        task: TaskKey,
+    },
     /// The volumes of an index on the node. With `remove` they are deleted before it answers. Answered by `Volumes`, or
     /// refused while a task uses one of them.
     Volumes {
@@ -170,6 +174,10 @@ pub enum PeerResponse {
         /// The newest run whose files the node has retained.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         left: Option<String>,
+    },
+    /// Empty: the run has written nothing, or its log was deleted.
+    LastLine {
+        text: String,
     },
     /// The volumes that it has, or that it has deleted.
     Volumes {

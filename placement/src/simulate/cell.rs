@@ -40,6 +40,7 @@ impl Node {
             images: Default::default(),
             volumes: Default::default(),
             failures: Vec::new(),
+            findings: Vec::new(),
         }
     }
 }

@@ -122,6 +122,7 @@ fn names_and_amounts() {
         images: Default::default(),
         volumes: Default::default(),
         failures: vec![bad],
+        findings: Vec::new(),
     };
     let refusal = Refusal::new("conflict", "web is at version 2, not at 1", Some("look again"));
     let all = json!({

@@ -111,6 +111,7 @@ impl World {
                 images: Default::default(),
                 volumes: Default::default(),
                 failures: Vec::new(),
+                findings: Vec::new(),
             };
             let node = NodeView {
                 name: name.to_string(),

@@ -178,6 +178,7 @@ fn record() -> JobRecord {
 fn update_status() -> UpdateStatus {
     let version = |number| placement::ids::Version { cell: 1, number };
     UpdateStatus {
+        needs_approval: false,
         from: version(2),
         to: version(3),
         state: placement::ledger::UpdateState::Back,

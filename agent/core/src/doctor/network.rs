@@ -92,16 +92,20 @@ pub(super) fn broken_connections(facts: &CellFacts, found: &mut Vec<Finding>) {
     for from in facts.examined.values() {
         for Reachability { node, error: why, .. } in &from.peers {
             let Some(why) = why.as_ref().filter(|_| facts.examined.contains_key(node)) else { continue };
-            let (a, b) = (facts.name(from.node), facts.name(*node));
-            found.push(finding(
-                "no_connection",
-                vec![a.clone(), b.clone()],
-                format!("{a} does not reach {b}: {why}"),
-                "if one of them is the placer, it cannot manage the other's tasks; images are not fetched between them",
-                "let UDP through from the first to the second (port 7411 unless --listen or --advertise say otherwise)",
-            ));
+            found.push(no_connection(facts, from.node, *node, why));
         }
     }
+}
+
+pub(super) fn no_connection(facts: &CellFacts, from: NodeId, to: NodeId, why: &str) -> Finding {
+    let (a, b) = (facts.name(from), facts.name(to));
+    finding(
+        "no_connection",
+        vec![a.clone(), b.clone()],
+        format!("{a} does not reach {b}: {why}"),
+        "if one of them is the placer, it cannot manage the other's tasks; images are not fetched between them",
+        "let UDP through from the first to the second (port 7411 unless --listen or --advertise say otherwise)",
+    )
 }
 
 pub(super) fn clocks(facts: &CellFacts, found: &mut Vec<Finding>) {

@@ -11,7 +11,11 @@ use super::{CellFacts, Finding, finding};
 pub(super) fn promised(facts: &CellFacts, found: &mut Vec<Finding>) {
     let mut capacity = Resources::default();
     facts.examined.values().for_each(|node| capacity.add(&node.capacity));
-    let Some((name, promised, has)) = capacity.first_shortage(&facts.promised) else { return };
+    found.extend(unmet_promise(&facts.promised, &capacity));
+}
+
+pub(crate) fn unmet_promise(promised: &Resources, capacity: &Resources) -> Option<Finding> {
+    let (name, promised, has) = capacity.first_shortage(promised)?;
     let text = format!(
         "{}: the quotas of production promise {}, and the nodes that answer have {}",
         resource_name(name),
@@ -20,5 +24,5 @@ pub(super) fn promised(facts: &CellFacts, found: &mut Vec<Finding>) {
     );
     let means = "jobs within their quota may have to wait";
     let hint = "bring lost nodes back, add one, or lower quotas: covey quota ls";
-    found.push(finding("promised", Vec::new(), text, means, hint));
+    Some(finding("promised", Vec::new(), text, means, hint))
 }

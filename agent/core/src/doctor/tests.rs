@@ -320,3 +320,21 @@ fn quotas_that_promise_more_than_the_cell_has_are_a_problem() {
     let text = &diagnose(&facts)[0].text;
     assert_eq!(text, "cpu: the quotas of production promise 10, and the nodes that answer have 9");
 }
+
+#[test]
+fn a_node_reports_only_its_own_problems_and_keeps_their_times() {
+    let mut facts = well();
+    let own = |facts: &CellFacts, before: &[_], now_ms| {
+        own_findings(facts.examined[&NodeId(1)].clone(), facts.roster.clone(), before, now_ms)
+    };
+    facts.node(1).peers[0].clock_offset_ms = Some(9_000);
+    assert_eq!(own(&facts, &[], NOW), [], "the clock of n2 is wrong");
+    facts.node(1).peers[1].clock_offset_ms = Some(9_000);
+    let first = own(&facts, &[], NOW);
+    facts.node(1).min_free_disk = Some(1);
+    facts.node(1).peers[1].error = Some("timeout".into());
+    let later = own(&facts, &first, NOW + 5);
+    let later: Vec<_> =
+        later.iter().map(|found| (found.kind.as_str(), found.peer, found.since_ms - NOW)).collect();
+    assert_eq!(later, [("clock", None, 0), ("disk", None, 5), ("no_connection", Some(NodeId(3)), 5)]);
+}

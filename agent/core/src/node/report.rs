@@ -48,6 +48,15 @@ impl NodeCore {
         self.seen(key)?.running_container()
     }
 
+    /// The runs of a task that are being started or are running.
+    pub fn open_runs(&self, key: TaskKey) -> Vec<RunId> {
+        let open = |task: &Task| {
+            let run = task.run.as_ref().filter(|run| !matches!(run.stage, Stage::Ended { .. }))?;
+            Some(task.run_id(run.number))
+        };
+        self.tasks.values().filter(|task| task.record.key == key).filter_map(open).collect()
+    }
+
     /// The state of the copy of an index that uses this volume (None: any volume), from its acceptance until its container is
     /// removed.
     pub fn uses_volume(&self, job: &JobKey, index: u32, name: Option<&str>) -> Option<State> {

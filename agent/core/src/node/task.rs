@@ -420,3 +420,8 @@ impl Task {
 pub(super) fn backoff_ms(pauses: u32) -> u64 {
     MIN_BACKOFF_MS.saturating_mul(1 << pauses.min(16)).min(MAX_BACKOFF_MS)
 }
+
+/// The sum of the first pauses of a task that keeps failing.
+pub(crate) fn total_backoff_ms(pauses: u32) -> u64 {
+    (0..pauses.min(16)).map(backoff_ms).sum::<u64>() + u64::from(pauses.saturating_sub(16)) * MAX_BACKOFF_MS
+}

@@ -85,9 +85,9 @@ pub struct NodeRow {
 
 /// A copy and its node.
 #[derive(Clone, Copy)]
-struct Seen<'a> {
-    node: NodeId,
-    report: &'a Report,
+pub(super) struct Seen<'a> {
+    pub(super) node: NodeId,
+    pub(super) report: &'a Report,
 }
 
 impl PlacerCore {
@@ -101,14 +101,14 @@ impl PlacerCore {
         self.active.as_ref().map(|a| a.task_rows(Some(job))).unwrap_or_default()
     }
 
-    /// All nodes, by name.
-    pub fn nodes(&self) -> Vec<NodeRow> {
-        let Some(active) = &self.active else { return Vec::new() };
-        let row = |(id, node): (&NodeId, &placement::view::NodeView)| NodeRow {
-            id: *id,
+    pub(crate) fn node(&self, id: NodeId) -> Option<NodeRow> {
+        let active = self.active.as_ref()?;
+        let node = active.view.nodes.get(&id)?;
+        Some(NodeRow {
+            id,
             name: node.name.clone(),
             status: node.status,
-            suspect: active.links.get(id).is_some_and(|l| l.dead_ms.is_some()),
+            suspect: active.links.get(&id).is_some_and(|l| l.dead_ms.is_some()),
             info: node.info.clone(),
             labels: node.all_labels(),
             limits: node.allocations.limits(),
@@ -123,12 +123,17 @@ impl PlacerCore {
             },
             short: node.allocations.reserved_for_prod.clone(),
             tasks: node.tasks.values().filter(|t| t.state.holds_resources()).count() as u32,
-            drain: self.drain_status(*id),
+            drain: self.drain_status(id),
             is_empty: node.status != NodeStatus::NotReported
                 && node.offers.is_empty()
                 && !node.tasks.values().any(|t| t.state.holds_resources()),
-        };
-        let mut rows: Vec<NodeRow> = active.view.nodes.iter().map(row).collect();
+        })
+    }
+
+    /// All nodes, by name.
+    pub fn nodes(&self) -> Vec<NodeRow> {
+        let Some(active) = &self.active else { return Vec::new() };
+        let mut rows: Vec<NodeRow> = active.view.nodes.keys().filter_map(|id| self.node(*id)).collect();
         rows.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         rows
     }
@@ -185,7 +190,7 @@ impl Active {
     }
 
     /// The row of a copy, desired or not.
-    fn row_of_copy(&self, seen: Seen<'_>) -> TaskRow {
+    pub(super) fn row_of_copy(&self, seen: Seen<'_>) -> TaskRow {
         let Seen { node: id, report } = seen;
         let node = self.view.nodes.get(&id);
         let name = node.map(|n| n.name.clone());
@@ -245,7 +250,7 @@ impl Active {
     }
 
     /// The row of an index that the job has, with or without a copy.
-    fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Seen<'_>>) -> TaskRow {
+    pub(super) fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Seen<'_>>) -> TaskRow {
         let key = wanted.task(index);
         if let Some(done) = wanted.record.finished.get(&index) {
             let (mut row, exit) = (self.row_without(wanted, index), Some(done.exit.clone()));

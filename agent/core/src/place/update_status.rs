@@ -36,6 +36,8 @@ pub struct UpdateStatus {
     /// Wall time at which a wait ends or the update is given up, in milliseconds since 1970.
     pub until_ms: Option<u64>,
     pub unavailable: Unavailable,
+    /// It waits for `covey promote`.
+    pub needs_approval: bool,
 }
 
 impl PlacerCore {
@@ -70,6 +72,7 @@ impl Active {
             released: update.released.len() as u32,
             until_ms,
             unavailable,
+            needs_approval: update.state == UpdateState::Moving && stage == Some(&Stage::Approve),
         })
     }
 

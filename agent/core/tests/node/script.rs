@@ -92,6 +92,7 @@ pub(crate) fn config() -> NodeConfig {
             images: Default::default(),
             volumes: Default::default(),
             failures: Vec::new(),
+            findings: Vec::new(),
         },
         cell: "lab".into(),
         epoch: 1,

@@ -8,3 +8,4 @@ mod large_update;
 mod models;
 mod profiles;
 mod script;
+mod survey;

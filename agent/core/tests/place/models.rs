@@ -35,6 +35,7 @@ impl NodeModel {
             images: Default::default(),
             volumes: Default::default(),
             failures: Vec::new(),
+            findings: Vec::new(),
         };
         NodeModel {
             info,

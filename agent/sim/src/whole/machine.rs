@@ -129,6 +129,7 @@ impl Machine {
             images: Default::default(),
             volumes: Default::default(),
             failures: Vec::new(),
+            findings: Vec::new(),
         };
         Machine {
             power: None,

@@ -109,9 +109,9 @@ impl Asker<'_> {
 
     fn read(&self, call: &ReadCall) -> Action {
         match call {
-            ReadCall::Nodes => self.asks(Verb::Nodes),
-            ReadCall::Jobs => self.asks(Verb::Jobs),
-            ReadCall::Job { job } => self.on(Verb::Job, job, None),
+            ReadCall::Nodes | ReadCall::NodeOverview { .. } => self.asks(Verb::Nodes),
+            ReadCall::Jobs | ReadCall::Summary | ReadCall::FindJobs(_) => self.asks(Verb::Jobs),
+            ReadCall::Job { job } | ReadCall::JobOverview { job, .. } => self.on(Verb::Job, job, None),
             ReadCall::History { job } => self.on(Verb::History, job, None),
             ReadCall::Diff { documents, owner, .. } => {
                 self.submits(Verb::Diff, owner.as_deref(), documents.iter())
@@ -119,7 +119,7 @@ impl Asker<'_> {
             ReadCall::Tasks { .. } => self.asks(Verb::Tasks),
             ReadCall::Task { job, index } => self.on(Verb::Task, job, Some(*index)),
             ReadCall::Why { job, index } => self.on(Verb::Why, job, *index),
-            ReadCall::Fit => self.asks(Verb::Why),
+            ReadCall::Fit | ReadCall::Problems => self.asks(Verb::Why),
             ReadCall::WhatIf(call) => match call {
                 WhatIfCall::Crash { .. } | WhatIfCall::Drain { .. } | WhatIfCall::Add { .. } => {
                     self.asks(Verb::WhatIf)

@@ -79,6 +79,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         images: Default::default(),
         volumes: Default::default(),
         failures: Vec::new(),
+        findings: Vec::new(),
     };
     NodeConfig {
         node,

@@ -1,0 +1,153 @@
+//! All that is wrong in a cell, grouped by cause and worst first: `covey why` without an argument. `jobs` finds the problems of one
+//! job, `nodes` those of nodes and voters.
+
+mod jobs;
+mod nodes;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use placement::{
+    ids::{NodeId, Uid},
+    job::Band,
+    ledger::truncate,
+    obstacle::resource_name,
+    view::View,
+};
+use wire::problems::{Problem, ProblemFix, ProblemKind, ProblemSeverity};
+
+pub(crate) use self::jobs::of_job;
+use crate::{
+    api::{Seen, rfc3339},
+    event::RunId,
+    place::{PlacerCore, census::Census},
+};
+
+/// More problems than this with the same cause become one.
+const MAX_SEPARATE: usize = 3;
+const MAX_NAMED_NODES: usize = 8;
+const MAX_CAUSE_BYTES: usize = 500;
+
+/// A task whose output may say why it fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FailedRun {
+    pub node: NodeId,
+    /// Its number is that of the copy's restarts, so it changes with each failure.
+    pub run: RunId,
+}
+
+/// A problem, with all that it affects.
+#[derive(Debug, Clone)]
+pub(crate) struct Found {
+    pub(crate) severity: ProblemSeverity,
+    pub(crate) kind: ProblemKind,
+    /// Of the most important job.
+    band: Option<Band>,
+    pub(crate) jobs: BTreeSet<Uid>,
+    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) failed: Option<FailedRun>,
+    /// The resource that its tasks wait for.
+    shortage: Option<String>,
+    since_ms: Option<u64>,
+    /// Without the fields above.
+    problem: Problem,
+}
+
+impl Found {
+    fn new(severity: ProblemSeverity, kind: ProblemKind, subject: String, cause: String) -> Found {
+        let problem = Problem { subject, cause, ..Problem::default() };
+        let (band, jobs, nodes, failed, shortage, since_ms) = Default::default();
+        Found { severity, kind, band, jobs, nodes, failed, shortage, since_ms, problem }
+    }
+
+    fn fix(&mut self, command: impl Into<String>, text: impl Into<String>) {
+        self.problem.fixes.push(ProblemFix { command: command.into(), text: text.into() });
+    }
+
+    /// Whether `of_job` has found it.
+    pub(crate) fn is_about_jobs(&self) -> bool {
+        self.band.is_some()
+    }
+
+    /// Worst first: nodes that do not answer, then jobs by their band, then the rest.
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
+        let is_silence = self.kind <= ProblemKind::NodesSuspect;
+        (
+            self.severity,
+            !is_silence,
+            Reverse(self.band),
+            self.kind,
+            Reverse((self.problem.tasks, self.nodes.len())),
+        )
+    }
+
+    /// Without `last_line`.
+    pub(crate) fn document(&self, view: &View) -> Problem {
+        Problem {
+            severity: self.severity.into(),
+            kind: self.kind.into(),
+            band: self.band.map(Into::into),
+            nodes: names(view, &self.nodes).into_iter().take(MAX_NAMED_NODES).map(String::from).collect(),
+            node_count: self.nodes.len() as u32,
+            cause: truncate(self.problem.cause.clone(), MAX_CAUSE_BYTES),
+            // Whole seconds: times from the monotonic clock would differ by a millisecond between two answers.
+            since: self.since_ms.map(|ms| rfc3339(ms - ms % 1000)),
+            ..self.problem.clone()
+        }
+    }
+}
+
+/// All problems, worst first. `of_jobs`: the results of [`of_job`] for all `jobs`.
+pub(crate) fn of_cell(
+    core: &PlacerCore,
+    seen: &Seen,
+    jobs: &[Census<'_>],
+    of_jobs: Vec<Found>,
+) -> Vec<Found> {
+    let mut found = nodes::of_nodes(core, seen, jobs);
+    let mut by_shortage: BTreeMap<_, Vec<Found>> = BTreeMap::new();
+    for one in of_jobs {
+        by_shortage.entry((one.shortage.clone(), one.severity)).or_default().push(one);
+    }
+    for ((shortage, _), mut same) in by_shortage {
+        match shortage.filter(|_| same.len() > MAX_SEPARATE) {
+            Some(resource) => found.extend(cell_is_full(resource_name(&resource), &mut same)),
+            None => found.append(&mut same),
+        }
+    }
+    found.sort_by_key(Found::rank);
+    found
+}
+
+/// One problem for many jobs that wait for the same resource.
+fn cell_is_full(resource: &str, same: &mut [Found]) -> Option<Found> {
+    same.sort_by_key(Found::rank);
+    let (first, tasks) = (same.first()?, same.iter().map(|one| one.problem.tasks).sum());
+    let job = format!("{}/{}", first.problem.owner.as_ref()?, first.problem.subject);
+    let cause = format!(
+        "{tasks} tasks of {} jobs wait, as no node that they can use has enough free {resource}",
+        same.len()
+    );
+    let mut all = Found::new(first.severity, first.kind, resource.into(), cause);
+    (all.band, all.problem.tasks) = (first.band, tasks);
+    all.jobs = same.iter().flat_map(|one| &one.jobs).copied().collect();
+    all.since_ms = same.iter().filter_map(|one| one.since_ms).min();
+    all.fix("covey advise", "shows which jobs ask for more than they use");
+    all.fix(format!("covey why {job}"), "shows what would make the most important of them run");
+    Some(all)
+}
+
+/// Sorted.
+fn names<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Vec<&'v str> {
+    let mut names: Vec<&str> =
+        nodes.iter().filter_map(|id| Some(view.nodes.get(id)?.name.as_str())).collect();
+    names.sort_unstable();
+    names
+}
+
+/// `1 task`, `2 tasks`.
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,329 @@
+//! The problems of one job: at most one of each kind, however many tasks it affects.
+
+use placement::{
+    ids::JobKey,
+    job::Band,
+    ledger::UpdateState,
+    node::DETECTED_LABELS,
+    obstacle::{Infeasible, Obstacle, resource_name},
+    resources::{CPU, DISK, MEMORY},
+    task::Cause,
+    time::Now,
+    view::{NodeStatus, View},
+    why::exact_amount,
+};
+use wire::{
+    problems::{
+        ProblemKind,
+        ProblemSeverity::{Broken, Waiting},
+    },
+    summary::Condition,
+};
+
+use super::{FailedRun, Found};
+use crate::{
+    event::RunId,
+    node::total_backoff_ms,
+    place::{
+        UpdateStatus,
+        census::{Census, Counted},
+    },
+};
+
+/// A task that has failed so often is a problem until it has run for this time.
+const MIN_FAILURES: u32 = 2;
+const MIN_STABLE_MS: u64 = 15 * 60_000;
+/// For how long a failed batch job and an update that was taken back are problems.
+const MAX_FAILED_AGE_MS: u64 = 24 * 3_600_000;
+const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
+/// No limit is proposed that is lower than the present one divided by this.
+const MAX_CUT_DIVISOR: u64 = 4;
+
+struct Job<'a> {
+    census: &'a Census<'a>,
+    key: &'a JobKey,
+    view: &'a View,
+    now: Now,
+}
+
+/// Tasks that are lost with their node are left out: they belong to the node's problem.
+pub(crate) fn of_job(
+    census: &Census<'_>,
+    update: Option<&UpdateStatus>,
+    view: &View,
+    now: Now,
+) -> Vec<Found> {
+    if census.wanted.record.stopped || census.wanted.record.summary.is_some() {
+        return Vec::new();
+    }
+    let job = Job { census, key: &census.wanted.key, view, now };
+    if let Err(why) = &census.wanted.job {
+        let mut found = job.problem(ProblemKind::Pending, format!("its job file cannot be read: {why}"));
+        found.fix(format!("covey history {}", job.key), "lists the versions that it can go back to");
+        return vec![Found { severity: Broken, ..found }];
+    }
+    let update = update.and_then(|update| job.update(update));
+    [job.failing(), job.failed(), job.pending(), job.unhealthy(), job.restarting(), update]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// The obstacle that says most about a task: one of the job itself, then a shortage, then one of some nodes.
+pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
+    let lasting = task.pending?.obstacles.iter().filter(|obstacle| !obstacle.reason.is_passing());
+    lasting.min_by_key(|obstacle| {
+        let order = match &obstacle.reason {
+            Infeasible::Job(_) | Infeasible::NoMatchingNode { .. } | Infeasible::Volume { .. } => 0,
+            Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
+            Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
+            Infeasible::UnmetConstraint { .. } | Infeasible::OtherValues { .. } => 4,
+            _ => 3,
+        };
+        (order, std::cmp::Reverse(obstacle.nodes.len() + obstacle.more))
+    })
+}
+
+impl<'a> Job<'a> {
+    fn problem(&self, kind: ProblemKind, cause: String) -> Found {
+        let wanted = self.census.wanted;
+        let mut found = Found::new(Waiting, kind, self.key.name.clone(), cause);
+        (found.problem.job, found.problem.owner) =
+            (Some(self.key.name.clone()), Some(self.key.owner.clone()));
+        found.band = Some(wanted.job.as_ref().map_or(Band::Batch, |job| job.band));
+        found.jobs.insert(wanted.uid());
+        found
+    }
+
+    /// The problem of the selected tasks, and the first of them. Its cause is begun with the verb for one task or for several.
+    fn select(
+        &self,
+        kind: ProblemKind,
+        [one, several]: [&str; 2],
+        selects: impl Fn(&Counted<'_>) -> bool,
+    ) -> Option<(Found, &'a Counted<'a>)> {
+        let tasks = || self.census.tasks.iter().filter(|task| selects(task));
+        let first = tasks().next()?;
+        let count = tasks().map(|task| task.count).sum();
+        let cause = match (count, self.census.wanted.record.count()) {
+            (1, ..=1) => format!("its task {one}"),
+            (1, all) => format!("1 of {all} tasks {one}"),
+            (some, all) if some < all => format!("{some} of {all} tasks {several}"),
+            (all, _) => format!("all {all} tasks {several}"),
+        };
+        let mut found = self.problem(kind, cause);
+        (found.problem.index, found.problem.tasks) = (Some(first.index), count);
+        found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
+        found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
+        let serves = |task: &Counted<'_>| matches!(task.condition, Condition::Running | Condition::Starting);
+        if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
+            found.severity = Broken;
+        }
+        Some((found, first))
+    }
+
+    fn failing(&self) -> Option<Found> {
+        let (mut found, task) = self
+            .select(ProblemKind::Failing, ["fails", "fail"], |task| task.condition == Condition::Failing)?;
+        let failure = task.failure?;
+        found.problem.cause += &match failure.count {
+            ..=1 => format!(": {}", failure.reason),
+            times => format!(", {times} times in a row: {}", failure.reason),
+        };
+        // The state of a task that has never run has not changed since its first failure.
+        let pauses = total_backoff_ms(failure.count.saturating_sub(1).min(task.copy?.report.restarts));
+        found.since_ms =
+            found.since_ms.map(|last| last.saturating_sub(pauses).max(self.census.wanted.record.created_ms));
+        self.explain_failure(&mut found, task);
+        Some(Found { severity: Broken, ..found })
+    }
+
+    fn failed(&self) -> Option<Found> {
+        let record = &self.census.wanted.record;
+        let (mut found, task) = self.select(ProblemKind::Failed, ["has failed", "have failed"], |task| {
+            task.condition == Condition::Failed
+        })?;
+        let age_ms = self.now.wall_ms.saturating_sub(found.since_ms.unwrap_or(0).max(record.changed_ms));
+        if record.is_finished() && age_ms > MAX_FAILED_AGE_MS {
+            return None;
+        }
+        let row = self.census.row(task, task.index);
+        let why = row.reason.or(row.exit.map(|exit| exit.to_string()));
+        found.problem.cause.extend(why.map(|why| format!(": {why}")));
+        self.explain_failure(&mut found, task);
+        found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
+        Some(Found { severity: Broken, ..found })
+    }
+
+    fn restarting(&self) -> Option<Found> {
+        let (mut found, task) =
+            self.select(ProblemKind::Restarting, ["keeps restarting", "keep restarting"], |task| {
+                let report =
+                    task.copy.map(|copy| copy.report).filter(|report| report.failures >= MIN_FAILURES);
+                matches!(task.condition, Condition::Running | Condition::Starting)
+                    && report.is_some_and(|report| {
+                        self.now.wall_ms.saturating_sub(report.since_ms) < MIN_STABLE_MS
+                    })
+            })?;
+        let report = task.copy?.report;
+        found.problem.cause += &format!(" after {} failures", report.failures);
+        found.problem.cause.extend(report.exit.as_ref().map(|exit| format!("; the last run: {exit}")));
+        self.explain_failure(&mut found, task);
+        Some(found)
+    }
+
+    /// Adds the fixes for a task that has failed, and the run whose output is to be shown.
+    fn explain_failure(&self, found: &mut Found, task: &Counted<'a>) {
+        let name = format!("{}/{}", self.key, task.index);
+        let Some((node, report)) = self.census.last_report(task).filter(|(_, report)| report.exit.is_some())
+        else {
+            return found.fix(format!("covey why {name}"), "shows what would make it run");
+        };
+        let exceeded = match report.exit.as_ref().map(|exit| exit.cause) {
+            Some(Cause::OomLimit) => Some(MEMORY),
+            Some(Cause::Disk) => Some(DISK),
+            _ => None,
+        };
+        if let Some(resource) = exceeded {
+            found.fix(
+                self.set_limit(resource, report.limit.get(resource).saturating_mul(2)),
+                "doubles the limit",
+            );
+        }
+        let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
+        found.fix(format!("covey logs {previous}{name}"), "shows the output of a failed run");
+        let run = RunId { key: report.key, generation: report.generation, run: report.restarts };
+        found.failed = Some(FailedRun { node, run });
+    }
+
+    fn set_limit(&self, resource: &str, amount: u64) -> String {
+        format!("covey set {} task.{}={}", self.key, resource_name(resource), exact_amount(resource, amount))
+    }
+
+    fn unhealthy(&self) -> Option<Found> {
+        let (mut found, task) =
+            self.select(ProblemKind::Unhealthy, ["is unhealthy", "are unhealthy"], |task| {
+                task.condition == Condition::Unhealthy
+            })?;
+        let copy = task.copy?;
+        found.problem.cause.extend(copy.report.reason.as_ref().map(|why| format!(": {why}")));
+        found.since_ms =
+            copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
+        found.fix(format!("covey events {}", self.key), "shows the output of the failed check");
+        Some(found)
+    }
+
+    fn pending(&self) -> Option<Found> {
+        let (mut found, task) = self.select(ProblemKind::Pending, ["waits", "wait"], |task| {
+            task.condition == Condition::Pending && main_obstacle(task).is_some()
+        })?;
+        let (main, all) = (main_obstacle(task)?, &task.pending?.obstacles);
+        let others = all.iter().filter(|other| *other != main && other.reason != Infeasible::Gone).count();
+        found.problem.cause += &format!(": {main}");
+        if others > 0 {
+            found.problem.cause += &format!(" (and {})", super::counted(others, "more obstacle"));
+        }
+        found.since_ms = found.since_ms.max(Some(self.census.wanted.record.changed_ms));
+        match &main.reason {
+            Infeasible::After { .. } => found.severity = Waiting,
+            _ if all.iter().all(|obstacle| obstacle.reason.is_permanent()) => found.severity = Broken,
+            Infeasible::InsufficientResource { resource, .. } if !main.reason.is_permanent() => {
+                found.shortage = Some(resource.clone());
+            }
+            _ => {}
+        }
+        if let Some((command, text)) =
+            self.remove_obstacle(main, task.index, found.problem.tasks).filter(|_| others == 0)
+        {
+            found.fix(command, text);
+        }
+        found.fix(format!("covey why {}", self.key), "searches for the cheapest changes that make it run");
+        Some(found)
+    }
+
+    /// A command against the only obstacle of `waiting` tasks from the index `first`. Unlike `covey why JOB`, it does not search.
+    fn remove_obstacle(
+        &self,
+        obstacle: &Obstacle,
+        first: u32,
+        waiting: u32,
+    ) -> Option<(String, &'static str)> {
+        let record = &self.census.wanted.record;
+        match &obstacle.reason {
+            Infeasible::Draining => {
+                Some((format!("covey undrain {}", obstacle.nodes.first()?), "lets the node take tasks again"))
+            }
+            Infeasible::NoMatchingNode { constraint, label, .. } => {
+                let is_equality = constraint.strip_prefix(label.as_str())?.starts_with('=');
+                let mut nodes = self.view.nodes.values();
+                let node = nodes.find(|node| {
+                    node.status == NodeStatus::Live && !node.draining && node.label(label).is_none()
+                })?;
+                // The value comes from a job file, and another user may paste the command into a shell.
+                let is_plain = constraint.chars().all(|c| c.is_ascii_alphanumeric() || "=._-/".contains(c));
+                (is_equality && is_plain && !DETECTED_LABELS.contains(&label.as_str())).then(|| {
+                    (format!("covey label {} {constraint}", node.name), "if that is true of the node")
+                })
+            }
+            Infeasible::InsufficientResource { .. }
+                if first > 0 && first + waiting == record.count() && !record.is_batch() =>
+            {
+                Some((format!("covey scale {} {first}", self.key), "keeps only the tasks that have a node"))
+            }
+            Infeasible::InsufficientResource { resource, wanted, free, .. } => {
+                let each = free / u64::from(waiting.max(1));
+                ([CPU, MEMORY, DISK].contains(&resource.as_str()) && each > wanted / MAX_CUT_DIVISOR)
+                    .then(|| (self.set_limit(resource, each), "asks for no more than is free"))
+            }
+            _ => None,
+        }
+    }
+
+    fn update(&self, status: &UpdateStatus) -> Option<Found> {
+        let update = self.census.wanted.record.update.as_ref()?;
+        let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));
+        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
+        let why = update.reason.as_deref().unwrap_or("it failed");
+        let (kind, state, command, text) = match (update.state, update.failed) {
+            (UpdateState::Halted, _) => (
+                ProblemKind::UpdateFailed,
+                format!("is halted: {why}"),
+                format!("resume {key}"),
+                "tries again",
+            ),
+            (UpdateState::Back, Some(index)) if is_recent => {
+                let command = format!("logs --previous {key}/{index}");
+                (
+                    ProblemKind::UpdateFailed,
+                    format!("was taken back: {why}"),
+                    command,
+                    "shows the output of the failed run",
+                )
+            }
+            (UpdateState::Paused, _) => (
+                ProblemKind::UpdateWaits,
+                "is paused".into(),
+                format!("resume {key}"),
+                "continues the update",
+            ),
+            _ if status.needs_approval => {
+                let state = format!(
+                    "waits for approval after {} of {} tasks",
+                    status.released,
+                    self.census.wanted.record.count()
+                );
+                (ProblemKind::UpdateWaits, state, format!("promote {key}"), "begins the next stage")
+            }
+            _ => return None,
+        };
+        let mut found = self.problem(kind, format!("the update to version {to} {state}"));
+        (found.since_ms, found.problem.index, found.problem.tasks) =
+            (Some(since_ms), update.failed, status.released);
+        found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
+        found.fix(format!("covey {command}"), text);
+        if update.state.is_open() {
+            found.fix(format!("covey abort {key}"), format!("goes back to version {}", update.from.number));
+        }
+        Some(found)
+    }
+}

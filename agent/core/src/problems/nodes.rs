@@ -1,0 +1,252 @@
+//! The problems of nodes: no majority, nodes that do not answer, blocked drains, and the findings of `covey doctor`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use placement::{
+    ids::NodeId,
+    node::NodeFinding,
+    resources::Resources,
+    view::{NodeStatus, NodeView, View},
+};
+use wire::{
+    problems::{
+        ProblemKind,
+        ProblemSeverity::{Broken, Waiting},
+    },
+    summary::Condition,
+};
+
+use super::{Found, MAX_SEPARATE, counted, jobs::main_obstacle, names};
+use crate::{
+    api::Seen,
+    doctor,
+    place::{
+        PlacerCore,
+        census::{Census, Counted},
+    },
+};
+
+struct Cell<'a> {
+    core: &'a PlacerCore,
+    view: &'a View,
+    seen: &'a Seen,
+    /// The tasks that are lost or unknown, the most important first.
+    missing: Vec<(&'a Census<'a>, &'a Counted<'a>)>,
+}
+
+pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> Vec<Found> {
+    let Some((_, view)) = core.view() else { return Vec::new() };
+    let tasks = jobs.iter().flat_map(|job| job.tasks.iter().map(move |task| (job, task)));
+    let mut missing: Vec<_> =
+        tasks.filter(|(_, task)| matches!(task.condition, Condition::Lost | Condition::Unknown)).collect();
+    missing.sort_by_key(|(job, _)| std::cmp::Reverse(job.wanted.job.as_ref().map_or(0, |job| job.priority)));
+    let cell = Cell { core, view, seen, missing };
+    let mut found = cell.findings();
+    if seen.stale {
+        found.push(cell.no_placer());
+        return found;
+    }
+    let gone = cell.select(|_, node| node.status == NodeStatus::Gone);
+    let suspect = cell.select(|id, node| {
+        !gone.contains(id) && (node.status != NodeStatus::Live || !seen.alive.contains(id))
+    });
+    found.extend(cell.groups(gone).into_iter().map(|(subject, nodes)| cell.gone(subject, nodes)));
+    found.extend(cell.groups(suspect).into_iter().map(|(subject, nodes)| cell.suspect(subject, nodes)));
+    found.extend(cell.drains());
+    found.extend(cell.promised());
+    found
+}
+
+impl Cell<'_> {
+    fn select(&self, selects: impl Fn(&NodeId, &NodeView) -> bool) -> BTreeSet<NodeId> {
+        self.view.nodes.iter().filter(|(id, node)| selects(id, node)).map(|(id, _)| *id).collect()
+    }
+
+    /// `n1`, `n1 and n2`, `n1, n2 and 38 more`.
+    fn list(&self, nodes: &BTreeSet<NodeId>) -> String {
+        match names(self.view, nodes)[..] {
+            [a, b, c] => format!("{a}, {b} and {c}"),
+            [a, b, _, ..] => format!("{a}, {b} and {} more", nodes.len() - 2),
+            ref few => few.join(" and "),
+        }
+    }
+
+    fn subject(&self, nodes: &BTreeSet<NodeId>) -> String {
+        if nodes.len() == 1 { self.list(nodes) } else { counted(nodes.len(), "node") }
+    }
+
+    /// Groups nodes by their likely common cause: a zone or a rack of which they are more than half. The others are one group if
+    /// they are many. Returns the subject of each group.
+    fn groups(&self, mut nodes: BTreeSet<NodeId>) -> Vec<(String, BTreeSet<NodeId>)> {
+        let mut groups = Vec::new();
+        for label in ["zone", "rack"] {
+            let mut domains: BTreeMap<_, (usize, BTreeSet<NodeId>)> = BTreeMap::new();
+            for (id, node) in self.view.nodes.iter().take_while(|_| nodes.len() > 1) {
+                let Some(value) = node.label(label) else { continue };
+                let (size, affected) = domains.entry((value, node.label("zone"))).or_default();
+                *size += 1;
+                affected.extend(nodes.get(id));
+            }
+            for ((value, _), (size, affected)) in domains {
+                let racks: BTreeSet<_> =
+                    affected.iter().filter_map(|id| self.view.nodes.get(id)?.label("rack")).collect();
+                if affected.len() > 1 && affected.len() * 2 > size && (label == "rack" || racks.len() != 1) {
+                    nodes.retain(|id| !affected.contains(id));
+                    groups.push((format!("{label} {value}"), affected));
+                }
+            }
+        }
+        let others = match nodes.len() > MAX_SEPARATE {
+            true => vec![nodes],
+            false => nodes.into_iter().map(|id| BTreeSet::from([id])).collect(),
+        };
+        groups.extend(others.into_iter().map(|nodes| (self.subject(&nodes), nodes)));
+        groups
+    }
+
+    /// Adds nodes that do not answer to their problem, with their tasks. Returns the most important task. A task without a copy
+    /// may be on any node that has not reported.
+    fn add_silent(&self, found: &mut Found, nodes: BTreeSet<NodeId>) -> Option<(&Census<'_>, &Counted<'_>)> {
+        let is_unreported = nodes
+            .iter()
+            .filter_map(|id| self.view.nodes.get(id))
+            .any(|node| node.status == NodeStatus::NotReported);
+        let mut first = None;
+        for (job, task) in &self.missing {
+            if task.copy.map_or(is_unreported, |copy| nodes.contains(&copy.id)) {
+                found.jobs.insert(job.wanted.uid());
+                found.problem.tasks += task.count;
+                first = first.or(Some((*job, *task)));
+            }
+        }
+        let heard_ms = nodes.iter().filter_map(|id| self.core.last_heard_ms(*id)).min();
+        (found.since_ms, found.nodes) = (heard_ms.map(|ms| self.seen.now.wall_at(ms)), nodes);
+        first
+    }
+
+    /// Without a placer, all nodes that do not answer are part of one problem.
+    fn no_placer(&self) -> Found {
+        let silent = self.select(|_, node| node.status != NodeStatus::Live);
+        let (all, answer) = (self.seen.voters.len(), self.seen.voters.difference(&silent).count());
+        let (kind, subject, mut cause) = match answer {
+            0 => (ProblemKind::NoMajority, "voters", "no voter answers".to_owned()),
+            1 if all > 1 => (ProblemKind::NoMajority, "voters", format!("only 1 of {all} voters answers")),
+            _ if answer * 2 <= all => {
+                (ProblemKind::NoMajority, "voters", format!("only {answer} of {all} voters answer"))
+            }
+            _ => (ProblemKind::NoPlacer, "placer", "no placer answers".to_owned()),
+        };
+        if !silent.is_empty() {
+            cause += &format!(" (no answer from {})", self.list(&silent));
+        }
+        cause += "; running tasks continue, but the cell takes no changes and places no tasks";
+        let mut found = Found::new(Broken, kind, subject.into(), cause);
+        self.add_silent(&mut found, silent);
+        found.fix("covey doctor", "shows which voters to bring back, and why they do not answer");
+        found
+    }
+
+    fn gone(&self, subject: String, nodes: BTreeSet<NodeId>) -> Found {
+        let (is, its) = if nodes.len() == 1 { ("is", "its") } else { ("are", "their") };
+        let cause = format!("{} {is} gone", self.list(&nodes));
+        let is_planned = nodes.iter().filter_map(|id| self.view.nodes.get(id)).all(|node| node.draining);
+        let mut found = Found::new(Broken, ProblemKind::NodesGone, subject, cause);
+        match self.add_silent(&mut found, nodes) {
+            Some((job, task)) => {
+                let (key, tasks) = (&job.wanted.key, found.problem.tasks);
+                let has = if tasks == 1 { "has" } else { "have" };
+                found.problem.cause += &format!("; {tasks} of {its} tasks {has} no other node");
+                found
+                    .problem
+                    .cause
+                    .extend(main_obstacle(task).map(|why| format!(" ({key}/{}: {why})", task.index)));
+                found.fix(format!("covey why {key}"), "shows what would make the most important task run");
+            }
+            None if is_planned => {
+                found.severity = Waiting;
+                found.problem.cause += " after a drain";
+            }
+            None => {}
+        }
+        match found.nodes.len() {
+            1 => found.fix(format!("covey node rm {}", found.problem.subject), "only if it never comes back"),
+            _ => found
+                .fix("covey doctor", "shows whether any node reaches them; check their power and network"),
+        }
+        found
+    }
+
+    fn suspect(&self, subject: String, nodes: BTreeSet<NodeId>) -> Found {
+        let cause = format!(
+            "no answer from {}; if that lasts, the tasks there move to other nodes",
+            self.list(&nodes)
+        );
+        let mut found = Found::new(Waiting, ProblemKind::NodesSuspect, subject, cause);
+        self.add_silent(&mut found, nodes);
+        found.fix("covey doctor", "tests the connections between nodes");
+        found
+    }
+
+    /// One problem for all drains that do not end by themselves.
+    fn drains(&self) -> Option<Found> {
+        let blocked = &self.core.plan()?.blocked;
+        let drained =
+            self.view.nodes.iter().filter(|(_, node)| node.draining && node.status == NodeStatus::Live);
+        let copies = drained.flat_map(|(id, node)| node.tasks.values().map(move |copy| (*id, node, copy)));
+        let stuck: Vec<_> = copies
+            .filter_map(|(id, node, copy)| {
+                let lasting = blocked.get(&copy.key)?.iter().filter(|obstacle| !obstacle.reason.is_passing());
+                Some((id, node, copy, lasting.min_by_key(|obstacle| &obstacle.reason)?))
+            })
+            .collect();
+        let (_, node, copy, why) = stuck.first()?;
+        let nodes = stuck.iter().map(|(id, ..)| *id).collect();
+        let tasks = counted(stuck.len(), "task");
+        let cause =
+            format!("the drain waits for {tasks} that cannot move ({}/{}: {why})", copy.job, copy.key.index);
+        let mut found =
+            Found { nodes, ..Found::new(Waiting, ProblemKind::DrainBlocked, String::new(), cause) };
+        (found.problem.subject, found.problem.tasks) = (self.subject(&found.nodes), stuck.len() as u32);
+        found.jobs = stuck.iter().map(|(_, _, copy, _)| copy.key.uid).collect();
+        if node.drain_deadline_ms.is_none() {
+            found.fix(format!("covey drain {} --deadline 10m", node.name), "then stops what has not moved");
+        }
+        found.fix(format!("covey undrain {}", node.name), "ends the drain");
+        Some(found)
+    }
+
+    /// What the nodes have found about themselves: one problem for each kind.
+    fn findings(&self) -> Vec<Found> {
+        let is_live =
+            |id: &NodeId| self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Live);
+        let mut kinds: BTreeMap<&str, (&NodeFinding, BTreeSet<NodeId>)> = BTreeMap::new();
+        for (id, node) in self.view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
+            let findings = node.info.iter().flat_map(|info| &info.findings);
+            for finding in findings.filter(|finding| finding.peer.as_ref().is_none_or(is_live)) {
+                kinds.entry(&finding.kind).or_insert((finding, BTreeSet::new())).1.insert(*id);
+            }
+        }
+        let problem = |(finding, nodes): (&NodeFinding, BTreeSet<NodeId>)| {
+            let mut found =
+                Found::new(Broken, ProblemKind::Finding, self.subject(&nodes), finding.text.clone());
+            if nodes.len() > 1 {
+                found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
+            }
+            found.fix("covey doctor", &finding.hint);
+            Found { nodes, since_ms: Some(finding.since_ms), ..found }
+        };
+        kinds.into_values().map(problem).collect()
+    }
+
+    fn promised(&self) -> Option<Found> {
+        let promised =
+            Some(self.seen.ledger.promised()).filter(|sum| !sum.is_empty() && self.view.all_reported())?;
+        let mut capacity = Resources::default();
+        let present = self.view.nodes.values().filter(|node| node.status != NodeStatus::Gone);
+        present.filter_map(|node| node.info.as_ref()).for_each(|info| capacity.add(&info.capacity));
+        let finding = doctor::unmet_promise(&promised, &capacity)?;
+        let mut found = Found::new(Waiting, ProblemKind::Finding, "quotas".into(), finding.text);
+        found.fix("covey quota ls", "shows the quotas; lower them, or add nodes");
+        Some(found)
+    }
+}

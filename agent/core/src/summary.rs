@@ -1,0 +1,260 @@
+//! The answers that the page and `covey why` show (`wire::summary`, `wire::problems`). A [`Survey`] reads the whole cell once, and
+//! all readers share it. Each answer takes a bounded part of it, and leaves out what its reader may not see.
+
+mod jobs;
+mod nodes;
+mod updates;
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use placement::{
+    ids::{Activation, JobKey, NodeId, Uid},
+    resources::MEMORY,
+    time::Now,
+    view::View,
+};
+use wire::{
+    problems::{Problem, ProblemSeverity, Problems},
+    summary::{CellSummary, Condition, FoundJobs, JobFilter, JobLine, JobOverview, NodeOverview, TaskLine},
+};
+
+use crate::{
+    api::{self, Seen, rfc3339},
+    place::{PlacerCore, census::Census},
+    problems::{self, FailedRun, Found},
+};
+
+/// Lengths of lists: in the summary, and in the other answers.
+const MAX_SUMMARY_ITEMS: usize = 20;
+const MAX_PROBLEMS: usize = 100;
+const MAX_JOBS: usize = 200;
+const MAX_TASKS: usize = 100;
+/// A survey is reused for this time for each task that it has read, so that it takes a fixed share of a core in a cell of any size.
+const REUSE_US_PER_TASK: u64 = 600;
+/// A node, a job, and a task of an open update cost as much as so many tasks.
+const NODE_COST: usize = 3;
+const JOB_COST: usize = 3;
+const UPDATING_TASK_COST: usize = 4;
+const MIN_REFRESH_MS: u64 = 2_000;
+const MAX_REFRESH_MS: u64 = 60_000;
+
+/// Who asks: whether they may read the jobs of an owner.
+pub type MayRead<'a> = &'a dyn Fn(&str) -> bool;
+
+/// The state of a cell at one time.
+#[derive(Debug)]
+pub struct Survey {
+    seen: Seen,
+    activation: Option<Activation>,
+    reuse_ms: u64,
+    /// Without problems and jobs.
+    summary: CellSummary,
+    /// All of them, worst first.
+    problems: Vec<(Found, Problem)>,
+    jobs: Vec<JobLine>,
+    /// The last lines of the [`Survey::failed_runs`]; empty for a run without output. The agent fills it.
+    pub last_lines: BTreeMap<FailedRun, String>,
+}
+
+impl Survey {
+    /// None: this node is not the placer.
+    pub fn new(core: &PlacerCore, seen: Seen) -> Option<Survey> {
+        let ((_, view), census) = (core.view()?, core.census());
+        let reuse_ms = reuse_ms(view.nodes.len() * NODE_COST + census.iter().map(cost).sum::<usize>());
+        let mut summary =
+            CellSummary { refresh_ms: reuse_ms.max(MIN_REFRESH_MS), ..nodes::summary(core, view, &seen) };
+        let (mut lines, mut found, mut updates) = (Vec::new(), Vec::new(), Vec::new());
+        for job in &census {
+            let (row, update) = job.status();
+            let (worst, line) = jobs::line(job, &row);
+            jobs::add(&mut summary, &line, job.wanted.record.is_ended());
+            lines.push((row.uid, worst, line));
+            found.extend(problems::of_job(job, update.as_ref(), view, seen.now));
+            updates.extend(update.map(|update| (job, update)));
+        }
+        summary.open_updates = updates.iter().filter(|(_, update)| update.state.is_open()).count() as u32;
+        updates.sort_by_key(|(job, update)| {
+            let began_ms = job.wanted.record.update.as_ref().map(|update| update.began_ms);
+            (!updates::needs_decision(update), !update.state.is_open(), Reverse(began_ms))
+        });
+        let updates = updates.iter().filter_map(|(job, update)| updates::progress(job, update, &seen.ledger));
+        summary.updates = updates.take(MAX_SUMMARY_ITEMS).collect();
+
+        let found = problems::of_cell(core, &seen, &census, found);
+        let broken = found.iter().filter(|found| found.severity == ProblemSeverity::Broken).count();
+        summary.problem_counts.broken = broken as u32;
+        summary.problem_counts.waiting = (found.len() - broken) as u32;
+        let jobs = worst_first(lines, &found);
+        summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
+        let (problems, activation) = (with_documents(found, view), core.activation());
+        Some(Survey { seen, activation, reuse_ms, summary, problems, jobs, last_lines: BTreeMap::new() })
+    }
+
+    /// Whether readers of this placer still share it.
+    pub fn is_fresh(&self, core: &PlacerCore, now: Now) -> bool {
+        self.activation == core.activation() && now.mono_ms < self.seen.now.mono_ms + self.reuse_ms
+    }
+
+    /// The runs whose last lines belong to the first problems.
+    pub fn failed_runs(&self) -> Vec<FailedRun> {
+        self.problems.iter().filter_map(|(found, _)| found.failed).take(MAX_SUMMARY_ITEMS).collect()
+    }
+
+    fn shown<'a>(
+        &self,
+        problems: impl Iterator<Item = &'a (Found, Problem)>,
+        may_read: MayRead<'_>,
+    ) -> Vec<Problem> {
+        let show = |(found, problem): &(Found, Problem)| {
+            let task = found
+                .failed
+                .filter(|_| problem.owner.as_deref().is_some_and(may_read))
+                .map(|failed| failed.run.key);
+            let line = self
+                .last_lines
+                .iter()
+                .find(|(failed, line)| Some(failed.run.key) == task && !line.is_empty());
+            Problem { last_line: line.map(|(_, line)| line.clone()), ..problem.clone() }
+        };
+        problems.take(MAX_PROBLEMS).map(show).collect()
+    }
+
+    /// The answer to `ReadCall::Problems`.
+    pub fn problems(&self, may_read: MayRead<'_>) -> Problems {
+        let (as_of, coverage) = (self.summary.as_of.clone(), self.summary.coverage.clone());
+        Problems {
+            as_of,
+            coverage,
+            counts: self.summary.problem_counts,
+            items: self.shown(self.problems.iter(), may_read),
+        }
+    }
+
+    /// The answer to `ReadCall::Summary`.
+    pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
+        let mut summary = self.summary.clone();
+        summary.problems = self.shown(self.problems.iter().take(MAX_SUMMARY_ITEMS), may_read);
+        summary.jobs = self.jobs.iter().take(MAX_SUMMARY_ITEMS).cloned().collect();
+        summary.updates.iter_mut().filter(|update| !may_read(&update.owner)).for_each(updates::redact);
+        summary
+    }
+
+    /// The answer to `ReadCall::FindJobs`.
+    pub fn find_jobs(&self, filter: &JobFilter) -> FoundJobs {
+        let search = filter.search.as_ref().map(|text| text.to_lowercase());
+        let matches = |JobLine { job, troubled, .. }: &&JobLine| {
+            (*troubled || !filter.troubled)
+                && filter.band.is_none_or(|band| job.band.is(band))
+                && search.as_ref().is_none_or(|text| format!("{}/{}", job.owner, job.name).contains(text))
+        };
+        let found: Vec<&JobLine> = self.jobs.iter().filter(matches).collect();
+        FoundJobs {
+            as_of: self.summary.as_of.clone(),
+            refresh_ms: self.summary.refresh_ms,
+            coverage: self.summary.coverage.clone(),
+            total: found.len() as u32,
+            items: found.into_iter().take(MAX_JOBS).cloned().collect(),
+        }
+    }
+
+    /// The answer to `ReadCall::JobOverview`, from the present state. Only problems of nodes come from the survey. None: the core or
+    /// the ledger has no such job.
+    pub fn job(
+        &self,
+        core: &PlacerCore,
+        seen: &Seen,
+        (job, index): (&JobKey, Option<u32>),
+        may_read: MayRead<'_>,
+    ) -> Option<JobOverview> {
+        let (ledger, now) = (&*seen.ledger, seen.now);
+        let ((_, view), census, record) = (core.view()?, core.job_census(job)?, ledger.jobs.get(job)?);
+        let (row, update) = census.status();
+        let mut found = with_documents(problems::of_job(&census, update.as_ref(), view, now), view);
+        let of_nodes =
+            self.problems.iter().filter(|(found, _)| !found.is_about_jobs() && found.jobs.contains(&row.uid));
+        found.extend(of_nodes.cloned());
+        found.sort_by_key(|(found, _)| found.rank());
+        let mut overview = JobOverview {
+            as_of: rfc3339(now.wall_ms),
+            refresh_ms: reuse_ms(view.nodes.len() * NODE_COST + cost(&census)).max(MIN_REFRESH_MS),
+            coverage: self.summary.coverage.clone(),
+            job: JobLine { troubled: !found.is_empty(), ..jobs::line(&census, &row).1 },
+            read: Some(wire::ReadVersion {
+                uid: row.uid,
+                version: row.version,
+                revision: census.wanted.record.revision,
+            }),
+            problems: self.shown(found.iter(), may_read),
+            update: update.and_then(|update| updates::progress(&census, &update, ledger)),
+            tasks: jobs::worst_tasks(&census, index, MAX_TASKS),
+            ..JobOverview::default()
+        };
+        if may_read(&job.owner) {
+            overview.versions = jobs::versions(record, ledger);
+            let task = census.wanted.template(index.unwrap_or(0));
+            overview.env = task.iter().flat_map(|task| task.env.keys().cloned()).collect();
+        } else {
+            overview.update.iter_mut().for_each(updates::redact);
+        }
+        Some(overview)
+    }
+
+    /// The answer to `ReadCall::NodeOverview`. Only its problems come from the survey. None: the core has no such node.
+    pub fn node(
+        &self,
+        core: &PlacerCore,
+        seen: &Seen,
+        id: NodeId,
+        may_read: MayRead<'_>,
+    ) -> Option<NodeOverview> {
+        let mut tasks = core.node_tasks(id);
+        tasks.sort_by_key(|(condition, row)| {
+            (*condition, Reverse(row.report.as_ref().map(|copy| copy.usage.get(MEMORY))))
+        });
+        let line = |(condition, row): &(Condition, _)| TaskLine {
+            task: api::task(row),
+            condition: (*condition).into(),
+        };
+        Some(NodeOverview {
+            as_of: rfc3339(seen.now.wall_ms),
+            refresh_ms: reuse_ms(seen.ledger.roster.len() * NODE_COST).max(MIN_REFRESH_MS),
+            coverage: self.summary.coverage.clone(),
+            node: api::node(&core.node(id)?, &seen.about(id)),
+            last_seen: core.last_heard_ms(id).map(|ms| rfc3339(seen.now.wall_at(ms) / 1000 * 1000)),
+            problems: self
+                .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),
+            conditions: jobs::count(tasks.iter().map(|(condition, _)| (*condition, 1))).1,
+            tasks: tasks.iter().take(MAX_TASKS).map(line).collect(),
+        })
+    }
+}
+
+fn cost(job: &Census<'_>) -> usize {
+    JOB_COST
+        + job.tasks.len() * if job.wanted.record.open_update().is_some() { UPDATING_TASK_COST } else { 1 }
+}
+
+fn reuse_ms(cost: usize) -> u64 {
+    (cost as u64 * REUSE_US_PER_TASK / 1000).min(MAX_REFRESH_MS)
+}
+
+fn with_documents(found: Vec<Found>, view: &View) -> Vec<(Found, Problem)> {
+    let documents: Vec<Problem> = found.iter().map(|found| found.document(view)).collect();
+    found.into_iter().zip(documents).collect()
+}
+
+/// Sorts jobs by their worst problem, then by their worst task, then by priority.
+fn worst_first(mut jobs: Vec<(Uid, Condition, JobLine)>, problems: &[Found]) -> Vec<JobLine> {
+    let affected = problems
+        .iter()
+        .enumerate()
+        .rev()
+        .flat_map(|(at, found)| found.jobs.iter().map(move |uid| (*uid, at)));
+    let rank: BTreeMap<Uid, usize> = affected.collect();
+    jobs.sort_by_cached_key(|(uid, worst, line)| {
+        // A failure that is no problem any more is as unimportant as a success.
+        let worst = if *worst == Condition::Failed { Condition::Succeeded } else { *worst };
+        (rank.get(uid).copied().unwrap_or(usize::MAX), worst, Reverse(line.job.priority))
+    });
+    jobs.into_iter().map(|(uid, _, line)| JobLine { troubled: rank.contains_key(&uid), ..line }).collect()
+}

@@ -1,0 +1,119 @@
+//! The nodes in the summary of a cell: the map of all, and the documents of the worst.
+
+use std::cmp::Reverse;
+
+use placement::{
+    ids::NodeId,
+    view::{NodeStatus, NodeView, View},
+};
+use wire::{
+    documents::{
+        Coverage,
+        node::{Node, NodeState},
+    },
+    summary::{Amounts, CellSummary, NodeMap, Rack},
+};
+
+use crate::{
+    api::{self, Seen, rfc3339},
+    place::PlacerCore,
+};
+
+const MAX_NODES: usize = 60;
+
+/// Worst first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum MapState {
+    Gone,
+    Suspect,
+    Draining,
+    Alive,
+}
+
+struct Entry<'a> {
+    id: NodeId,
+    zone: &'a str,
+    rack: &'a str,
+    name: &'a str,
+    state: MapState,
+    /// All of these are 0 for a node that is gone.
+    capacity: Amounts,
+    cpu_percent: u8,
+    memory_percent: u8,
+    tasks: u32,
+}
+
+/// A summary with all that is not about jobs or problems.
+pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummary {
+    let name = |id: &NodeId| view.nodes.get(id).map(|node| node.name.clone());
+    let missing =
+        view.nodes.values().filter(|node| node.status != NodeStatus::Live).map(|node| node.name.clone());
+    let mut entries: Vec<Entry<'_>> = view.nodes.iter().map(|(id, node)| entry(*id, node, seen)).collect();
+    // Shorter names first, so that `r2` comes before `r10`.
+    entries.sort_unstable_by_key(|node| (node.zone, node.rack.len(), node.rack, node.name.len(), node.name));
+    let (map, mut capacity) = (map(&entries), Amounts::default());
+    entries.iter().for_each(|node| capacity += node.capacity);
+    entries.sort_by_key(|node| (node.state, Reverse(node.cpu_percent)));
+    let rows = entries.iter().take(MAX_NODES).filter_map(|node| core.node(node.id));
+    CellSummary {
+        as_of: rfc3339(seen.now.wall_ms),
+        coverage: Coverage { stale: seen.stale, missing: missing.collect(), removed: false },
+        cell: seen.ledger.cell.as_ref().map(|cell| cell.name.clone()).unwrap_or_default(),
+        placer: seen.placer.as_ref().and_then(name),
+        voters: seen.voters.iter().filter_map(name).collect(),
+        capacity,
+        nodes: rows.map(|row| Node { volumes: Vec::new(), ..api::node(&row, &seen.about(row.id)) }).collect(),
+        map,
+        ..CellSummary::default()
+    }
+}
+
+fn entry<'a>(id: NodeId, node: &'a NodeView, seen: &Seen) -> Entry<'a> {
+    let state = match api::node_state(node.status, seen.alive.contains(&id), seen.stale) {
+        NodeState::Gone => MapState::Gone,
+        NodeState::Suspect => MapState::Suspect,
+        NodeState::Alive if node.draining => MapState::Draining,
+        NodeState::Alive => MapState::Alive,
+    };
+    let info = node.info.as_ref().filter(|_| state != MapState::Gone);
+    let (capacity, usage) =
+        (info.map(|info| Amounts::from(&info.capacity)).unwrap_or_default(), Amounts::from(&node.usage));
+    let percent = |used: u64, all| used.saturating_mul(100).checked_div(all).unwrap_or(0).min(100) as u8;
+    Entry {
+        id,
+        zone: node.label("zone").unwrap_or_default(),
+        rack: node.label("rack").unwrap_or_default(),
+        name: &node.name,
+        state,
+        capacity,
+        cpu_percent: percent(usage.cpu_milli, capacity.cpu_milli),
+        memory_percent: percent(usage.memory_bytes, capacity.memory_bytes),
+        tasks: node.tasks.values().filter(|task| info.is_some() && task.state.holds_resources()).count()
+            as u32,
+    }
+}
+
+fn map(nodes: &[Entry<'_>]) -> NodeMap {
+    let letter = |node: &Entry<'_>| match node.state {
+        MapState::Gone => 'g',
+        MapState::Suspect => 's',
+        MapState::Draining => 'd',
+        MapState::Alive => 'a',
+    };
+    let rack = |same: &[Entry<'_>]| Rack {
+        zone: same[0].zone.into(),
+        rack: same[0].rack.into(),
+        nodes: same.len() as u32,
+    };
+    NodeMap {
+        racks: nodes
+            .chunk_by(|one, other| (one.zone, one.rack) == (other.zone, other.rack))
+            .map(rack)
+            .collect(),
+        name: nodes.iter().map(|node| node.name.to_owned()).collect(),
+        state: nodes.iter().map(letter).collect(),
+        cpu: nodes.iter().map(|node| node.cpu_percent).collect(),
+        memory: nodes.iter().map(|node| node.memory_percent).collect(),
+        tasks: nodes.iter().map(|node| node.tasks).collect(),
+    }
+}

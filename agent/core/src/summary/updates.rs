@@ -1,0 +1,131 @@
+//! An update by stages, and what users can do about it.
+
+use std::cmp::Ordering;
+
+use placement::{
+    job::{Job, update::Stage},
+    ledger::{Ledger, Update, UpdateState},
+    task::GateVerdict,
+};
+use wire::summary::{Condition, StageProgress, StageState, StageTask, StageTaskState, UpdateProgress};
+
+use crate::{
+    api::{self, rfc3339},
+    place::{
+        UpdateStatus,
+        census::{Census, Counted},
+    },
+};
+
+const MAX_STAGE_TASKS: usize = 40;
+
+pub(super) fn needs_decision(status: &UpdateStatus) -> bool {
+    status.needs_approval || matches!(status.state, UpdateState::Paused | UpdateState::Halted)
+}
+
+/// Removes what only those see who may read the job.
+pub(super) fn redact(update: &mut UpdateProgress) {
+    (update.by, update.gate) = (None, None);
+}
+
+pub(super) fn progress(
+    census: &Census<'_>,
+    status: &UpdateStatus,
+    ledger: &Ledger,
+) -> Option<UpdateProgress> {
+    let wanted = census.wanted;
+    let (update, job) = (wanted.record.update.as_ref()?, wanted.job.as_ref().ok()?);
+    let version = ledger.jobs.get(&wanted.key)?.versions.iter().find(|known| known.version == update.to);
+    let verbs: &[&str] = match update.state {
+        UpdateState::Done | UpdateState::Back => &[],
+        UpdateState::Paused | UpdateState::Halted => &["resume", "abort"],
+        UpdateState::Queued => &["abort"],
+        UpdateState::Moving if status.needs_approval => &["promote", "abort"],
+        UpdateState::Moving => &["pause", "abort"],
+    };
+    let on_deadline = match job.update.stages.get(update.stage as usize) {
+        _ if status.until_ms.is_none() => "the update waits, and all tasks keep their versions".to_owned(),
+        Some(Stage::Wait(_)) => "the next stage begins".to_owned(),
+        _ if job.update.rollback => {
+            format!("without progress, it goes back to version {}", update.from.number)
+        }
+        _ => "without progress, it is halted".to_owned(),
+    };
+    let gates = census.tasks.iter().filter_map(|task| task.copy?.report.gate.as_ref());
+    let worst_first = [GateVerdict::Failed, GateVerdict::Above, GateVerdict::Within, GateVerdict::Unknown];
+    let gate = gates.min_by_key(|gate| worst_first.iter().position(|verdict| *verdict == gate.verdict));
+    let is_open = update.state.is_open();
+    Some(UpdateProgress {
+        job: wanted.key.name.clone(),
+        owner: wanted.key.owner.clone(),
+        update: api::job_update(status),
+        by: version.and_then(|version| Some(version.by.as_ref()?.0.clone())),
+        started: rfc3339(update.began_ms),
+        since: rfc3339(update.ended_ms.unwrap_or(update.progress_ms)),
+        needs_decision: needs_decision(status),
+        on_deadline: is_open.then_some(on_deadline),
+        verbs: verbs.iter().map(ToString::to_string).collect(),
+        gate: gate.map(|gate| gate.text.clone()),
+        progress: if is_open { stages(census, job, update, needs_decision(status)) } else { Vec::new() },
+    })
+}
+
+/// Gives each stage as many tasks as it releases, beginning with those that are furthest.
+fn stages(census: &Census<'_>, job: &Job, update: &Update, needs_decision: bool) -> Vec<StageProgress> {
+    let listed =
+        census.tasks.iter().filter(|task| task.index < job.count && task.condition != Condition::Stopped);
+    let each = listed.flat_map(|task| (task.index..task.index + task.count).map(move |index| (task, index)));
+    let mut tasks: Vec<_> =
+        each.map(|(task, index)| (task_state(task, index, update), index, task.copy, false)).collect();
+    tasks.sort_by_key(|(state, index, ..)| (*state, *index));
+    let mut stages = Vec::new();
+    for (at, stage) in (0..).zip(job.update.stages.iter().map(Some).chain([None])) {
+        let (most, label) = match stage {
+            Some(Stage::Tasks(share)) => (share.of(job.count), None),
+            Some(Stage::Label { most, label, value }) => (most.unwrap_or(u32::MAX), Some((label, value))),
+            Some(Stage::Wait(_) | Stage::Approve) => (0, None),
+            None => (u32::MAX, None),
+        };
+        let state = match u32::cmp(&at, &update.stage) {
+            Ordering::Less => StageState::Done,
+            Ordering::Equal if update.state == UpdateState::Halted => StageState::Failed,
+            Ordering::Equal if needs_decision => StageState::Waiting,
+            Ordering::Equal if update.state == UpdateState::Moving => StageState::Running,
+            Ordering::Equal | Ordering::Greater => StageState::Todo,
+        };
+        let name = stage.map_or("the rest".to_owned(), ToString::to_string);
+        let mut progress = StageProgress { name, state: state.into(), ..StageProgress::default() };
+        let concerned = tasks.iter_mut().filter(|(_, _, copy, _)| {
+            label.is_none_or(|(label, value)| {
+                copy.is_some_and(|copy| copy.node.label(label) == Some(value.as_str()))
+            })
+        });
+        // The number of a stage includes the tasks of earlier stages.
+        let (earlier, left): (Vec<_>, Vec<_>) = concerned.partition(|(.., is_assigned)| *is_assigned);
+        for (state, index, _, is_assigned) in
+            left.into_iter().take((most as usize).saturating_sub(earlier.len()))
+        {
+            *is_assigned = true;
+            progress.count += 1;
+            progress.new += u32::from(*state == StageTaskState::New);
+            if progress.tasks.len() < MAX_STAGE_TASKS {
+                progress.tasks.push(StageTask { index: *index, state: (*state).into() });
+            }
+        }
+        if stage.is_some() || progress.count > 0 {
+            stages.push(progress);
+        }
+    }
+    stages
+}
+
+fn task_state(task: &Counted<'_>, index: u32, update: &Update) -> StageTaskState {
+    let is_new = task.copy.is_some_and(|copy| copy.report.version == update.to);
+    match task.condition {
+        _ if update.state == UpdateState::Halted && update.failed == Some(index) => StageTaskState::Failed,
+        Condition::Failing | Condition::Failed if is_new => StageTaskState::Failed,
+        Condition::Running if is_new => StageTaskState::New,
+        _ if update.released.contains(&index) => StageTaskState::Changing,
+        _ => StageTaskState::Old,
+    }
+}

@@ -1,0 +1,193 @@
+//! Problems and summaries of a real placer core, whose nodes start every task that they are offered.
+
+mod cell;
+
+use placement::{
+    ids::NodeId,
+    job::Band,
+    ledger::{Command, UpdateVerb},
+    node::NodeFinding,
+    resources::Resources,
+    task::{Cause, Exit},
+};
+use serde_json::json;
+use wire::summary::{Condition, JobFilter};
+
+use self::cell::{ALL, Cell, key};
+
+#[test]
+fn a_healthy_cell_has_no_problems_and_its_tasks_are_summed() {
+    let mut cell = Cell::new(12);
+    cell.submit("web", 5, "1", json!({}));
+    cell.submit("old", 2, "1", json!({}));
+    cell.entry(Command::Stop { job: key("old"), index: None });
+    cell.entry(Command::Stop { job: key("web"), index: Some(4) });
+    let node =
+        cell.change("web", 0, |node, task| node.tasks.get_mut(&task).unwrap().usage = Resources::new(300, 7));
+    assert_eq!(cell.problems(), [""; 0]);
+    let summary = cell.survey().summary(ALL);
+    assert_eq!(json!(summary.tasks), json!({"running": 4, "stopped": 1}));
+    assert_eq!(json!(summary.jobs[1].conditions), json!({"stopped": 2}));
+    assert_eq!(
+        [summary.sums.usage, summary.sums.limit, summary.capacity].map(|sum| sum.cpu_milli),
+        [300, 4000, 24_000]
+    );
+    assert_eq!((summary.map.racks.len(), summary.map.tasks.iter().sum::<u32>()), (3, 4));
+    let node = cell.survey().node(&cell.core, &cell.seen(), node, ALL).unwrap();
+    assert_eq!((node.tasks[0].task.index, node.last_seen), (0, None));
+}
+
+#[test]
+fn a_dead_rack_is_one_problem_with_all_its_tasks() {
+    let mut cell = Cell::new(12);
+    (0..12).for_each(|job| cell.submit(&format!("j{job}"), 1, "2", json!({})));
+    cell.kill(4..8);
+    assert!(cell.only_problem().starts_with("waiting rack r1, 4 tasks: no answer from n4, n5 and 2 more"));
+    cell.pass(60_000);
+    let problem = cell.only_problem();
+    assert!(
+        problem.starts_with("broken rack r1, 4 tasks: n4, n5 and 2 more are gone; 4 of their tasks"),
+        "{problem}"
+    );
+    let survey = cell.survey();
+    let summary = survey.summary(ALL);
+    assert_eq!((summary.map.state.as_str(), summary.job_counts.troubled), ("aaaaggggaaaa", 4));
+    assert_eq!((summary.nodes[0].name.as_str(), summary.sums.limit.cpu_milli), ("n4", 16_000));
+    assert_eq!(cell.job(&summary.jobs[0].job.name, None, ALL).problems, summary.problems);
+    let node = survey.node(&cell.core, &cell.seen(), NodeId(5), ALL).unwrap();
+    assert_eq!(
+        (node.last_seen, &node.problems),
+        (Some("1970-01-01T00:00:01.000Z".into()), &summary.problems)
+    );
+
+    cell.kill(9..10);
+    cell.pass(60_000);
+    assert!(cell.problems()[1].starts_with("broken n9, 1 tasks: n9 is gone"));
+    cell.kill(10..12);
+    cell.pass(60_000);
+    assert!(cell.only_problem().starts_with("broken zone z, 7 tasks"));
+}
+
+#[test]
+fn without_a_majority_all_silent_nodes_and_their_tasks_are_one_problem() {
+    let mut cell = Cell::new(3);
+    cell.submit("web", 3, "2", json!({}));
+    cell.without_placer(2);
+    assert!(cell.only_problem().starts_with("broken placer, 1 tasks: no placer answers (no answer from n2)"));
+    cell.without_placer(1);
+    assert!(cell.only_problem().starts_with("broken voters, 2 tasks: only 1 of 3 voters answers"));
+}
+
+#[test]
+fn problems_of_jobs_are_sorted_and_have_the_command_that_helps() {
+    let mut cell = Cell::new(1);
+    ["crash", "leak", "sick"]
+        .into_iter()
+        .for_each(|job| cell.submit(job, 1, "100m", json!({"band": "batch"})));
+    cell.submit("once", 1, "100m", json!({"band": "batch", "kind": "batch"}));
+    cell.submit("ssd", 1, "100m", json!({"require": ["disk=ssd"]}));
+    cell.submit("many", 3, "1", json!({"band": "batch"}));
+    cell.submit("wide", 1, "1", json!({"band": "free"}));
+    cell.change("crash", 0, |node, task| node.fails(task));
+    cell.change("sick", 0, |node, task| node.becomes(task, &["running", "unhealthy", "status_500"]));
+    cell.change("once", 0, |node, task| node.becomes(task, &["failed", "3"]));
+    cell.change("leak", 0, |node, task| {
+        let task = node.tasks.get_mut(&task).unwrap();
+        (task.failures, task.exit) = (2, Some(Exit { code: None, signal: Some(9), cause: Cause::OomLimit }));
+    });
+    let expected = [
+        "broken ssd, 1 tasks: its task waits: no node has disk=ssd => covey label n0 disk=ssd",
+        "broken crash, 1 tasks: its task fails, 3 times in a row: exited with code 1 => covey logs ann/crash/0",
+        "broken once, 1 tasks: its task has failed: exited with code 3 => covey logs ann/once/0",
+        "waiting many, 2 tasks: 2 of 3 tasks wait: cpu: needs 1 core, 0.7 of 2 cores free on n0 => covey scale ann/many 1",
+        "waiting sick, 1 tasks: its task is unhealthy: status 500 => covey events ann/sick",
+        "waiting leak, 1 tasks: its task keeps restarting after 2 failures; the last run: killed by signal 9: it reached \
+         its memory limit => covey set ann/leak task.memory=128MiB",
+        "waiting wide, 1 tasks: its task waits: cpu: needs 1 core, 0.7 of 2 cores free on n0 => covey set ann/wide task.cpu=700m",
+    ];
+    assert_eq!(cell.problems(), expected);
+
+    let mut survey = cell.survey();
+    survey.last_lines.insert(survey.failed_runs()[0], "no database".into());
+    assert_eq!(survey.problems(ALL).items[1].last_line.as_deref(), Some("no database"));
+    assert!(
+        !json!([json!(survey.problems(&|_| false)), survey.summary(&|_| false)])
+            .to_string()
+            .contains("database")
+    );
+
+    // Old failures are no problems any more.
+    cell.pass(25 * 3_600_000);
+    assert_eq!(cell.problems().len(), expected.len() - 2);
+}
+
+#[test]
+fn many_jobs_that_wait_for_one_resource_are_one_problem_and_lists_are_cut() {
+    let mut cell = Cell::new(2);
+    cell.submit("large", 10_000, "1", json!({"band": "batch"}));
+    (0..30).for_each(|job| cell.submit(&format!("j{job}"), 1, "1", json!({"band": "free"})));
+    assert!(cell.only_problem().starts_with("waiting cpu, 10026 tasks: 10026 tasks of 31 jobs wait"));
+    let survey = cell.survey();
+    assert_eq!((survey.summary(ALL).jobs.len(), survey.summary(ALL).job_counts.all), (20, 31));
+    let found = |search: &str, band| {
+        survey.find_jobs(&JobFilter { search: Some(search.into()), band, troubled: true }).total
+    };
+    assert_eq!([found("Ann/j1", None), found("", Some(Band::Batch))], [11, 1]);
+    let job = cell.job("large", Some(2), ALL);
+    assert_eq!(json!(job.job.conditions), json!({"running": 4, "pending": 9996}));
+    assert_eq!((job.tasks.len(), job.tasks[0].task.index, job.tasks[99].task.index), (100, 4, 2));
+    assert!(job.tasks[0].condition.is(Condition::Pending) && job.problems[0].subject == "large");
+
+    assert!(survey.is_fresh(&cell.core, cell.seen().now));
+    cell.pass(survey.summary(ALL).refresh_ms);
+    assert!(!survey.is_fresh(&cell.core, cell.seen().now));
+}
+
+#[test]
+fn an_update_that_waits_for_approval_is_a_problem_and_shows_its_stages() {
+    let mut cell = Cell::new(4);
+    let version = |value: &str| json!({"update": {"stages": [1, "approve", "50%"], "start_first": false}, "task": {"env": {"KEY": value}}});
+    cell.submit("web", 6, "1", version("s3cret"));
+    cell.submit("web", 6, "1", version("s3cret2"));
+    let expected = "the update to version 2 waits for approval after 1 of 6 tasks => covey promote ann/web";
+    assert!(cell.only_problem().ends_with(expected));
+    let update = cell.survey().summary(ALL).updates.remove(0);
+    let stages = update
+        .progress
+        .iter()
+        .map(|stage| format!("{} {} {}/{}", stage.name, stage.state, stage.new, stage.count));
+    assert_eq!(
+        stages.collect::<Vec<_>>(),
+        ["1 task done 1/1", "approve waiting 0/0", "50% todo 0/2", "the rest todo 0/3"]
+    );
+    let (own, other) = (cell.job("web", None, ALL), cell.job("web", None, &|_| false));
+    assert!(!json!(own).to_string().contains("s3cret"));
+    assert_eq!((own.env, own.versions.len(), own.update), (vec!["KEY".into()], 2, Some(update)));
+    assert!(other.env.is_empty() && other.versions.is_empty());
+    cell.entry(Command::ControlUpdate { job: key("web"), verb: UpdateVerb::Promote });
+    assert_eq!((cell.problems().len(), cell.survey().summary(ALL).open_updates), (0, 0));
+}
+
+#[test]
+fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
+    let mut cell = Cell::new(2);
+    cell.submit("web", 2, "2", json!({}));
+    let finding = |kind: &str, peer| NodeFinding {
+        kind: kind.into(),
+        text: format!("bad {kind}"),
+        hint: String::new(),
+        peer,
+        since_ms: 0,
+    };
+    for index in 0..2 {
+        cell.change("web", index, |node, _| {
+            node.info.findings = vec![finding("disk", None), finding("no_connection", Some(NodeId(9)))]
+        });
+    }
+    assert_eq!(
+        cell.only_problem(),
+        "broken 2 nodes, 0 tasks: bad disk; likewise 1 more node => covey doctor"
+    );
+    cell.entry(Command::Drain { node: NodeId(1), on: true, leaves: false });
+    assert!(cell.problems()[1].ends_with("=> covey drain n1 --deadline 10m"));
+}

@@ -1,0 +1,126 @@
+//! Reads that are answered from a survey of the cell (`agent_core::summary`). The placer keeps the last survey for all readers, and
+//! makes a new one only when a reader finds it too old: without readers, nothing runs.
+
+use std::{sync::Arc, time::Duration};
+
+use agent_core::{place::PlacerCore, summary::Survey};
+use host::clock;
+use placement::{
+    ids::{JobKey, Principal},
+    ledger::Refusal,
+};
+use serde_json::{Value, json};
+use tokio::{sync::Mutex, task::JoinSet};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    summary::JobFilter,
+};
+
+use super::{
+    Services, log, member,
+    read::{Seen, behind, no_such_job},
+};
+
+/// Timeout for the last line of a task on another node. A problem is shown without a line that comes later.
+const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The last survey of this node as the placer. Locked while the next one is made, so that readers wait for it.
+#[derive(Default)]
+pub(crate) struct LastSurvey(Mutex<Option<Arc<Survey>>>);
+
+/// What a reader wants of the survey.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Part {
+    Problems,
+    Summary,
+    Jobs(JobFilter),
+    Job(JobKey, Option<u32>),
+    Node(String),
+}
+
+/// The placer's answer. None: this node is not the placer.
+pub(super) async fn as_placer(
+    services: &Services,
+    (part, reader): (&Part, &Principal),
+    seen: impl Fn() -> Seen,
+) -> Option<Result<Value, Refusal>> {
+    let mut last = services.survey.0.lock().await;
+    let is_fresh = match last.clone() {
+        Some(survey) => services.placer.read(move |core| survey.is_fresh(core, clock::now())).await?,
+        None => false,
+    };
+    if !is_fresh {
+        let seen = seen();
+        let mut survey = services.placer.read(move |core| Survey::new(core, seen)).await??;
+        add_last_lines(services, &mut survey, last.as_deref()).await;
+        *last = Some(Arc::new(survey));
+    }
+    let survey = last.clone()?;
+    drop(last);
+    let (part, reader, seen) = (part.clone(), reader.clone(), seen());
+    services
+        .placer
+        .read(move |core| core.activation().map(|_| answer(&survey, core, &seen, (&part, &reader))))
+        .await?
+}
+
+/// The answer from a core that was made of the nodes' snapshots.
+pub(super) async fn without_placer(
+    services: &Services,
+    asked: (&Part, &Principal),
+    core: PlacerCore,
+    seen: Seen,
+) -> Result<Value, Refusal> {
+    let survey = Survey::new(&core, seen.clone());
+    let mut survey = survey.ok_or_else(|| super::no_quorum("no node has reported its state".into()))?;
+    add_last_lines(services, &mut survey, None).await;
+    answer(&survey, &core, &seen, asked)
+}
+
+fn answer(
+    survey: &Survey,
+    core: &PlacerCore,
+    seen: &Seen,
+    (part, reader): (&Part, &Principal),
+) -> Result<Value, Refusal> {
+    let ledger = &*seen.ledger;
+    let may_read = &|owner: &str| ledger.may_read(reader, owner);
+    Ok(match part {
+        Part::Problems => json!(survey.problems(may_read)),
+        Part::Summary => json!(survey.summary(may_read)),
+        Part::Jobs(filter) => json!(survey.find_jobs(filter)),
+        Part::Job(job, _) if !ledger.jobs.contains_key(job) => return Err(no_such_job(ledger, job)),
+        Part::Job(job, index) => {
+            let overview = survey.job(core, seen, (job, *index), may_read);
+            json!(overview.ok_or_else(|| behind(job))?)
+        }
+        Part::Node(name) => {
+            let overview = survey.node(core, seen, member::find(ledger, name)?, may_read);
+            let unknown = || super::no_quorum(format!("the placer does not know the node {name} yet"));
+            json!(overview.ok_or_else(unknown)?)
+        }
+    })
+}
+
+/// Asks the nodes for the last lines of the failed runs that the survey `before` does not have.
+async fn add_last_lines(services: &Services, survey: &mut Survey, before: Option<&Survey>) {
+    let mut asked = JoinSet::new();
+    for failed in survey.failed_runs() {
+        let (task, peers) = (failed.run.key, services.cell.peers.clone());
+        if let Some(line) = before.and_then(|before| before.last_lines.get(&failed)) {
+            survey.last_lines.insert(failed, line.clone());
+        } else if failed.node == services.cell.me() {
+            survey.last_lines.extend(log::last_line(services, task).await.map(|line| (failed, line)));
+        } else if peers.is_alive(failed.node) {
+            let request = PeerRequest::LastLine { task };
+            asked.spawn(
+                async move { (failed, peers.ask_within(failed.node, &request, LAST_LINE_TIMEOUT).await) },
+            );
+        }
+    }
+    while let Some(answer) = asked.join_next().await {
+        if let Ok((failed, Ok(PeerResponse::LastLine { text }))) = answer {
+            survey.last_lines.insert(failed, text);
+        }
+    }
+}

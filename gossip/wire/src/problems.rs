@@ -1,0 +1,112 @@
+//! `covey why` without an argument: all that is wrong in a cell, with one item for each cause.
+
+use placement::job::Band;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::documents::{Coverage, OpenEnum};
+
+/// The answer to `ReadCall::Problems`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Problems {
+    /// When it was computed, RFC 3339.
+    pub as_of: String,
+    #[serde(flatten)]
+    pub coverage: Coverage,
+    /// Of all problems, including those that `items` leaves out.
+    pub counts: ProblemCounts,
+    /// Worst first, at most 100.
+    pub items: Vec<Problem>,
+}
+
+/// The number of problems of each severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ProblemCounts {
+    pub broken: u32,
+    pub waiting: u32,
+}
+
+/// One cause, with all tasks and nodes that it affects.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Problem {
+    pub severity: OpenEnum<ProblemSeverity>,
+    pub kind: OpenEnum<ProblemKind>,
+    /// A short name for people: `web`, `h3`, `rack r07`, `voters`.
+    pub subject: String,
+    /// The name of the job, if the subject is one.
+    pub job: Option<String>,
+    /// The owner of that job.
+    pub owner: Option<String>,
+    /// The first affected task of that job.
+    pub index: Option<u32>,
+    /// The band of that job.
+    pub band: Option<OpenEnum<Band>>,
+    /// The names of the first affected nodes, at most 8.
+    pub nodes: Vec<String>,
+    /// The number of affected nodes.
+    pub node_count: u32,
+    /// The number of affected tasks.
+    pub tasks: u32,
+    /// What is wrong, and why. Begins in lower case and has no full stop.
+    pub cause: String,
+    /// The earliest time at which the problem is known to have existed, RFC 3339.
+    pub since: Option<String>,
+    /// The last line of output of the task's last failed run. Only for users who may read the job's logs.
+    pub last_line: Option<String>,
+    /// The most useful one first. Never empty.
+    pub fixes: Vec<ProblemFix>,
+}
+
+/// Worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProblemSeverity {
+    /// Something has failed, or cannot run until somebody acts.
+    Broken,
+    /// Something waits for resources, for time or for a decision, or is at risk.
+    Waiting,
+}
+
+/// In the order in which problems of the same severity and band are listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProblemKind {
+    /// At most half of the voters answer.
+    NoMajority,
+    /// Most voters answer, but no placer does.
+    NoPlacer,
+    NodesGone,
+    /// Nodes do not answer, and the placer has not given them up yet.
+    NodesSuspect,
+    /// Tasks fail repeatedly and do not run.
+    Failing,
+    /// Tasks of a batch job have failed and are not started again.
+    Failed,
+    /// Tasks have no node.
+    Pending,
+    /// Tasks run, but their health checks fail.
+    Unhealthy,
+    /// Tasks run, but have failed repeatedly.
+    Restarting,
+    /// An update has failed: it is halted, or was taken back.
+    UpdateFailed,
+    /// An update is paused, or waits for `covey promote`.
+    UpdateWaits,
+    /// Tasks cannot leave a node that is being drained.
+    DrainBlocked,
+    /// A finding of `covey doctor`.
+    Finding,
+}
+
+/// A command that solves a problem, or that shows more about it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ProblemFix {
+    /// It names jobs as `OWNER/NAME`.
+    pub command: String,
+    /// What the command does, or when to use it.
+    pub text: String,
+}
