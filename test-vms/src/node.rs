@@ -228,7 +228,8 @@ impl Node {
         self.scratch.path()
     }
 
-    fn socket(&self) -> PathBuf {
+    /// The agent's socket.
+    pub fn socket(&self) -> PathBuf {
         self.scratch.path().join("agent.sock")
     }
 

@@ -20,6 +20,7 @@ mod membership;
 mod memory;
 mod names;
 mod oom;
+mod page;
 mod paired_samples;
 mod peers;
 mod placement;
@@ -64,6 +65,9 @@ const BENCHES: &[Bench] = &[
         Ok(estimate::run(count)?)
     }),
     ("idle", "CPU and memory with N idle tasks, compared with docker", 50, |count| Ok(idle::run(count)?)),
+    ("page", "CPU of the agent for one reader of the page, three times N seconds", 50, |count| {
+        Ok(page::run(count)?)
+    }),
     ("logs", "a task that logs N GiB, far more than its log limit", 4, |count| Ok(logs::run(count)?)),
     ("upgrades", "upgrades of the agent while tasks serve 500 requests a second", 100, |count| {
         Ok(upgrades::run(count)?)
