@@ -127,6 +127,7 @@ def changes():
     call("POST", JOB + "/limits", {"memory": "99MiB"})
     for path in [JOB + "/promote", JOB + "/rollback", JOB + "/restart", TASK + "/restart", TASK + "/stop", JOB + "/stop"]:
         call("POST", path)
+    call("GET", JOB + "/why")
     call("POST", JOB + "/stop", name="huge")
     call("DELETE", JOB, name="huge")
     call("POST", "/nodes/{node}/drain", query={"dry_run": ""})

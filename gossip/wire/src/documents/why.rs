@@ -13,6 +13,7 @@ pub struct WhyJob {
     #[serde(flatten)]
     pub list: List<Why>,
     /// What keeps others from reaching the job by its name.
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<NameProblem>,
 }
 
