@@ -5,6 +5,7 @@ mod cell;
 mod jobs;
 mod session;
 mod submit;
+mod summary;
 
 use std::sync::LazyLock;
 
@@ -22,6 +23,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         cell::changes,
         cell::images,
         access::routes,
+        summary::routes,
     ];
     groups.iter().flat_map(|routes| routes()).collect()
 });
