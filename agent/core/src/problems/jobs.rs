@@ -33,6 +33,8 @@ use crate::{
 /// A task that has failed so often is a problem until it has run for this time.
 const MIN_FAILURES: u32 = 2;
 const MIN_STABLE_MS: u64 = 15 * 60_000;
+/// A task that is not ready after this time is a problem.
+const MAX_START_MS: u64 = 5 * 60_000;
 /// For how long a failed batch job and an update that was taken back are problems.
 const MAX_FAILED_AGE_MS: u64 = 24 * 3_600_000;
 const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
@@ -63,10 +65,17 @@ pub(crate) fn of_job(
         return vec![Found { severity: Broken, ..found }];
     }
     let update = update.and_then(|update| job.update(update));
-    [job.failing(), job.failed(), job.pending(), job.unhealthy(), job.restarting(), update]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        job.failing(),
+        job.failed(),
+        job.pending(),
+        job.unhealthy().or_else(|| job.not_ready()),
+        job.restarting(),
+        update,
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// The obstacle that says most about a task: one of the job itself, then a shortage, then one of some nodes.
@@ -115,7 +124,9 @@ impl<'a> Job<'a> {
         (found.problem.index, found.problem.tasks) = (Some(first.index), count);
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
         found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
-        let serves = |task: &Counted<'_>| matches!(task.condition, Condition::Running | Condition::Starting);
+        let serves = |task: &Counted<'_>| {
+            matches!(task.condition, Condition::Running | Condition::Starting) && !self.is_late(task)
+        };
         if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
             found.severity = Broken;
         }
@@ -210,6 +221,21 @@ impl<'a> Job<'a> {
         found.since_ms =
             copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
         found.fix(format!("covey events {}", self.key), "shows the output of the failed check");
+        Some(found)
+    }
+
+    /// Whether a start takes too long, for instance since the image does not arrive or a port is never opened.
+    fn is_late(&self, task: &Counted<'_>) -> bool {
+        let unready = task.copy.filter(|_| task.condition == Condition::Starting);
+        let unready = unready.and_then(|copy| copy.node.unready.get(&copy.report.key));
+        unready.is_some_and(|(_, mono_ms)| self.now.mono_ms.saturating_sub(*mono_ms) > MAX_START_MS)
+    }
+
+    fn not_ready(&self) -> Option<Found> {
+        let verbs = ["does not become ready", "do not become ready"];
+        let (mut found, task) = self.select(ProblemKind::Unhealthy, verbs, |task| self.is_late(task))?;
+        found.problem.cause.extend(task.copy?.report.reason.as_ref().map(|why| format!(": {why}")));
+        found.fix(format!("covey why {}/{}", self.key, task.index), "shows what it waits for");
         Some(found)
     }
 

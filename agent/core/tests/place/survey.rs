@@ -191,3 +191,16 @@ fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
     cell.entry(Command::Drain { node: NodeId(1), on: true, leaves: false });
     assert!(cell.problems()[1].ends_with("=> covey drain n1 --deadline 10m"));
 }
+
+#[test]
+fn a_start_becomes_a_problem_when_it_takes_too_long() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 1, "1", json!({}));
+    cell.change("web", 0, |node, task| node.becomes(task, &["starting", "fetching_the_image"]));
+    assert_eq!(cell.problems().len(), 0);
+    cell.pass(301_000);
+    assert!(
+        cell.only_problem()
+            .starts_with("broken web, 1 tasks: its task does not become ready: fetching the image")
+    );
+}
