@@ -21,7 +21,7 @@ const MAX_READER_PERCENT: f64 = 0.2;
 const NOISE_PERCENT: f64 = 0.05;
 const TASKS: usize = 50;
 const SETTLE_TIME: Duration = Duration::from_secs(10);
-const REQUEST: &str = "GET /v1/stream?of=/v1/page/cell HTTP/1.1\r\nHost: localhost\r\n\r\n";
+const REQUEST: &str = "GET /v1/stream?of=/v1/summary HTTP/1.1\r\nHost: localhost\r\n\r\n";
 
 /// `seconds`: the duration of each of the three measurements.
 pub(crate) fn run(seconds: usize) -> Result<bool> {
