@@ -13,7 +13,7 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
         move |_, _| vec![item(answer.clone()), end()]
     });
     let job = || JobName { owner: None, name: "web".into() };
-    let verbs: [(&[&str], Call); 13] = [
+    let verbs: [(&[&str], Call); 14] = [
         (&["jobs"], Call::Read(ReadCall::Jobs)),
         (&["job", "web"], Call::Read(ReadCall::Job { job: job() })),
         (&["tasks"], Call::Read(ReadCall::Tasks { job: None })),
