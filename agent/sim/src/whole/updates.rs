@@ -80,9 +80,18 @@ impl World {
                 |reason: &Infeasible| matches!(reason, Infeasible::Offered | Infeasible::StoppingCopy { .. });
             pending.is_none_or(|obstacles| obstacles.iter().any(|obstacle| moves(&obstacle.reason)))
         };
+        // A ready copy that will be replaced again need not settle first (PROTOCOL 65).
+        let serves_until_replaced = |key: TaskKey| {
+            let version = intent.by_uid(key.uid).map(|job| job.version(key.index));
+            view.nodes.values().any(|seen| {
+                let settling = seen.tasks.get(&key).filter(|copy| copy.ready && copy.settling_ms.is_some());
+                settling.is_some_and(|copy| seen.draining || Some(copy.version) != version)
+            })
+        };
         let counted: Vec<TaskKey> = (0..job.count)
             .map(|index| TaskKey { uid: key.uid, index })
             .filter(|key| intent.verdict(*key) == Verdict::Wanted && has_place(*key))
+            .filter(|key| !serves_until_replaced(*key))
             .collect();
         let (limit, by) =
             ((job.disruption_limit(), job.update.deadline_ms), (placer.lease.activation(), now_ms()));
