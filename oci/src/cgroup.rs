@@ -22,7 +22,7 @@ mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -392,13 +392,21 @@ fn remove_tree(dir: &Path) -> Result<(), Error> {
 
 /// The number after `key` in a file of `key number` lines.
 pub(crate) fn read_keyed(path: &Path, key: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
+    let text = read_record(path)?;
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
 /// The number in a file; `None` for `max` and for a missing file.
 pub(crate) fn read_number(path: &Path) -> Option<u64> {
-    fs::read_to_string(path).ok()?.trim().parse().ok()
+    read_record(path)?.trim().parse().ok()
+}
+
+/// The text of a file that the kernel generates in one piece, up to 8 KiB. It takes one `read`; `fs::read_to_string`
+/// takes up to seven and a `stat`, because such a file has no size.
+pub(crate) fn read_record(path: &Path) -> Option<String> {
+    let mut buffer = [0; 8 << 10];
+    let length = File::open(path).ok()?.read(&mut buffer).ok()?;
+    str::from_utf8(&buffer[..length]).ok().map(String::from)
 }
 
 #[cfg(test)]

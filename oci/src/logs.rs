@@ -51,7 +51,7 @@ pub struct Error {
 pub fn read(dir: &Path, stream: Stream, from: Position, most: usize) -> Result<Chunk, Error> {
     // A listed segment may have been deleted before it was opened: list them again.
     loop {
-        let segments = list(dir, stream)?;
+        let [segments] = list(dir, [stream])?;
         let start = match from {
             Position::Offset(offset) => offset,
             Position::Tail(lines) => match tail(dir, stream, &segments, lines)? {
@@ -77,32 +77,36 @@ pub fn read_both(dir: &Path, from: [Position; 2], most: [usize; 2]) -> Result<[C
 
 /// The end offsets of stdout and stderr.
 pub fn end_offsets(dir: &Path) -> Result<[u64; 2], Error> {
-    let end = |stream| Ok(list(dir, stream)?.last().map_or(0, |&(offset, length)| offset + length));
-    Ok([end(Stream::Stdout)?, end(Stream::Stderr)?])
+    let both = list(dir, [Stream::Stdout, Stream::Stderr])?;
+    Ok(both.map(|segments| segments.last().map_or(0, |&(offset, length)| offset + length)))
 }
 
 /// A segment's offset and present length.
 type Segment = (u64, u64);
 
-fn list(dir: &Path, stream: Stream) -> Result<Vec<Segment>, Error> {
+/// The segments of each of the streams, oldest first.
+fn list<const N: usize>(dir: &Path, streams: [Stream; N]) -> Result<[Vec<Segment>; N], Error> {
+    let mut lists = streams.map(|_| Vec::new());
     let failed = |source| Error { path: dir.into(), source };
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(lists),
         Err(error) => return Err(failed(error)),
     };
-    let mut segments = Vec::new();
     for entry in entries {
         let entry = entry.map_err(failed)?;
-        let Some(offset) = entry.file_name().to_str().and_then(|name| stream.segment_offset(name)) else {
-            continue;
-        };
-        // Deleted since it was listed.
-        let Ok(meta) = entry.metadata() else { continue };
-        segments.push((offset, meta.len()));
+        let name = entry.file_name();
+        for (stream, segments) in streams.iter().zip(&mut lists) {
+            // Without metadata it was deleted since it was listed.
+            if let Some(offset) = name.to_str().and_then(|name| stream.segment_offset(name))
+                && let Ok(meta) = entry.metadata()
+            {
+                segments.push((offset, meta.len()));
+            }
+        }
     }
-    segments.sort_unstable();
-    Ok(segments)
+    lists.iter_mut().for_each(|segments| segments.sort_unstable());
+    Ok(lists)
 }
 
 /// `None`: a segment was deleted meanwhile, list them again.

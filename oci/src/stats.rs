@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::cgroup::{Band, Placement, Tree, UNIFIED, read_keyed, read_number};
+use crate::cgroup::{Band, Placement, Tree, UNIFIED, read_keyed, read_number, read_record};
 
 /// A sample. A value that the host does not provide is 0 (`None` for a limit).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Tree {
 
 /// The total in a PSI file, in microseconds.
 fn stalled(dir: &Path, what: &str) -> Option<u64> {
-    let text = fs::read_to_string(dir.join(format!("{what}.pressure"))).ok()?;
+    let text = read_record(&dir.join(format!("{what}.pressure")))?;
     let some = text.lines().find(|line| line.starts_with("some "))?;
     some.rsplit_once("total=")?.1.trim().parse().ok()
 }

@@ -74,7 +74,8 @@ fn record_if_changed(dir: &Path, before: Option<&StreamEnds>, now_ms: u64) -> St
 
 fn append_entry(path: &Path, now_ms: u64, [out, err]: StreamEnds) -> io::Result<()> {
     let mut file = File::options().create(true).append(true).open(path)?;
-    writeln!(file, "{now_ms} {out} {err}")?;
+    // One write, so that no reader sees a part of the line.
+    file.write_all(format!("{now_ms} {out} {err}\n").as_bytes())?;
     if file.metadata()?.len() <= MAX_FILE_BYTES {
         return Ok(());
     }
