@@ -24,6 +24,9 @@ use crate::{
     },
 };
 
+/// From this level a new job has revision 1, because compare-and-set does not check revision 0.
+const FIRST_REVISION_LEVEL: u32 = 3;
+
 /// Maximum number of stored versions of a job, including the present one.
 const MAX_VERSIONS: usize = 20;
 
@@ -263,7 +266,7 @@ impl JobRecord {
             version: Version::default(),
             document: Value::Null,
             images: BTreeMap::new(),
-            revision: 0,
+            revision: u64::from(at.level >= FIRST_REVISION_LEVEL),
             update: None,
             queued: at.level >= UPDATE_LEVEL && first_state(&document) == UpdateState::Queued,
             versions: Vec::new(),
