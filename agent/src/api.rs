@@ -225,6 +225,7 @@ pub(crate) fn whole_job(
         settled: settled_document(settled),
         update: update.map(job_update),
         preempted_by,
+        schedule: None,
         succeeded: (row.kind == Kind::Batch).then(succeeded),
     }
 }

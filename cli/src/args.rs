@@ -122,12 +122,13 @@ pub(crate) enum Verb {
     },
     Set(update::Set),
     Diff(update::Diff),
-    /// Stop the update of a job for now: tasks that run stay as they are
+    Trigger(update::Trigger),
+    /// Stop the update or the schedule of a job for now: tasks that run stay as they are
     #[command(after_help = "Example: covey pause web")]
     Pause(update::OfJob),
-    /// Continue the update of a job that was paused or has halted
+    /// Continue the update of a job that was paused or has halted, or its schedule
     ///
-    /// Failures of the new version that happened before do not count any more.
+    /// Failures of the new version that happened before do not count any more. The times of a schedule during the pause get no runs.
     #[command(after_help = "Example: covey resume web")]
     Resume(update::OfJob),
     /// Pass the present stage of an update, or approve it
@@ -331,7 +332,8 @@ impl Wide {
 ///
 /// --previous prints the run before the last restart, move or update, or that of an earlier job of this name.
 ///
-/// Of a job with several tasks, each line begins with the task's name, and --tail counts for each task.
+/// Of a job with several tasks, each line begins with the task's name, and --tail counts for each task. Of a job with a schedule, the
+/// newest run is shown; others by their name, such as backup.17.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey logs web\n  covey logs web/0\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \

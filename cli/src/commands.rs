@@ -26,6 +26,7 @@ pub(crate) mod simulate;
 mod task;
 mod token;
 mod top;
+mod trigger;
 mod update;
 mod usage;
 mod volume;
@@ -137,6 +138,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Whatif(args) => whatif::whatif(args, session, out).await,
         Verb::Set(args) => set::set(args, session, out).await,
         Verb::Diff(args) => update::diff(&args.files, &args.set, args.owner, session, out).await,
+        Verb::Trigger(args) => trigger::trigger(args, session, out).await,
         Verb::Pause(args) => update::control(args.job, UpdateVerb::Pause, session, out).await,
         Verb::Resume(args) => update::control(args.job, UpdateVerb::Resume, session, out).await,
         Verb::Promote(args) => update::control(args.job, UpdateVerb::Promote, session, out).await,
@@ -205,8 +207,9 @@ pub(crate) fn describe(verb: &Verb) -> String {
         },
         Verb::Task { task } => format!("show task {task}"),
         Verb::Diff(_) => "show what would change".into(),
-        Verb::Pause(args) => format!("pause the update of {}", JobDisplay(&args.job)),
-        Verb::Resume(args) => format!("resume the update of {}", JobDisplay(&args.job)),
+        Verb::Trigger(args) => format!("start a run of {}", JobDisplay(&args.job)),
+        Verb::Pause(args) => format!("pause {}", JobDisplay(&args.job)),
+        Verb::Resume(args) => format!("resume {}", JobDisplay(&args.job)),
         Verb::Promote(args) => format!("promote the update of {}", JobDisplay(&args.job)),
         Verb::Abort(args) => format!("abort the update of {}", JobDisplay(&args.job)),
         Verb::Rollback(args) => format!("roll back {}", JobDisplay(&args.job)),

@@ -2,7 +2,10 @@
 
 use std::{fmt, str::FromStr};
 
-use placement::job::name::{is_label, is_node_label};
+use placement::{
+    ids::base_name,
+    job::name::{is_label, is_node_label},
+};
 use wire::JobName;
 
 /// `JOB/INDEX`.
@@ -55,7 +58,7 @@ impl FromStr for Target {
             Some((owner, name)) => (Some(owner.to_owned()), name),
             None => (None, job),
         };
-        if owner.as_deref() == Some("") || !is_label(name) {
+        if owner.as_deref() == Some("") || !is_label(base_name(name)) {
             return Err(format!(
                 "`{name}` is not a valid name (a lower-case letter, then lower-case letters, digits and -, at most 63 \
                  characters); a job has the form NAME or OWNER/NAME, a task NAME/INDEX or OWNER/NAME/INDEX"

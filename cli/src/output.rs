@@ -14,6 +14,7 @@ mod job;
 mod node;
 mod overcommit;
 mod packing;
+mod schedule;
 mod table;
 mod task;
 mod top;

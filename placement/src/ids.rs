@@ -95,6 +95,29 @@ pub struct JobKey {
     pub name: String,
 }
 
+impl JobKey {
+    /// A run of this job's schedule. No name in a job file has a dot.
+    pub fn run(&self, number: u64) -> JobKey {
+        JobKey { owner: self.owner.clone(), name: format!("{}.{number}", self.name) }
+    }
+
+    /// The keys of all its runs.
+    pub fn runs(&self) -> core::ops::Range<JobKey> {
+        // `/` follows `.`.
+        self.run(0)..JobKey { owner: self.owner.clone(), name: format!("{}/", self.name) }
+    }
+
+    /// For a scheduled run the job with the schedule, else the job itself. Volumes, usage profiles and quota go by it.
+    pub fn base(&self) -> JobKey {
+        JobKey { owner: self.owner.clone(), name: base_name(&self.name).into() }
+    }
+}
+
+/// A job's name without the number of a scheduled run.
+pub fn base_name(name: &str) -> &str {
+    name.split_once('.').filter(|(_, number)| number.parse::<u64>().is_ok()).map_or(name, |(base, _)| base)
+}
+
 impl fmt::Display for JobKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.owner, self.name)

@@ -1,5 +1,6 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
+mod after;
 mod indexes;
 
 use alloc::{
@@ -46,6 +47,8 @@ pub struct DesiredJob {
     newest: Version,
     /// Whether an update can go back to the present version.
     pub passed: bool,
+    /// The first time of its schedule that has no run yet, in milliseconds since 1970. None also while it is paused.
+    pub next_run_ms: Option<u64>,
 }
 
 /// The version to which an open update can go back.
@@ -146,7 +149,9 @@ impl Intent {
 impl DesiredJob {
     pub fn read(key: &JobKey, record: &JobRecord) -> DesiredJob {
         let parse = |document: &Value| Job::from_document(document).map_err(|e| e.to_string());
-        let job = parse(&record.document);
+        // Of a schedule, only the runs have tasks.
+        let job = parse(&record.document)
+            .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
         let settled = record.open_update().and_then(|update| {
             let old = record.versions.iter().find(|old| old.version == update.from)?;
             let job = parse(&with_job_settings(&old.document, &record.document));
@@ -162,6 +167,7 @@ impl DesiredJob {
             settled,
             newest: Version::default(),
             passed: false,
+            next_run_ms: None,
         };
         unread.with(record)
     }
@@ -171,7 +177,16 @@ impl DesiredJob {
         let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
         let record = JobRecord { uid, images, ..JobRecord::default() };
         let (changes, newest) = Default::default();
-        DesiredJob { key, record, job: Ok(job), changes, settled: None, newest, passed: true }
+        DesiredJob {
+            key,
+            record,
+            job: Ok(job),
+            changes,
+            settled: None,
+            newest,
+            passed: true,
+            next_run_ms: None,
+        }
     }
 
     /// Whether the record has the same documents and earlier versions.
@@ -194,6 +209,7 @@ impl DesiredJob {
                     &record.finished,
                     &record.update,
                 )
+            && mine.schedule == record.schedule
             && self.passed == has_passed(record)
             // An older job gets it when the whole cell knows of it.
             && mine.service_address == record.service_address
@@ -202,12 +218,13 @@ impl DesiredJob {
     /// Keeps the parsed documents and replaces the record.
     fn with(&self, record: &JobRecord) -> DesiredJob {
         let newest = record.versions.iter().map(|known| known.version).max().unwrap_or_default();
-        DesiredJob {
+        let new = DesiredJob {
             record: bare(record),
             newest: newest.max(record.version),
             passed: has_passed(record),
             ..self.clone()
-        }
+        };
+        DesiredJob { next_run_ms: new.next_run(), ..new }
     }
 
     pub fn uid(&self) -> Uid {
@@ -278,8 +295,9 @@ impl DesiredJob {
     pub fn spec(&self, index: u32) -> Result<TaskSpec, String> {
         let images = self.settled(index).map_or(&self.record.images, |settled| &settled.images);
         let job = self.job_of(index).map_err(Clone::clone)?;
-        let spec =
+        let mut spec =
             job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
+        spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));
         Ok(TaskSpec { gate, ..spec })
     }

@@ -2,6 +2,7 @@
 
 pub mod constraint;
 pub mod container;
+pub mod cron;
 pub mod document;
 pub mod expand;
 mod field;
@@ -11,6 +12,7 @@ pub mod name;
 pub mod quantity;
 pub mod selector;
 pub mod signal;
+pub mod timing;
 pub mod update;
 
 use alloc::{
@@ -177,6 +179,7 @@ pub struct Job {
     pub count: u32,
     /// How often an index is restarted after a failure before it counts as failed. Of batch jobs.
     pub retries: u32,
+    pub timing: timing::Timing,
     pub require: Vec<Constraint>,
     pub prefer: Vec<Constraint>,
     /// Labels over whose values the tasks are spread, those with the fewest values first. `node` is the node itself.
@@ -237,6 +240,7 @@ impl Job {
             priority: band.default_priority(),
             count: 1,
             retries: 0,
+            timing: timing::Timing::default(),
             require: Vec::new(),
             prefer: Vec::new(),
             spread: Vec::new(),

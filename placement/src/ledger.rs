@@ -21,6 +21,7 @@ mod removal;
 mod requests;
 mod rights;
 mod roster;
+mod schedule;
 mod service_address;
 mod settings;
 mod several;
@@ -43,6 +44,7 @@ pub use bounds::{NewBounds, Share};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
+pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};
 pub use summary::Summary;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
@@ -230,6 +232,15 @@ pub enum Command {
         update: u64,
         seq: u32,
         step: UpdateStep,
+    },
+    /// The placer starts scheduled runs, or fails batch jobs.
+    StepTimed {
+        steps: Vec<TimedStep>,
+    },
+    /// A user starts a run of a job with a schedule.
+    Trigger {
+        job: JobKey,
+        time: RunTime,
     },
     /// Stops a job, or one index of it until the index is restarted or the job is changed.
     Stop {

@@ -26,6 +26,7 @@ mod table;
 pub mod task;
 mod text;
 pub mod time;
+pub mod timed;
 pub mod view;
 pub mod volume_affinity;
 pub mod voters;

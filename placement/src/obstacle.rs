@@ -94,6 +94,10 @@ pub enum Infeasible {
     After {
         job: String,
     },
+    /// It starts after a job that will not become ready: `prep failed`.
+    AfterFailed {
+        why: String,
+    },
     /// The node is being drained.
     Draining,
     /// The same index of an older job of this name has not ended yet.
@@ -118,6 +122,7 @@ impl Infeasible {
     pub fn is_permanent(&self) -> bool {
         match self {
             Infeasible::Job(_)
+            | Infeasible::AfterFailed { .. }
             | Infeasible::NoMatchingNode { .. }
             | Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. } => true,
@@ -211,6 +216,7 @@ impl fmt::Display for Obstacle {
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
             Infeasible::After { job } => write!(f, "it starts after {job}, which is not ready yet"),
+            Infeasible::AfterFailed { why } => write!(f, "{why}, and this job starts after it"),
             Infeasible::Untried => {
                 f.write_str("its copy was lost before the new version had passed: it gets the old one")
             }

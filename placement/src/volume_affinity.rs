@@ -44,7 +44,7 @@ impl VolumeAffinity {
         index: u32,
         task: &Template,
     ) -> VolumeAffinity {
-        let job = job.to_string();
+        let job = job.base().to_string();
         let held = |(at, node): (usize, &'n NodeView)| {
             let held = node.info.as_ref()?.volumes.get(&job)?.get(&index)?;
             let mut names = task.container.volumes.iter().filter_map(|v| match &v.source {

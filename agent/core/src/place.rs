@@ -16,6 +16,7 @@ mod preview;
 mod profiles;
 mod rollout_status;
 mod rows;
+mod schedules;
 mod services;
 mod session;
 mod timeouts;
@@ -150,6 +151,7 @@ struct Active {
     /// Usage profiles of jobs, merged from the nodes' reports. Not stored, like all of the above.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
     services: services::Sharing,
+    timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
     completing: BTreeMap<TaskKey, Completing>,
     /// Stops that were sent in the open session. The next session repeats them (PROTOCOL 16).
@@ -245,6 +247,7 @@ impl PlacerCore {
                 active.replan(now, &mut actions);
                 active.services_may_have_changed();
             }
+            active.propose_timed(now, &mut actions);
             active.share_services(now, &mut actions);
             if effect != Effect::Nothing {
                 actions.push(PlacerAction::ViewChanged);
@@ -272,6 +275,7 @@ impl Active {
             last: BTreeMap::new(),
             profiles: BTreeMap::new(),
             services: services::Sharing::default(),
+            timers: schedules::Timers::default(),
             completing: BTreeMap::new(),
             sent_stops: BTreeSet::new(),
             wake: None,
@@ -342,6 +346,7 @@ impl Active {
             self.planner.node_changed(*id);
         }
         self.forget_profiles();
+        self.timers.wake_ms = Some(0);
         self.ledger = ledger;
     }
 

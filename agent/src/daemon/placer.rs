@@ -387,7 +387,7 @@ impl PlacerLoop {
         let ledger = self.cell.ledger.clone();
         tokio::spawn(async move {
             if let Err(error) = ledger.propose(&entry).await {
-                tracing::warn!("the ledger did not take a completion yet: {error}");
+                tracing::warn!("the ledger did not take an entry of the placer yet: {error}");
             }
         });
     }

@@ -38,7 +38,7 @@ pub(super) fn of(
     let privileges = &start.container.privileges;
     let names = privileges.capabilities.iter();
     let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
-    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
+    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() }.base();
     let (mut tmpfs, mut binds) = (Vec::new(), Vec::new());
     for volume in &start.container.volumes {
         let target = PathBuf::from(&volume.path);

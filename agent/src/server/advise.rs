@@ -80,7 +80,7 @@ pub(super) async fn advise(
         }
     }
     let now = clock::now();
-    let stands = ledger.jobs.iter().filter(|(_, record)| !record.stopped);
+    let stands = ledger.jobs.iter().filter(|(_, record)| !record.stopped && record.run.is_none());
     let items: Vec<JobAdvice> = stands
         .filter(|(job, _)| only.as_ref().is_none_or(|only| *job == only))
         .filter_map(|(job, record)| item(job, record, jobs.get(job), wish, now.wall_ms))

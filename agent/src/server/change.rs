@@ -9,8 +9,8 @@ use placement::{
     ids::JobKey,
     job::{Job, document::MAX_JOB_TASKS, name::is_label},
     ledger::{
-        Answer, Command, Entry, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, Submission,
-        UpdateVerb,
+        Answer, Command, Entry, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime,
+        Submission, UpdateVerb,
     },
 };
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ pub(super) async fn decide(
         ChangeCall::Update { job, verb } => {
             let job = key(stamp, job);
             let command = Command::ControlUpdate { job: job.clone(), verb: *verb };
-            let (kind, text) = update_event(*verb);
+            let (kind, text) = update_event(*verb, has_schedule(services, &job));
             change(services, stamp, command, job, kind, &text).await
         }
         ChangeCall::Stop { job, index } => {
@@ -66,6 +66,7 @@ pub(super) async fn decide(
             let command = Command::Stop { job: job.clone(), index: *index };
             change(services, stamp, command, job, "stopped", &which("stopped", *index)).await
         }
+        ChangeCall::Trigger { job } => trigger(services, stamp, key(stamp, job)).await,
         ChangeCall::Delete { job } => {
             let job = key(stamp, job);
             change(services, stamp, Command::Delete { job: job.clone() }, job, "deleted", "deleted it").await
@@ -304,8 +305,10 @@ pub(super) fn key(stamp: &RequestStamp, job: &JobName) -> JobKey {
 }
 
 /// The kind and text of the event.
-fn update_event(verb: UpdateVerb) -> (&'static str, String) {
+fn update_event(verb: UpdateVerb, has_schedule: bool) -> (&'static str, String) {
     match verb {
+        UpdateVerb::Pause if has_schedule => ("schedule_paused", "paused its schedule".to_string()),
+        UpdateVerb::Resume if has_schedule => ("schedule_resumed", "resumed its schedule".to_string()),
         UpdateVerb::Pause => ("update_paused", "paused its update".to_string()),
         UpdateVerb::Resume => ("update_resumed", "resumed its update".to_string()),
         UpdateVerb::Promote => ("update_promoted", "passed the stage of its update".to_string()),
@@ -337,7 +340,24 @@ async fn change(
         services.journal.job(kind, &key.owner, &key.name, format!("{by} {text}"));
     }
     let version = done.map(|(_, version)| version.number);
-    Ok(json!(Changed { name: key.name, owner: key.owner, version, changed }))
+    let scheduled = has_schedule(services, &key);
+    Ok(json!(Changed { name: key.name, owner: key.owner, version, scheduled, changed }))
+}
+
+fn has_schedule(services: &Services, job: &JobKey) -> bool {
+    services.cell.state().jobs.get(job).is_some_and(|record| record.schedule.is_some())
+}
+
+async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Result<Value, ForwardError> {
+    let calendar = || services.cell.state().jobs.get(&job)?.job().ok()?.timing.schedule?.calendar();
+    let ms = clock::now().wall_ms;
+    let time = RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
+    let (done, changed) = propose(services, stamp, Command::Trigger { job: job.clone(), time }).await?;
+    let run = done.and_then(|(uid, _)| Some(services.cell.state().job_by_uid(uid)?.0.clone()));
+    let JobKey { owner, name } = run.unwrap_or(job);
+    services.journal.job("triggered", &owner, &name, format!("{} started it", stamp.principal.0));
+    let version = done.map(|(_, version)| version.number);
+    Ok(json!(Changed { name, owner, version, scheduled: false, changed }))
 }
 
 pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);

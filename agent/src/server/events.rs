@@ -66,7 +66,10 @@ impl EventFilter {
     /// Whether the filter selects an event. The node is not checked: the events are those of one node.
     fn takes(&self, event: &EventRecord) -> bool {
         let of_job = self.job.as_ref().is_none_or(|wanted| {
-            event.job.as_ref() == Some(&wanted.name)
+            event
+                .job
+                .as_deref()
+                .is_some_and(|job| job == wanted.name || placement::ids::base_name(job) == wanted.name)
                 && wanted.owner.as_ref().is_none_or(|o| event.owner.as_ref() == Some(o))
         });
         let since = self.since_ms.map(clock::rfc3339);

@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use wire::{
     ReadCall,
-    documents::{Coverage, Single, cell::Quotas, node::Node},
+    documents::{Coverage, Single, cell::Quotas, job::JobDetails, node::Node, schedule::JobSchedule},
 };
 
 use super::{
@@ -73,6 +73,7 @@ struct JobParts {
     tasks: Vec<TaskRow>,
     settled: Option<RolloutStatus>,
     update: Option<UpdateStatus>,
+    schedule: Option<JobSchedule>,
 }
 
 /// The state in which a read was answered.
@@ -134,6 +135,7 @@ impl Read {
                 tasks: core.job_tasks(job),
                 settled: core.rollout_status(job),
                 update: core.update_status(job),
+                schedule: core.schedule(job),
             })),
             Read::Tasks(None) => What::Tasks(core.tasks()),
             Read::Tasks(Some(job)) | Read::Task(job, _) => What::Tasks(core.job_tasks(job)),
@@ -159,14 +161,15 @@ impl Read {
         let coverage = Coverage { stale: seen.stale, missing: rows.missing, removed: false };
         match (self, rows.what) {
             (Read::Job(job), What::Job(parts)) => {
-                let JobParts { row, tasks, settled, update } = *parts;
+                let JobParts { row, tasks, settled, update, schedule } = *parts;
                 // Only a placer knows the rollout status: a merged answer can lack tasks that run on other
                 // nodes.
                 let settled = settled.filter(|_| !seen.stale);
                 match (row, record(job)) {
                     (Some(row), Some(record)) => {
                         let state = (settled.as_ref(), update.as_ref());
-                        Ok(json!(api::whole_job(&row, record, &tasks, state, coverage)))
+                        let details = api::whole_job(&row, record, &tasks, state, coverage);
+                        Ok(json!(JobDetails { schedule, ..details }))
                     }
                     (None, Some(_)) => Err(behind(job)),
                     (_, None) => Err(no_such_job(&seen.ledger, job)),
@@ -239,6 +242,9 @@ pub(super) fn no_such_job(ledger: &Ledger, job: &JobKey) -> Refusal {
 
 pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
     let Some(record) = ledger.jobs.get(job) else { return no_such_job(ledger, job) };
+    if let Err(refusal) = record.check_has_tasks(job) {
+        return Refusal { code: "not_found".into(), ..refusal };
+    }
     Refusal {
         code: "not_found".into(),
         message: match record.stopped {

@@ -12,8 +12,9 @@ Change jobs
   diff FILE, set JOB K=V     what `run` would change; change single values
   render, schema             jobs from a program (Starlark); keys of job files
   stop, restart, scale, rm   of a job or task; remove a job that has ended
-  pause, resume, promote     hold an update, go on, pass its stage
-  abort, rollback, history   undo it; earlier versions
+  pause, resume, trigger     hold an update or a schedule; start a run now
+  promote, abort             pass the stage of an update; undo it
+  rollback, history          earlier versions
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
   endpoints                  where ready tasks listen

@@ -83,3 +83,21 @@ pub(crate) struct Set {
     #[arg(long, value_name = "DURATION", requires = "wait")]
     pub(crate) timeout: Option<DurationArg>,
 }
+
+/// Start a run of a job with a schedule now
+///
+/// This also works while the schedule is paused, and does not change its next time. While another run has not ended, it needs
+/// overlap = "allow". `covey job JOB` lists the runs.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: covey trigger backup --wait")]
+pub(crate) struct Trigger {
+    /// NAME or OWNER/NAME
+    #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
+    pub(crate) job: JobName,
+    /// Wait until the run has ended; exit with 1 if it fails
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Maximum time to wait, for example 30s or 2m [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait")]
+    pub(crate) timeout: Option<DurationArg>,
+}

@@ -10,7 +10,7 @@ use std::{
 };
 
 use placement::ledger::Refusal;
-use wire::{Call, JobName, ReadCall, documents::job::JobSummary};
+use wire::{Call, JobName, ReadCall, documents::job::JobDetails};
 
 pub(super) use self::follower::{Follower, LogOptions};
 use crate::{
@@ -34,9 +34,7 @@ pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) 
         session.follow(&mut log).await?;
         return log.finish();
     }
-    let count =
-        document::read::<JobSummary>(&session.ask(Call::Read(ReadCall::Job { job: job.clone() })).await?)?
-            .count;
+    let (job, count) = with_tasks(job, session).await?;
     if args.follow && count > MAX_FOLLOWED {
         let hint = "name one of them: `covey logs -f JOB/INDEX`";
         let message = format!("it has {count} tasks, and at most {MAX_FOLLOWED} can be followed at once");
@@ -56,6 +54,18 @@ pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) 
         ended
     };
     first_failure(ended, &job)
+}
+
+/// The job, or the newest run of its schedule; and the number of its tasks.
+async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, u32), Failure> {
+    let read = |job: &JobName| session.ask(Call::Read(ReadCall::Job { job: job.clone() }));
+    let mut details: JobDetails = document::read(&read(&job).await?)?;
+    if let Some(mut schedule) = details.schedule {
+        let none = || Refusal::new("not_found", "it has no runs", Some("`covey trigger JOB` starts one now"));
+        job.name = schedule.runs.pop().ok_or_else(none)?.job;
+        details = document::read(&read(&job).await?)?;
+    }
+    Ok((job, details.job.count))
 }
 
 /// Tasks without a log are no failure if another one has a log.

@@ -1,6 +1,6 @@
 //! `covey set`: reads a job's document from the cell, changes single values, and submits it by compare-and-set.
 
-use placement::{job::Job, ledger::Refusal};
+use placement::{ids::base_name, job::Job, ledger::Refusal};
 use wire::{
     Call, ChangeCall, ReadCall,
     documents::{
@@ -62,6 +62,11 @@ pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Ou
 }
 
 fn check(there: &JobDetails, name: &str, again: bool) -> Result<(), Refusal> {
+    if base_name(name) != name {
+        let hint =
+            format!("`covey set {}` changes later runs, `covey stop {name}` ends this one", base_name(name));
+        return Err(Refusal::new("conflict", format_args!("{name} is a run of a schedule"), Some(&hint)));
+    }
     if there.summary.is_some() {
         let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
         return Err(Refusal::new("conflict", message, Some("`covey run FILE` creates it again")));

@@ -39,6 +39,10 @@ pub(super) async fn control(
     out.print(&done, |done: &Changed| {
         let version = output::version(done.version.unwrap_or_default());
         match (verb, done.changed) {
+            (UpdateVerb::Pause, _) if done.scheduled => {
+                format!("the schedule of {name} is paused; `covey resume {name}` goes on")
+            }
+            (UpdateVerb::Resume, _) if done.scheduled => format!("the schedule of {name} goes on"),
             (UpdateVerb::Pause, true) => {
                 format!("the update of {name} is paused; `covey resume {name}` goes on")
             }

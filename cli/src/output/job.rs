@@ -74,12 +74,15 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     let is_said = |reason: &&String| update.is_some_and(|update| update.text.contains(reason.as_str()));
     let reason = job.reason.as_ref().filter(|reason| !is_said(reason));
     let reason = reason.map_or(String::new(), |reason| format!(" ({})", printable(reason)));
+    let running = if details.schedule.is_some() {
+        String::new()
+    } else {
+        format!(", {} of {} running", job.running, job.count)
+    };
     let mut text = format!(
-        "{}  {}{reason}, {} of {} running, {}\n{}, band {}, priority {}\n",
+        "{}  {}{reason}{running}, {}\n{}, band {}, priority {}\n",
         full_name(&job.owner, &job.name, None),
         text(&job.state),
-        job.running,
-        job.count,
         version(job.version),
         text(&job.kind),
         text(&job.band),
@@ -108,7 +111,10 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         let by = details.preempted_by.iter().map(|(by, tasks)| format!("{tasks} by {}", printable(by)));
         text.push_str(&paragraph(&format!("preempted tasks: {}", by.collect::<Vec<_>>().join(", "))));
     }
-    text.push_str(&format!("\n{}", task_table(&details.tasks, false, now).render("no tasks")));
+    text += &match &details.schedule {
+        Some(schedule) => super::schedule::schedule(&job.owner, schedule),
+        None => format!("\n{}", task_table(&details.tasks, false, now).render("no tasks")),
+    };
     if details.versions.len() > 1 {
         let name = full_name(&job.owner, &job.name, None);
         text.push_str(&format!("\n{} versions: `covey history {name}`\n", details.versions.len()));

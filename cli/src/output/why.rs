@@ -86,6 +86,10 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
         true => {
             format!("{name} has no tasks: it was stopped; `covey run FILE` with its file starts it again\n")
         }
+        false if details.schedule.is_some() => {
+            let next = printable(job.reason.as_deref().unwrap_or_default());
+            format!("{name} has a schedule: {next}\n`covey job {name}` lists its runs\n")
+        }
         false => format!("{name} has no tasks: its count is {}\n", job.count),
     }
 }

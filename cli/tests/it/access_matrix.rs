@@ -44,6 +44,7 @@ const CALLS: &str = r#"
 {"change": {"update": {JOB, "verb": "abort"}}}
 {"change": {"update": {JOB, "verb": {"rollback": {}}}}}
 {"change": {"stop": {JOB}}}
+{"change": {"trigger": {JOB}}}
 {"change": {"delete": {JOB}}}
 {"change": {"restart": {JOB}}}
 {"change": {"scale": {JOB, "count": 1}}}

@@ -16,6 +16,7 @@ mod limits;
 mod once;
 mod orphans;
 mod power;
+mod schedule;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;

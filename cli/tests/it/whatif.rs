@@ -17,7 +17,7 @@ fn says(node: &Node, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_says(node: &Node, line: &str, wanted: &str) {
+pub(crate) fn assert_says(node: &Node, line: &str, wanted: &str) {
     let said = says(node, line);
     assert!(said.contains(wanted), "covey {line}:\n{said}");
 }

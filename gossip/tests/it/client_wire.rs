@@ -71,6 +71,7 @@ pub(crate) fn requests() -> Vec<Request> {
         })),
         Call::Change(ChangeCall::Restart { job: name(), index: Some(0) }),
         Call::Change(ChangeCall::Delete { job: name() }),
+        Call::Change(ChangeCall::Trigger { job: name() }),
         Call::Change(ChangeCall::Scale { job: name(), count: 3 }),
         Call::Watch { job: name() },
         Call::Endpoints { job: Some(name()), follow: true },

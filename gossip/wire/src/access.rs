@@ -89,6 +89,7 @@ verbs! {
     Restart: "restart", Change, AtEnd;
     Scale: "scale", Change, AtEnd;
     Rm: "rm", Change, AtEnd;
+    Trigger: "trigger", Change, AtEnd;
     Pause: "pause", Change, AtEnd;
     Resume: "resume", Change, AtEnd;
     Promote: "promote", Change, AtEnd;

@@ -105,6 +105,7 @@ impl Call {
             | Call::Read(ReadCall::Why { job, index: _ })
             | Call::Change(ChangeCall::Stop { job, index: _ })
             | Call::Change(ChangeCall::Delete { job })
+            | Call::Change(ChangeCall::Trigger { job })
             | Call::Change(ChangeCall::Restart { job, index: _ })
             | Call::Change(ChangeCall::Scale { job, count: _ })
             | Call::Change(ChangeCall::Update { job, verb: _ })

@@ -224,6 +224,10 @@ pub enum ChangeCall {
         job: JobName,
         verb: UpdateVerb,
     },
+    /// Starts a run of a job with a schedule. Answered by a `documents::change::Changed` with the name of the run.
+    Trigger {
+        job: JobName,
+    },
     /// `Stop`, `Restart` and `Scale` are answered by a `documents::change::Changed`.
     Stop {
         job: JobName,

@@ -11,6 +11,7 @@ mod difference;
 mod health;
 mod hidden;
 mod task;
+mod timing;
 mod update;
 
 use alloc::{
@@ -68,6 +69,7 @@ impl Job {
         cost::check_job(&root, &job)?;
         arguments::check(&root)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
+        timing::check(&root.table(&JOB)?, &job)?;
         Ok(job)
     }
 
@@ -115,6 +117,7 @@ impl Job {
             priority,
             count,
             retries,
+            timing: timing::timing(&table, kind)?,
             require,
             prefer,
             spread,

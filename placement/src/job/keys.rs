@@ -81,6 +81,33 @@ pub static JOB: Keys = Keys {
             "Of batch jobs: how often a task is restarted until it has failed. Default 3.",
         ),
         key(
+            "deadline",
+            Form::Time,
+            "Of batch jobs: the job fails if it has not ended so long after it could start. Default: none.",
+        ),
+        key(
+            "schedule",
+            Form::Text,
+            "Of batch jobs: when runs start. `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
+        ),
+        key("timezone", Form::Text, "Of the schedule: `\"Europe/Berlin\"`. Default `UTC`."),
+        key(
+            "overlap",
+            Form::Choice(&["wait", "skip", "replace", "allow"]),
+            "What a scheduled run does if an earlier one has not ended. Default `wait`.",
+        ),
+        key(
+            "missed",
+            Form::Choice(&["last", "all", "skip"]),
+            "Which times of the schedule get a run although they are more than a minute ago. Default `last`.",
+        ),
+        key("keep_runs", Form::Whole, "How many ended runs of the schedule are kept. Default 20."),
+        key(
+            "after_failure",
+            Form::Choice(&["wait", "fail", "start"]),
+            "Of batch jobs: what this one does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
+        ),
+        key(
             "require",
             TEXTS,
             "Conditions on the labels of a node: `\"arch=x86_64\"`, `\"disk in (ssd,nvme)\"`, `\"kernel>=5.19\"`, `\"rack!=r1\"`.",
@@ -105,7 +132,7 @@ pub static JOB: Keys = Keys {
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
-    planned: &["alloc", "schedule", "strict"],
+    planned: &["alloc", "strict"],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
 pub static TASK: Keys = Keys {

@@ -136,6 +136,8 @@ impl Ledger {
             Command::StepUpdate { uid, update, seq, step } => {
                 Ok(self.step_update(at, *uid, (*update, *seq), step))
             }
+            Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),
+            Command::Trigger { job, time } => self.trigger(at, job, time),
             Command::Stop { job, index } => self.stop(at, job, *index),
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),

@@ -40,11 +40,14 @@ impl Ledger {
     ) -> Result<Answer, Refusal> {
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
+        let schedule = self.next_schedule(at, key, document)?;
         let level = self.level;
         match self.jobs.get_mut(key).map(Arc::make_mut).filter(|record| !record.is_ended()) {
             None => {
                 let service_address = self.assign_service_address(key);
                 let record = JobRecord::new(at, document.clone(), images, service_address);
+                // With a schedule, the runs wait for `after`.
+                let record = JobRecord { queued: record.queued && schedule.is_none(), schedule, ..record };
                 let answer = record.answer(true);
                 self.jobs.insert(key.clone(), Arc::new(record));
                 Ok(answer)
@@ -65,6 +68,7 @@ impl Ledger {
                     record.answer(true)
                 };
                 if matches!(answer, Answer::Done { changed: true, .. }) {
+                    record.schedule = schedule;
                     record.stopped_indexes.clear();
                     for index in record.failed() {
                         record.restart(index, at.index);
@@ -94,6 +98,7 @@ impl Ledger {
                 true
             }
             Some(index) => {
+                record.check_has_tasks(key)?;
                 record.has(key, index)?;
                 // Another one takes its place in the stage, so it returns as the old version.
                 if let Some(update) = &mut record.update {
@@ -105,7 +110,11 @@ impl Ledger {
         if changed {
             record.changed_ms = at.ms;
         }
-        Ok(record.answer(changed))
+        let answer = record.answer(changed);
+        if index.is_none() {
+            self.stop_runs(at, key);
+        }
+        Ok(answer)
     }
 
     /// Deletes a job that has ended. Copies that still stop are of an unknown uid then, so they are stopped further.
@@ -117,6 +126,7 @@ impl Ledger {
         }
         let answer = record.answer(true);
         self.jobs.remove(key);
+        self.jobs.extract_if(key.runs(), |_, _| true).for_each(drop);
         Ok(answer)
     }
 
@@ -134,6 +144,7 @@ impl Ledger {
             return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
         }
         record.check_complete(key)?;
+        record.check_has_tasks(key)?;
         if let Some(index) = index {
             record.has(key, index)?;
         }
@@ -149,6 +160,9 @@ impl Ledger {
         if indexes.is_empty() && record.count() > 0 {
             let message = format_args!("every index of {key} has succeeded, which is final");
             return Err(Refusal::conflict(message, hint));
+        }
+        if record.is_finished() {
+            record.begin(at);
         }
         for index in &indexes {
             record.restart(*index, at.index);
@@ -179,6 +193,9 @@ impl Ledger {
         record.check_complete(key)?;
         if record.count() == count {
             return Ok(record.answer(false));
+        }
+        if count > record.count() && (record.is_finished() || record.count() == 0) {
+            record.begin(at);
         }
         if level >= UPDATE_LEVEL {
             record.set_count(at, count);
@@ -252,7 +269,7 @@ fn kind(document: &Value) -> &str {
 }
 
 impl JobRecord {
-    fn new(
+    pub(super) fn new(
         at: &Context<'_>,
         document: Value,
         images: BTreeMap<String, String>,
@@ -271,6 +288,10 @@ impl JobRecord {
             stopped_indexes: BTreeSet::new(),
             restarts: BTreeMap::new(),
             finished: BTreeMap::new(),
+            schedule: None,
+            run: None,
+            began_ms: None,
+            failure: None,
             created_ms: at.ms,
             changed_ms: at.ms,
             service_address,

@@ -15,13 +15,13 @@ use super::{
     Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp,
     apply::{CHANGED, UNCHANGED},
 };
-use crate::job::expand;
+use crate::job::{expand, timing};
 
 /// The newest level that this version knows.
 ///
 /// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
 ///
-/// 3: deadlines of drains, bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
+/// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
 pub const LEVEL: u32 = 3;
 
 /// The level of covey 0.1.0.
@@ -44,6 +44,9 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::StepTimed { .. } | Command::Trigger { .. } => 3,
+            Command::Submit { document, .. } if has_timing(document) => 3,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_timing(&new.document)) => 3,
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
@@ -91,6 +94,10 @@ fn has_new_keys(document: &Value) -> bool {
             ["dns", "provides", "needs"].iter().any(|key| table.get(*key).is_some()) || new_ports(table)
         })
         || has_free_names(document)
+}
+
+fn has_timing(document: &Value) -> bool {
+    timing::SCHEDULE_KEYS.iter().chain(&timing::RUN_KEYS).any(|key| document.get(key).is_some())
 }
 
 /// Whether a job has variables whose names contain other characters than letters, digits and `_`.

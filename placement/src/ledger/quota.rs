@@ -18,7 +18,7 @@ use super::{
     apply::{CHANGED, Context, UNCHANGED},
 };
 use crate::{
-    ids::{JobKey, Principal},
+    ids::{JobKey, Principal, base_name},
     job::{Band, Job, name},
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
@@ -104,7 +104,10 @@ impl JobRecord {
             .flatten()
             .filter_map(|document| Job::from_document(document).ok())
             .collect();
-        let desired: BTreeSet<u32> = self.desired_indexes().collect();
+        let desired: BTreeSet<u32> = match self.schedule {
+            Some(_) if !self.stopped => (0..self.count()).collect(),
+            _ => self.desired_indexes().collect(),
+        };
         let special = jobs.iter().flat_map(|job| job.overrides.keys());
         let special: BTreeSet<u32> = special.copied().filter(|index| desired.contains(index)).collect();
         let mut demand: BTreeMap<Band, Resources> = BTreeMap::new();
@@ -138,11 +141,22 @@ impl Ledger {
         self.live_jobs(owner).next().is_some()
     }
 
-    /// What an owner's tasks ask for, by band.
+    /// What an owner's tasks ask for, by band. A schedule counts as one run, or as its runs if they ask for more.
     pub fn demand(&self, owner: &str) -> BTreeMap<Band, Resources> {
         let mut sum: BTreeMap<Band, Resources> = BTreeMap::new();
-        for (band, demand) in self.live_jobs(owner).flat_map(JobRecord::demand) {
-            sum.entry(band).or_default().add(&demand);
+        // What schedules hold and their runs have not taken. A schedule comes before its runs.
+        let mut held: BTreeMap<(&str, Band), Resources> = BTreeMap::new();
+        for (key, record) in self.jobs_of(owner).filter(|(_, record)| !record.is_ended()) {
+            for (band, mut demand) in record.demand() {
+                if record.schedule.is_some() {
+                    held.insert((&key.name, band), demand.clone());
+                } else if let Some(held) = held.get_mut(&(base_name(&key.name), band)) {
+                    let before = held.clone();
+                    held.sub(&demand);
+                    demand.sub(&before);
+                }
+                sum.entry(band).or_default().add(&demand);
+            }
         }
         sum
     }

@@ -12,7 +12,9 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Completion, Ledger, Origin, Summary, UnknownFields, Update, is_zero_u64};
+use super::{
+    Completion, Ledger, Origin, ScheduleState, ScheduledRun, Summary, UnknownFields, Update, is_zero_u64,
+};
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{DocumentError, Job, document::MAX_COUNT},
@@ -47,6 +49,18 @@ pub struct JobRecord {
     /// Indexes of batch jobs that have completed.
     #[serde(default)]
     pub finished: BTreeMap<u32, Completion>,
+    /// The job has a schedule, and no tasks of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleState>,
+    /// The job is a run of a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<ScheduledRun>,
+    /// When the tasks of a batch job could start, if that was after its creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<u64>,
+    /// Why the placer has failed the indexes that had not ended. A sentence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     pub created_ms: u64,
     pub changed_ms: u64,
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
@@ -115,7 +129,7 @@ impl JobRecord {
 
     /// The indexes that should run: all below the count, without stopped and completed ones. None for a stopped job.
     pub fn desired_indexes(&self) -> impl Iterator<Item = u32> + '_ {
-        let count = if self.stopped { 0 } else { self.count() };
+        let count = if self.stopped || self.schedule.is_some() { 0 } else { self.count() };
         (0..count).filter(|index| !self.stopped_indexes.contains(index) && !self.finished.contains_key(index))
     }
 
@@ -152,6 +166,12 @@ impl JobRecord {
     /// The lowest index that failed and has no retries left.
     pub fn first_failure(&self) -> Option<&Completion> {
         self.finished.range(..self.last_count()).map(|(_, done)| done).find(|done| !done.success)
+    }
+
+    /// Why a batch job has failed, or will: a sentence.
+    pub fn failure_text(&self) -> Option<String> {
+        let done = self.first_failure()?;
+        Some(self.failure.clone().unwrap_or_else(|| alloc::format!("index {}: {}", done.index, done.exit)))
     }
 
     /// Records the completion of an index. Only the first one counts. Returns false if nothing changed.

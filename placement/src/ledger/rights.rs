@@ -48,6 +48,12 @@ impl Ledger {
                         })
                     }
                     Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
+                    Command::Trigger { job, .. }
+                    | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
+                        if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
+                    {
+                        self.authorize_growth(principal, job, u32::MAX)
+                    }
                     Command::Restart { job, index } if self.revives(job, *index) => {
                         self.authorize_growth(principal, job, u32::MAX)
                     }
@@ -160,6 +166,7 @@ fn may(
         | Command::ControlUpdate { job, .. }
         | Command::Stop { job, .. }
         | Command::Delete { job }
+        | Command::Trigger { job, .. }
         | Command::Restart { job, .. }
         | Command::Scale { job, .. } => Some(job),
         Command::CreateCell { .. }
@@ -182,6 +189,7 @@ fn may(
         | Command::RaiseLevel { .. }
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
+        | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,
     };

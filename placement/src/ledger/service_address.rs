@@ -30,7 +30,7 @@ impl Ledger {
         if self.level < SERVICE_ADDRESS_LEVEL {
             return;
         }
-        let missing = self.jobs.iter().filter(|(_, job)| job.service_address.is_none());
+        let missing = self.jobs.iter().filter(|(_, job)| job.service_address.is_none() && job.run.is_none());
         let mut missing: Vec<_> = missing.map(|(key, job)| (job.uid, key.clone())).collect();
         missing.sort();
         let mut used = self.used_service_addresses();

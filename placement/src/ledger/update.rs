@@ -179,6 +179,9 @@ impl Ledger {
         }
         if id == 0 && *step == UpdateStep::Begin {
             let queued = core::mem::replace(&mut record.queued, false);
+            if queued {
+                record.begin(at);
+            }
             return if queued { CHANGED } else { UNCHANGED };
         }
         let count = record.count();

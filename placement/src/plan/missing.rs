@@ -3,7 +3,7 @@
 use alloc::{collections::BTreeSet, string::ToString};
 use core::ops::Range;
 
-use super::{Pending, Plan, disruption::DownCause, settle::JobProgress};
+use super::{Pending, Plan, disruption::DownCause, settle::JobProgress, update_step::waits_for};
 use crate::obstacle::{Infeasible, Obstacle};
 
 /// Cuts the indexes into ranges in which all are alike, and adds each to those that need a place or to the pending ones.
@@ -27,7 +27,7 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
     all.extend(view.completing.range(keys()).map(|key| key.index));
     all.extend(view.moving.range(keys()).map(|(key, _)| key.index));
     all.extend(directory.refusals.range(keys()).map(|(key, _)| key.index));
-    let name = wanted.key.to_string();
+    let name = wanted.key.base().to_string();
     all.extend(directory.volumes.range((name.clone(), first)..=(name, last)).map(|((_, index), _)| *index));
     all
 }
@@ -46,7 +46,7 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
         everywhere(Infeasible::RecordingCompletion)
     } else if wanted.record.queued {
         let job = wanted.job.as_ref().ok().and_then(|job| job.after.first()).cloned().unwrap_or_default();
-        everywhere(Infeasible::After { job })
+        everywhere(waits_for(cell, wanted).unwrap_or(Infeasible::After { job }))
     } else if wanted.is_untried(index) && !cell.view.moving.contains_key(&key) {
         // Its node was lost, maybe because of the new version.
         now.down.add(index, DownCause::Ordered);

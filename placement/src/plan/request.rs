@@ -51,7 +51,8 @@ impl<'a> Request<'a> {
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
         if !task.container.volumes.is_empty() {
-            let holders = cell.directory.volumes.get((wanted.key.to_string(), index)).filter_map(located);
+            let holders =
+                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
             let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
             if let Some(row) = volumes.node {
                 request.scope = Some(RowSet::of(table, [row]));
@@ -60,7 +61,7 @@ impl<'a> Request<'a> {
             request.data_loss = volumes.data_loss;
             if volumes.node.is_none()
                 && request.data_loss.is_none()
-                && cell.view.older_jobs.contains(&wanted.key)
+                && cell.view.older_jobs.contains(&wanted.key.base())
             {
                 let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
                 request.data_loss = VolumeAffinity::possible_loss(gone, task);

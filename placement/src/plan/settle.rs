@@ -123,7 +123,10 @@ fn end_unwanted(
     match wanted.map_or_else(|| cell.intent.verdict(key), |wanted| wanted.verdict(key.index)) {
         Verdict::Wanted | Verdict::Unmanaged(_) => {}
         Verdict::Unwanted(why) => end(key, here, why, plan),
-        Verdict::Finished => end(key, here, "its completion is recorded", plan),
+        Verdict::Finished => {
+            let failure = wanted.and_then(|wanted| wanted.record.failure.as_deref());
+            end(key, here, failure.unwrap_or("its completion is recorded"), plan);
+        }
     }
     for copy in here.copies.iter().filter(|copy| copy.is_connected() && copy.report.gate.is_some()) {
         if !wanted.is_some_and(|wanted| wanted.is_judged(copy.report.version)) {

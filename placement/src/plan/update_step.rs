@@ -19,9 +19,9 @@ use super::{
 };
 use crate::{
     change::Change,
-    ids::{Generation, JobKey, NodeId, TaskKey},
+    ids::{Generation, NodeId, TaskKey},
     intent::{DesiredJob, Intent, Verdict},
-    job::{Job, Kind, quantity::format_duration, update::Stage},
+    job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
     ledger::{Update, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
     task::{GateVerdict, Report, State},
@@ -61,7 +61,7 @@ pub(super) fn has_steps(intent: &Intent, wanted: &DesiredJob) -> bool {
         !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Service && job.count > 0);
     intent.level >= UPDATE_LEVEL
         && !record.stopped
-        && (record.queued || record.open_update().is_some() || is_unproven)
+        && (record.queued && !record.is_finished() || record.open_update().is_some() || is_unproven)
 }
 
 pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut Plan) {
@@ -76,7 +76,7 @@ pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut 
         let update = wanted.record.open_update();
         let queued = update.filter(|update| update.state == UpdateState::Queued);
         if wanted.record.queued || queued.is_some() {
-            if job.after.iter().all(|name| is_ready(cell, &wanted.key, name)) {
+            if waits_for(cell, wanted).is_none() {
                 let (id, seq) = queued.map_or((0, 0), |update| (update.id, update.seq));
                 propose(wanted, (id, seq), UpdateStep::Begin, view, plan);
             }
@@ -115,10 +115,22 @@ fn propose(wanted: &DesiredJob, (update, seq): (u64, u32), step: UpdateStep, vie
     }
 }
 
+/// What keeps a job with `after` from beginning: the first job there that has failed, or else the first that is not ready.
+pub(super) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasible> {
+    let (job, mut first) = (waiting.job.as_ref().ok()?, None);
+    for name in &job.after {
+        match cell.intent.awaited(waiting, name) {
+            Err(_) if job.timing.after_failure == AfterFailure::Start => {}
+            Err(why) => return Some(Infeasible::AfterFailed { why }),
+            Ok(other) if first.is_some() || other.is_some_and(|other| is_ready(cell, other)) => {}
+            Ok(_) => first = Some(Infeasible::After { job: name.clone() }),
+        }
+    }
+    first
+}
+
 /// Whether a job that others start after is ready: a service runs completely in its version, a batch job has succeeded.
-fn is_ready(cell: Cell<'_>, waiting: &JobKey, name: &str) -> bool {
-    let key = JobKey { owner: waiting.owner.clone(), name: name.into() };
-    let Some(other) = cell.intent.jobs.get(&key) else { return false };
+fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
     let Ok(job) = &other.job else { return false };
     if job.kind == Kind::Batch {
         return other.record.all_succeeded();
@@ -126,7 +138,7 @@ fn is_ready(cell: Cell<'_>, waiting: &JobKey, name: &str) -> bool {
     let is_empty = other.indexes().next().is_none();
     let settled =
         !other.record.stopped && !other.record.queued && (is_empty || other.record.open_update().is_none());
-    let locations = cell.directory.locations(&key);
+    let locations = cell.directory.locations(&other.key);
     settled && other.indexes().all(|index| look(cell, other, locations, index).is_ready)
 }
 

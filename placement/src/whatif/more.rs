@@ -46,6 +46,7 @@ pub fn more(
     cell.settle(has_time, |_| ()).ok_or_else(out_of_time)?;
     let before = cell.ledger.clone();
     let record = before.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
+    record.check_has_tasks(job)?;
     let (uid, count) = (record.uid, record.count());
     let scale = |count: u32| Command::Scale { job: job.clone(), count, expect: Expect::Any };
     cell.ledger.quotas.clear();

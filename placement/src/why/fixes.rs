@@ -123,7 +123,10 @@ impl Question<'_> {
 
     fn run_again(&self) -> Option<Fix> {
         let count = self.wanted.record.count();
-        (self.wanted.record.stopped && self.wanted.record.summary.is_none()).then(|| Fix {
+        (self.wanted.record.stopped
+            && self.wanted.record.summary.is_none()
+            && self.wanted.record.run.is_none())
+        .then(|| Fix {
             command: format!("covey set {} count={count} --again", self.name),
             text: "creates the job again".to_string(),
             cost: 1,

@@ -3,6 +3,7 @@
 
 mod change;
 mod contention;
+mod cron;
 mod document;
 mod forecast;
 mod formats;
@@ -22,6 +23,7 @@ mod plan;
 mod plan_copies;
 mod plan_properties;
 mod quota;
+mod schedules;
 mod start_first;
 mod updates;
 mod updates_protection;

@@ -19,7 +19,7 @@ impl NodeCore {
             owner: spec.job.owner.clone(),
             job_name: spec.job.name.clone(),
             image: spec.image.clone(),
-            hostname: format!("{}-{}", spec.job.name, copy.key.index),
+            hostname: format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index),
             digest: spec.digest.clone(),
             command: spec.command.clone(),
             env: self.environment(copy),

@@ -247,8 +247,10 @@ impl NodeCore {
             let limit = amounts(&task.held());
             let is_new = task.need.listed.replace(limit).is_none();
             if task.is_estimated() {
-                let (measured, limit) =
-                    (self.history.jobs().get(&task.record.spec.job), limit.map(|amount| amount as f64));
+                let (measured, limit) = (
+                    self.history.jobs().get(&task.record.spec.job.base()),
+                    limit.map(|amount| amount as f64),
+                );
                 let usual = is_new.then(|| profiles::usual(measured, task.need.profile.as_deref(), limit));
                 present.push(PresentTask { task: task.id.clone(), limit, usual: usual.flatten() });
             }

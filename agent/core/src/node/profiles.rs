@@ -78,10 +78,10 @@ impl NodeCore {
         (own.next_export_ms, own.tasks_changed) = (now.mono_ms + DECREASE_DELAY_MS, false);
         let mut seen = BTreeSet::new();
         for spec in self.tasks.values().map(|task| &task.record.spec).filter(|spec| seen.insert(&spec.job)) {
-            let Some(measured) = self.history.jobs().get(&spec.job) else { continue };
+            let Some(measured) = self.history.jobs().get(&spec.job.base()) else { continue };
             let Some(usual) = measured.usual() else { continue };
             let age_ms = now.wall_ms.saturating_sub(measured.last_seen_ms());
-            let profile = export(spec.job.clone(), &usual, &spec.limit, age_ms);
+            let profile = export(spec.job.base(), &usual, &spec.limit, age_ms);
             if own.sent_profiles.get(&spec.job).is_some_and(|sent| !has_changed(sent, &profile)) {
                 continue;
             }

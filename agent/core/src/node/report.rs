@@ -39,7 +39,7 @@ impl NodeCore {
     /// The copy of a job's index, by the job's name. If there are several, that of the newest job uid.
     pub fn find_task(&self, job: &JobKey, index: u32) -> Option<Report> {
         let mut here =
-            self.tasks.values().filter(|t| t.record.spec.job == *job && t.record.key.index == index);
+            self.tasks.values().filter(|t| t.record.spec.job.base() == *job && t.record.key.index == index);
         here.next_back().and_then(|task| self.report(task.record.key))
     }
 
@@ -126,7 +126,7 @@ impl NodeCore {
     pub fn job_profiles(&self, only: Option<&JobKey>) -> BTreeMap<JobKey, JobProfile> {
         let jobs = self.history.jobs().keys().filter(|job| only.is_none_or(|only| *job == only));
         let profile = |job: &JobKey| {
-            let tasks = self.tasks.values().filter(|task| task.record.spec.job == *job);
+            let tasks = self.tasks.values().filter(|task| task.record.spec.job.base() == *job);
             let runs = tasks.filter_map(|task| Some(task.run_id(task.run.as_ref()?.number)));
             Some((job.clone(), self.history.profile_now(job, runs, self.now.wall_ms)?))
         };

@@ -189,7 +189,7 @@ impl NodeCore {
             }
             _ => exit.to_string(),
         };
-        self.history.record_exit(run, &job, RunExit { band, cause, notified }, &limit, now.wall_ms);
+        self.history.record_exit(run, &job.base(), RunExit { band, cause, notified }, &limit, now.wall_ms);
         self.record_event(copy, "exited", how.clone());
         if ended.log_bytes_lost > 0 {
             let lost = ended.log_bytes_lost;

@@ -27,7 +27,7 @@ impl NodeCore {
                 if usage_changed(&task.reported_usage, &usage, &task.record.spec.limit) {
                     self.dirty.insert(id.key);
                 }
-                self.history.record_usage(id, &task.record.spec.job, &usage, self.now.wall_ms);
+                self.history.record_usage(id, &task.record.spec.job.base(), &usage, self.now.wall_ms);
                 task.need.add_measurement(&usage);
                 task.usage = usage;
                 self.enforce_disk_limit(id.copy());
@@ -45,7 +45,7 @@ impl NodeCore {
                     self.dirty.insert(id.key);
                 }
                 let held_back = strain.throttled_permille.unwrap_or(0);
-                self.history.record_throttling(id, &task.record.spec.job, held_back, self.now.wall_ms);
+                self.history.record_throttling(id, &task.record.spec.job.base(), held_back, self.now.wall_ms);
             }
         }
     }

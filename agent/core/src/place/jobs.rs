@@ -81,13 +81,16 @@ impl Active {
             return (if record.stopped { JobState::Stopped } else { JobState::Blocked }, Some(why.clone()));
         }
         if record.is_finished() {
-            return match record.first_failure() {
+            return match record.failure_text() {
                 None => (JobState::Succeeded, None),
-                Some(done) => (JobState::Failed, Some(format!("index {}: {}", done.index, done.exit))),
+                why => (JobState::Failed, why),
             };
         }
         if record.stopped {
             return (JobState::Stopped, None);
+        }
+        if let Some((state, reason)) = self.schedule_state(wanted) {
+            return (state, Some(reason));
         }
         let own = || {
             rows.iter()

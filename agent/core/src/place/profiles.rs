@@ -39,7 +39,7 @@ impl Active {
 
     /// The profile to send with an offer.
     pub(super) fn profile_for(&self, job: &JobKey, now: Now) -> Option<JobProfile> {
-        let &MergedProfile { ref profile, heard_ms } = self.profiles.get(job)?;
+        let &MergedProfile { ref profile, heard_ms } = self.profiles.get(&job.base())?;
         let since_s = u32::try_from(now.mono_ms.saturating_sub(heard_ms) / 1000).unwrap_or(u32::MAX);
         Some(JobProfile { age_s: profile.age_s.saturating_add(since_s), ..profile.clone() })
     }

@@ -4,7 +4,7 @@ use placement::{
     change::Change,
     ids::JobKey,
     intent::{DesiredJob, Verdict},
-    job::{Job, Kind, quantity::format_duration},
+    job::{Job, Kind, quantity::format_duration, timing::AfterFailure},
     ledger::UpdateState,
     plan::is_current,
     task::State,
@@ -39,8 +39,8 @@ impl Active {
         };
         let record = &wanted.record;
         if job.kind == Kind::Batch {
-            if let Some(done) = record.first_failure() {
-                return RolloutStatus::Failed(format!("index {}: {}", done.index, done.exit));
+            if let Some(why) = record.failure_text() {
+                return RolloutStatus::Failed(why);
             }
             if record.all_succeeded() {
                 return RolloutStatus::Complete;
@@ -48,6 +48,14 @@ impl Active {
         }
         if record.stopped {
             return RolloutStatus::Failed("the job was stopped".to_string());
+        }
+        if record.schedule.is_some() {
+            return RolloutStatus::Complete;
+        }
+        if let (AfterFailure::Wait, Some(why)) =
+            (job.timing.after_failure, self.intent.failed_predecessor(wanted))
+        {
+            return RolloutStatus::Failed(why);
         }
         let stopped = |index: &&u32| **index < job.count && !record.finished.contains_key(index);
         if let Some(index) = record.stopped_indexes.iter().find(stopped) {

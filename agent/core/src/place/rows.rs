@@ -10,7 +10,7 @@ use placement::{
     node::{FailureRecord, NodeInfo, PredictedUsage},
     plan::is_current,
     resources::Resources,
-    task::{Exit, Report, State},
+    task::{Cause, Exit, Report, State},
     view::NodeStatus,
 };
 
@@ -153,7 +153,11 @@ impl Active {
         }
         let mut pending_rows = MAX_PENDING_ROWS;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
-            let listed = if wanted.record.stopped { 0 } else { wanted.record.count() };
+            let listed = if wanted.record.stopped || wanted.record.schedule.is_some() {
+                0
+            } else {
+                wanted.record.count()
+            };
             let ended = wanted.record.finished.keys().copied().filter(|i| *i >= listed);
             // Ranges of indexes, and how many tasks after each are left out.
             let (mut parts, mut start) = (Vec::new(), 0);
@@ -252,6 +256,8 @@ impl Active {
             row.state = if done.success { State::Succeeded } else { State::Failed };
             if done.success {
                 row.reason = None;
+            } else if done.exit.cause == Cause::Stopped {
+                row.reason.clone_from(&wanted.record.failure);
             }
             return TaskRow { exit, ..row };
         }

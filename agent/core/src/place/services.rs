@@ -145,13 +145,13 @@ fn add(service: &mut Service, index: u32, endpoint: Endpoint) {
     }
 }
 
-/// None: the job has no ports.
+/// None: the job has no ports, or is a scheduled run.
 fn without_endpoints(wanted: &DesiredJob) -> Option<Service> {
     let ports = wanted
         .templates()
         .flat_map(|task| task.ports.iter().map(|name| (name, task.service_ports.get(name).copied())));
     let ports: BTreeMap<String, Option<u16>> = ports.map(|(name, number)| (name.clone(), number)).collect();
-    (!ports.is_empty()).then(|| Service {
+    (!ports.is_empty() && wanted.record.run.is_none()).then(|| Service {
         job: wanted.key.clone(),
         address: wanted.record.service_address,
         ports,

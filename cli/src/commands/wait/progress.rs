@@ -43,6 +43,10 @@ impl Target {
         }
     }
 
+    pub(in crate::commands) fn batch(job: JobName, version: u64) -> Self {
+        Target { job, version, kind: Kind::Batch, checked: false, overrides: BTreeMap::new() }
+    }
+
     fn any_checked(&self) -> bool {
         self.checked || self.overrides.values().any(|checked| *checked)
     }
@@ -123,6 +127,9 @@ impl Progress {
                 "version {} was replaced by version {}, which somebody else has submitted",
                 target.version, job.version
             ))),
+            Some(SettledState::Yes) if details.schedule.is_some() && target.is_current(job.version) => {
+                Verdict::Settled(printable(job.reason.as_deref().unwrap_or_default()).into_owned())
+            }
             _ if let Some(update) = gone => Verdict::Never(Some(printable(&update.text).into_owned())),
             Some(SettledState::Yes) if target.is_current(job.version) => {
                 let plural = if count == 1 { "" } else { "s" };

@@ -150,6 +150,7 @@ impl Asker<'_> {
                 UpdateVerb::Rollback { to } => self.on(Verb::Rollback, job, None).each("", to),
             },
             ChangeCall::Stop { job, index } => self.on(Verb::Stop, job, *index),
+            ChangeCall::Trigger { job } => self.on(Verb::Trigger, job, None),
             ChangeCall::Delete { job } => self.on(Verb::Rm, job, None),
             ChangeCall::Restart { job, index } => self.on(Verb::Restart, job, *index),
             ChangeCall::Scale { job, count } => self.on(Verb::Scale, job, None).with(count),

@@ -35,6 +35,9 @@ pub struct Changed {
     pub owner: String,
     /// The number of the version that counts now.
     pub version: Option<u64>,
+    /// The job has a schedule.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub scheduled: bool,
     /// False: it was so before.
     pub changed: bool,
 }

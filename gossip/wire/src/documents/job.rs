@@ -78,6 +78,9 @@ pub struct JobDetails {
     /// How many indexes have succeeded. Of batch jobs only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<usize>,
+    /// Of a job with a schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<super::schedule::JobSchedule>,
     /// The job has ended, and this is kept instead of its document and versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<placement::ledger::Summary>,

@@ -12,6 +12,7 @@ use super::super::{
     expand,
     field::{DocumentError, Table, nearest},
     signal::Signal,
+    timing::RUN_VARIABLES,
 };
 
 /// Variables that covey sets for every task, besides those of its ports.
@@ -71,7 +72,10 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
                 let message = format_args!("uses ${{{variable}}}, but `{port}` is not among `ports`");
                 return Err(f.error(message, meant(port, &ports)));
             }
-            if variable.starts_with("COVEY_") && !COVEY_VARIABLES.contains(&variable) {
+            if variable.starts_with("COVEY_")
+                && !COVEY_VARIABLES.contains(&variable)
+                && !RUN_VARIABLES.contains(&variable)
+            {
                 let message = format_args!("uses ${{{variable}}}, which covey does not set");
                 return Err(f.error(message, meant(variable, COVEY_VARIABLES)));
             }

@@ -55,6 +55,9 @@ impl Ledger {
         }
         let by = at.by.map_or("covey", |by| by.0.as_str()).to_string();
         let changed = match (verb, record.open_update().map(|update| update.state)) {
+            (UpdateVerb::Pause | UpdateVerb::Resume, _) if let Some(schedule) = &mut record.schedule => {
+                schedule.set_paused(verb == UpdateVerb::Pause, at.ms)
+            }
             (UpdateVerb::Rollback { to }, None) => record.roll_back(at, key, to, &by)?,
             (UpdateVerb::Abort | UpdateVerb::Rollback { to: None }, Some(_)) => {
                 record.go_back(at.ms, &format!("{by} aborted the update"));

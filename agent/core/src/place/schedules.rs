@@ -1,0 +1,107 @@
+//! Proposes the steps of schedules and deadlines (`placement::timed`), and describes schedules for users.
+
+use placement::{
+    ids::JobKey,
+    intent::DesiredJob,
+    ledger::{Command, Skipped, TimedStep},
+    time::Now,
+    timed,
+};
+use wire::documents::{
+    job::JobState,
+    schedule::{JobSchedule, ScheduledRun, SkippedTimes},
+};
+
+use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
+
+/// The wall clock may be set, so it is read at least so often while anything waits for it.
+const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
+
+/// Times are monotonic.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    /// When to look for steps. Each change of the ledger sets it to 0.
+    pub(super) wake_ms: Option<u64>,
+    /// The last proposal, and when to repeat it.
+    sent: Vec<TimedStep>,
+    again_ms: u64,
+}
+
+impl Active {
+    pub(super) fn propose_timed(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+        let timers = &mut self.timers;
+        if timers.wake_ms.is_none_or(|wake_ms| wake_ms > now.mono_ms) {
+            return;
+        }
+        let timed::Due { steps, wake_ms } = timed::due(&self.intent, &self.view);
+        if !steps.is_empty() && (steps != timers.sent || timers.again_ms <= now.mono_ms) {
+            timers.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
+            actions.push(PlacerAction::Propose(Command::StepTimed { steps: steps.clone() }));
+        }
+        let next =
+            wake_ms.map(|ms| now.mono_ms + ms.saturating_sub(now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
+        timers.wake_ms = next.into_iter().chain(steps.first().map(|_| timers.again_ms)).min();
+        timers.sent = steps;
+    }
+
+    /// The state of a job with a schedule, and its reason.
+    pub(super) fn schedule_state(&self, wanted: &DesiredJob) -> Option<(JobState, String)> {
+        let (schedule, state) = (wanted.schedule()?, wanted.record.schedule.as_ref()?);
+        let Some(calendar) = schedule.calendar() else {
+            return Some((
+                JobState::Blocked,
+                format!("the placer does not know the time zone {}", schedule.timezone),
+            ));
+        };
+        let is_running = self.intent.runs(&wanted.key).any(|run| !run.record.is_ended());
+        let usual = if is_running { JobState::Running } else { JobState::Waiting };
+        Some(match wanted.next_run_ms {
+            Some(ms) => (usual, format!("next run at {}", calendar.format(ms))),
+            None if state.paused => (JobState::Paused, "its schedule is paused".into()),
+            None => (usual, "no runs start while its count is 0".into()),
+        })
+    }
+}
+
+impl PlacerCore {
+    /// None: this node is not the placer, or there is no such job with a schedule.
+    pub fn schedule(&self, job: &JobKey) -> Option<JobSchedule> {
+        let active = self.active.as_ref()?;
+        let wanted = active.intent.jobs.get(job)?;
+        let (schedule, state) = (wanted.schedule()?, wanted.record.schedule.as_ref()?);
+        let calendar = schedule.calendar()?;
+        let item = |job: &DesiredJob| {
+            let (record, run) = (&job.record, job.record.run.as_ref()?);
+            let tasks = if record.is_ended() { Vec::new() } else { active.task_rows(Some(&job.key)) };
+            let row = active.job_row(job, &tasks);
+            Some(ScheduledRun {
+                job: job.key.name.clone(),
+                number: run.number,
+                time: run.time.local.clone(),
+                manual: run.manual,
+                version: record.version.number,
+                state: row.state.into(),
+                reason: row.reason,
+                delay_ms: record.created_ms.saturating_sub(run.time.ms),
+                duration_ms: record
+                    .is_ended()
+                    .then(|| record.changed_ms.saturating_sub(record.timed_since_ms())),
+            })
+        };
+        let mut runs: Vec<ScheduledRun> = active.intent.runs(job).filter_map(item).collect();
+        runs.sort_by_key(|run| run.number);
+        let skipped = |times: &Skipped| SkippedTimes {
+            first: calendar.format(times.first_ms),
+            last: calendar.format(times.last_ms),
+            reason: times.reason.clone(),
+        };
+        Some(JobSchedule {
+            cron: schedule.text.clone(),
+            timezone: schedule.timezone.clone(),
+            paused: state.paused,
+            next: wanted.next_run_ms.map(|ms| calendar.format(ms)),
+            runs,
+            skipped: state.skipped.iter().map(skipped).collect(),
+        })
+    }
+}

@@ -1,0 +1,316 @@
+//! Schedules and deadlines of batch jobs (PROTOCOL 110 to 113). The placer reads the clock and the time zones (`crate::timed`). Its
+//! steps name the state that they were computed from, so each takes effect once.
+
+use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    Answer, Completion, JobRecord, Ledger, Refusal, UnknownFields,
+    apply::{CHANGED, Context, UNCHANGED},
+};
+use crate::{
+    ids::{JobKey, Uid},
+    job::{
+        cron::Cron,
+        timing::{MAX_OPEN_RUNS, Overlap, RUN_VARIABLES, SCHEDULE_KEYS},
+    },
+    task::{Cause, Exit},
+};
+
+/// The ledger level from which there are schedules and deadlines.
+pub(super) const TIMING_LEVEL: u32 = 3;
+const MAX_SKIPPED: usize = 5;
+/// Most schedules of an owner with more than one time in a minute. Each run is two entries of the ledger.
+const MAX_FAST_SCHEDULES: usize = 10;
+
+/// How far a schedule has got. Times are milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScheduleState {
+    /// All times up to this one have a run, or were skipped.
+    pub until_ms: u64,
+    /// The number of the newest run.
+    pub runs: u64,
+    pub paused: bool,
+    /// The last times without a run, oldest first.
+    pub skipped: Vec<Skipped>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+/// Consecutive times of a schedule that have no run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Skipped {
+    pub first_ms: u64,
+    pub last_ms: u64,
+    pub reason: String,
+}
+
+/// What a job has that a schedule has created.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduledRun {
+    /// From 1.
+    pub number: u64,
+    #[serde(flatten)]
+    pub time: RunTime,
+    /// It was started by `covey trigger`.
+    pub manual: bool,
+}
+
+/// The time that a run is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTime {
+    /// Milliseconds since 1970.
+    pub ms: u64,
+    /// RFC 3339, in the schedule's zone.
+    pub local: String,
+}
+
+/// What the placer does with a job because a time has come, or another job has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimedStep {
+    pub job: JobKey,
+    pub uid: Uid,
+    /// The step counts only while the job has this revision and this [`JobRecord::timed_since_ms`].
+    pub revision: u64,
+    pub since_ms: u64,
+    pub action: TimedAction,
+}
+
+/// The effect of a [`TimedStep`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TimedAction {
+    Run(RunTime),
+    Skip(Skipped),
+    /// Stops the schedule's runs that have not ended.
+    StopRuns,
+    /// All indexes that have not ended fail.
+    Fail {
+        reason: String,
+    },
+}
+
+impl ScheduledRun {
+    /// The environment variables of its tasks.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        RUN_VARIABLES.map(String::from).into_iter().zip([format!("{}", self.number), self.time.local.clone()])
+    }
+}
+
+impl ScheduleState {
+    fn skip(&mut self, new: Skipped) {
+        match self.skipped.last_mut() {
+            Some(last) if last.last_ms == self.until_ms && last.reason == new.reason => {
+                last.last_ms = new.last_ms
+            }
+            _ => self.skipped.push(new.clone()),
+        }
+        self.skipped.drain(..self.skipped.len().saturating_sub(MAX_SKIPPED));
+        self.until_ms = new.last_ms;
+    }
+
+    /// Returns whether that is a change. The times of a pause get no runs.
+    pub(super) fn set_paused(&mut self, paused: bool, now_ms: u64) -> bool {
+        if self.paused && !paused {
+            // Also backwards, which repairs what a placer with a wrong clock has done.
+            self.until_ms = now_ms;
+        }
+        core::mem::replace(&mut self.paused, paused) != paused
+    }
+}
+
+impl JobRecord {
+    /// The time after which its schedule goes on, or from which its deadline counts. Milliseconds since 1970.
+    pub fn timed_since_ms(&self) -> u64 {
+        self.schedule.as_ref().map(|state| state.until_ms).or(self.began_ms).unwrap_or(self.created_ms)
+    }
+
+    /// The tasks of a batch job may start, or start again after it has ended.
+    pub(super) fn begin(&mut self, at: &Context<'_>) {
+        if at.level >= TIMING_LEVEL && self.is_batch() {
+            (self.began_ms, self.failure) = (Some(at.ms), None);
+        }
+    }
+
+    /// Refuses what concerns tasks if the job has a schedule.
+    pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Refusal> {
+        let Some(_) = self.schedule else { return Ok(()) };
+        let hint = format!("`covey job {key}` lists its runs, `covey trigger {key}` starts one");
+        Err(Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint))
+    }
+
+    fn fail(&mut self, at: &Context<'_>, reason: &str) {
+        for index in 0..self.count() {
+            let (uid, restart_at) = (self.uid, self.restart_at(index));
+            let exit = Exit { code: None, signal: None, cause: Cause::Stopped };
+            self.finished.entry(index).or_insert(Completion { uid, index, exit, success: false, restart_at });
+        }
+        (self.failure, self.changed_ms) = (Some(reason.into()), at.ms);
+    }
+}
+
+fn is_fast(document: &Value) -> bool {
+    matches!(document["schedule"].as_str().map(str::parse), Some(Ok(Cron::Every(..60_000))))
+}
+
+impl Ledger {
+    /// Checks a submission, and returns the state that the job's schedule has after it. None: it has no schedule.
+    pub(super) fn next_schedule(
+        &self,
+        at: &Context<'_>,
+        key: &JobKey,
+        document: &Value,
+    ) -> Result<Option<ScheduleState>, Refusal> {
+        let old = self.jobs.get(key).filter(|record| !record.is_ended());
+        let has_schedule = document.get("schedule").is_some();
+        if old.is_some_and(|old| old.schedule.is_some() != has_schedule) {
+            let message = format_args!("job {key} cannot get or lose its schedule before it has ended");
+            return Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")));
+        }
+        let fast = self
+            .jobs_of(&key.owner)
+            .filter(|(other, job)| *other != key && !job.stopped && is_fast(&job.document));
+        if is_fast(document) && fast.count() >= MAX_FAST_SCHEDULES {
+            let message = format_args!(
+                "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
+                key.owner
+            );
+            return Err(Refusal::new(
+                "over_quota",
+                message,
+                Some("use a longer interval, or a service with a loop"),
+            ));
+        }
+        Ok(has_schedule.then(|| {
+            let mut state = old.and_then(|old| old.schedule.clone()).unwrap_or_default();
+            // Runs of an earlier job of this name keep their numbers.
+            let numbers = self.jobs.range(key.runs()).filter_map(|(_, job)| Some(job.run.as_ref()?.number));
+            state.runs = numbers.fold(state.runs, u64::max);
+            if old.is_none_or(|old| {
+                ["schedule", "timezone"].iter().any(|key| old.document[key] != document[key])
+            }) {
+                state.until_ms = state.until_ms.max(at.ms);
+            }
+            state
+        }))
+    }
+
+    pub(super) fn step_timed(&mut self, at: &Context<'_>, steps: &[TimedStep]) -> Answer {
+        let mut owners = BTreeSet::new();
+        for (part, TimedStep { job, uid, revision, since_ms, action }) in (0..).zip(steps) {
+            let is_current = |record: &&mut Arc<JobRecord>| {
+                (record.uid, record.revision, record.timed_since_ms()) == (*uid, *revision, *since_ms)
+                    && !record.is_ended()
+            };
+            let Some(record) = self.jobs.get_mut(job).filter(is_current) else { continue };
+            owners.insert(&job.owner);
+            match action {
+                TimedAction::Fail { reason } => Arc::make_mut(record).fail(at, reason),
+                TimedAction::StopRuns => self.stop_runs(at, job),
+                TimedAction::Skip(times) => self.change_schedule(job, |state| state.skip(times.clone())),
+                TimedAction::Run(time) => match self.start_run(&Context { part, ..*at }, job, time, false) {
+                    Ok(_) => self.change_schedule(job, |state| state.until_ms = time.ms),
+                    Err(refusal) => {
+                        let skipped =
+                            Skipped { first_ms: time.ms, last_ms: time.ms, reason: refusal.message };
+                        self.change_schedule(job, |state| state.skip(skipped));
+                    }
+                },
+            }
+        }
+        owners.iter().for_each(|owner| self.shrink_ended(owner));
+        if owners.is_empty() { UNCHANGED } else { CHANGED }
+    }
+
+    /// Starts a run for a user, also while the schedule is paused.
+    pub(super) fn trigger(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        time: &RunTime,
+    ) -> Result<Answer, Refusal> {
+        let answer = self.start_run(at, key, time, true)?;
+        // A step on its way does not know of this run.
+        self.jobs.entry(key.clone()).and_modify(|record| Arc::make_mut(record).revision += 1);
+        self.shrink_ended(&key.owner);
+        Ok(answer)
+    }
+
+    fn start_run(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        time: &RunTime,
+        manual: bool,
+    ) -> Result<Answer, Refusal> {
+        let parent = self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
+        let (Some(state), Some(schedule), false) =
+            (&parent.schedule, parent.job()?.timing.schedule, parent.stopped)
+        else {
+            let message =
+                format_args!("job {key} {}", if parent.stopped { "is stopped" } else { "has no schedule" });
+            return Err(Refusal::conflict(message, "`covey run FILE` starts it again"));
+        };
+        if parent.count() == 0 {
+            return Err(Refusal::conflict(
+                format_args!("job {key} has the count 0"),
+                "`covey scale` sets another",
+            ));
+        }
+        let open: Vec<_> = self.jobs.range(key.runs()).filter(|(_, run)| !run.is_ended()).collect();
+        if let Some((run, _)) =
+            open.get(if schedule.overlap == Overlap::Allow { MAX_OPEN_RUNS - 1 } else { 0 })
+        {
+            let message = format_args!("{run} has not ended, and the job's `overlap` allows no further run");
+            return Err(Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`")));
+        }
+        let number = state.runs + 1;
+        let mut run = JobRecord::new(at, run_document(&parent.document), parent.images.clone(), None);
+        run.run = Some(ScheduledRun { number, time: time.clone(), manual });
+        run.version = parent.version;
+        run.versions.iter_mut().for_each(|first| first.version = parent.version);
+        let name = key.run(number);
+        // The schedule holds the quota of one run.
+        let judged = if open.is_empty() { Vec::new() } else { Vec::from([&name]) };
+        let answer = self.within_quota(&judged, |ledger| {
+            let answer = run.answer(true);
+            ledger.jobs.insert(name.clone(), Arc::new(run));
+            Ok(answer)
+        })?;
+        self.change_schedule(key, |state| state.runs = number);
+        let ended = self.jobs.range(key.runs()).filter(|(_, run)| run.is_ended());
+        let mut ended: Vec<_> = ended.map(|(name, run)| (run.uid, name.clone())).collect();
+        ended.sort();
+        for (_, name) in ended.iter().rev().skip(schedule.keep_runs as usize) {
+            self.jobs.remove(name);
+        }
+        Ok(answer)
+    }
+
+    pub(super) fn stop_runs(&mut self, at: &Context<'_>, key: &JobKey) {
+        for (_, run) in self.jobs.range_mut(key.runs()).filter(|(_, run)| !run.is_ended()) {
+            let run = Arc::make_mut(run);
+            (run.stopped, run.changed_ms) = (true, at.ms);
+        }
+    }
+
+    fn change_schedule(&mut self, key: &JobKey, change: impl FnOnce(&mut ScheduleState)) {
+        if let Some(state) = self.jobs.get_mut(key).and_then(|record| Arc::make_mut(record).schedule.as_mut())
+        {
+            change(state);
+        }
+    }
+}
+
+/// The document of a schedule's runs.
+fn run_document(document: &Value) -> Value {
+    let mut keys = document.as_object().cloned().unwrap_or_default();
+    keys.retain(|key, _| !SCHEDULE_KEYS.contains(&key.as_str()));
+    if keys.contains_key("after") {
+        keys.entry("after_failure").or_insert("fail".into());
+    }
+    keys.into()
+}

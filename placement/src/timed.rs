@@ -1,0 +1,151 @@
+//! What the placer does by the wall clock: it starts the runs of schedules, and fails batch jobs at their deadline (docs/batch.md).
+//! It is no part of a plan, so forecasts start no runs.
+
+use alloc::{format, string::String, vec::Vec};
+
+use crate::{
+    intent::{DesiredJob, Intent},
+    job::{
+        quantity::format_duration,
+        timing::{AfterFailure, MAX_OPEN_RUNS, Missed, Overlap},
+    },
+    ledger::{RunTime, Skipped, TimedAction, TimedStep},
+    view::{NodeStatus, View},
+};
+
+/// A time that has no run after so long is *missed*. A change of the placer takes far less.
+const MISSED_AFTER_MS: u64 = 60_000;
+/// Most missed times that get a run with `missed = "all"`.
+const MAX_MISSED_RUNS: usize = 1_000;
+/// Most steps in one entry. The others follow when it is applied.
+const MAX_STEPS: usize = 100;
+/// How often a step that waits for reports is looked at.
+const REPORT_CHECK_INTERVAL_MS: u64 = 100;
+
+/// The result of [`due`]. It holds until the ledger changes, or until `wake_ms`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Due {
+    pub steps: Vec<TimedStep>,
+    /// Milliseconds since 1970.
+    pub wake_ms: Option<u64>,
+}
+
+enum Next {
+    Do(TimedAction),
+    At(u64),
+    AfterReports,
+}
+
+/// The steps that are due at the view's wall time. Those that have waited longest come first.
+pub fn due(intent: &Intent, view: &View) -> Due {
+    let mut due = Due::default();
+    for wanted in intent.jobs.values() {
+        let record = &wanted.record;
+        let next = match record.schedule {
+            Some(_) => of_schedule(intent, view, wanted),
+            None => of_batch(intent, view, wanted),
+        };
+        let wake_ms = match next {
+            None => continue,
+            Some(Next::At(ms)) => ms,
+            Some(Next::AfterReports) => view.wall_ms + REPORT_CHECK_INTERVAL_MS,
+            Some(Next::Do(action)) => {
+                let (job, since_ms) = (wanted.key.clone(), record.timed_since_ms());
+                due.steps.push(TimedStep {
+                    job,
+                    uid: record.uid,
+                    revision: record.revision,
+                    since_ms,
+                    action,
+                });
+                continue;
+            }
+        };
+        due.wake_ms = Some(due.wake_ms.map_or(wake_ms, |other| other.min(wake_ms)));
+    }
+    due.steps.sort_by_key(|step| step.since_ms);
+    due.steps.truncate(MAX_STEPS);
+    due
+}
+
+fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
+    let (job, record) = (wanted.job.as_ref().ok()?, &wanted.record);
+    let is_timed = if record.queued {
+        job.timing.after_failure == AfterFailure::Fail
+    } else {
+        job.timing.deadline_ms.is_some()
+    };
+    if !is_timed || job.count == 0 || record.is_ended() {
+        return None;
+    }
+    if record.queued {
+        let reason = format!("not started: {}", intent.failed_predecessor(wanted)?);
+        return Some(Next::Do(TimedAction::Fail { reason }));
+    }
+    let deadline_ms = job.timing.deadline_ms?;
+    let end_ms = record.timed_since_ms().saturating_add(deadline_ms);
+    Some(if view.wall_ms < end_ms {
+        Next::At(end_ms)
+    } else if may_have_ended(view, wanted) {
+        Next::AfterReports
+    } else {
+        let reason = format!("it did not end within its deadline of {}", format_duration(deadline_ms));
+        Next::Do(TimedAction::Fail { reason })
+    })
+}
+
+fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
+    let (schedule, next_ms, now_ms) = (wanted.schedule()?, wanted.next_run_ms?, view.wall_ms);
+    if now_ms < next_ms {
+        return Some(Next::At(next_ms));
+    }
+    let open: Vec<&DesiredJob> = intent.runs(&wanted.key).filter(|run| !run.record.is_ended()).collect();
+    if open.len() >= if schedule.overlap == Overlap::Wait { 1 } else { MAX_OPEN_RUNS } {
+        return None;
+    }
+    let calendar = schedule.calendar()?;
+    let skip =
+        |last_ms, reason: String| Next::Do(TimedAction::Skip(Skipped { first_ms: next_ms, last_ms, reason }));
+    if now_ms - next_ms > MISSED_AFTER_MS {
+        let (kept, until_ms) = match schedule.missed {
+            Missed::Last => (1, now_ms),
+            Missed::All => (MAX_MISSED_RUNS, now_ms),
+            Missed::Skip => (0, now_ms - MISSED_AFTER_MS),
+        };
+        let times = calendar.last(kept + 1, wanted.record.timed_since_ms(), until_ms);
+        if times.len() > kept {
+            return Some(skip(
+                times[0],
+                "missed: the cell had no placer, or an earlier run had not ended".into(),
+            ));
+        }
+    }
+    let run = Next::Do(TimedAction::Run(RunTime { ms: next_ms, local: calendar.format(next_ms) }));
+    let newest = intent.runs(&wanted.key).max_by_key(|run| run.uid());
+    Some(match (schedule.overlap, open.first()) {
+        (Overlap::Allow, _) => run,
+        (_, None) if newest.is_some_and(|run| is_stopping(view, run)) => Next::AfterReports,
+        (_, None) => run,
+        (_, Some(open)) if may_have_ended(view, open) => Next::AfterReports,
+        (Overlap::Replace, _) => Next::Do(TimedAction::StopRuns),
+        (_, Some(open)) => skip(next_ms, format!("{} had not ended", open.key.name)),
+    })
+}
+
+/// Whether the job may have ended although the ledger does not say so yet.
+fn may_have_ended(view: &View, job: &DesiredJob) -> bool {
+    !view.all_reported()
+        || job.indexes().next().is_some()
+            && job.indexes().all(|index| view.completing.contains(&job.task(index)))
+}
+
+/// Whether a job that was ended from outside may still have a container.
+fn is_stopping(view: &View, job: &DesiredJob) -> bool {
+    let keys = || job.task(0)..=job.task(u32::MAX);
+    (job.record.stopped || job.record.failure.is_some())
+        && view.nodes.values().filter(|node| node.status != NodeStatus::Gone).any(|node| {
+            node.status == NodeStatus::NotReported
+                || node.offers.range(keys()).next().is_some()
+                || node.tasks.range(keys()).any(|(_, copy)| copy.state.holds_resources())
+        })
+}
