@@ -38,3 +38,5 @@ pub mod session;
 pub mod store;
 mod task_dns;
 mod volumes;
+
+pub use server::snapshot::whatif_on_snapshot;

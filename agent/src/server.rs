@@ -29,6 +29,7 @@ mod read;
 mod registries;
 mod request_limits;
 mod route;
+pub(crate) mod snapshot;
 mod usage;
 mod volume;
 mod watch;

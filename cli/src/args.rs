@@ -10,6 +10,7 @@ mod overview;
 mod render;
 mod run;
 pub(crate) mod simulate;
+pub(crate) mod snapshot;
 pub(crate) mod update;
 pub(crate) mod usage;
 mod volume;
@@ -206,10 +207,19 @@ pub(crate) enum Verb {
     /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
     /// use their whole limits, and that nothing else happens meanwhile.
     #[command(
-        subcommand,
-        after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web"
+        arg_required_else_help = true,
+        after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web\n  covey whatif --snapshot cell.json drain n2"
     )]
-    Whatif(whatif::WhatIf),
+    Whatif {
+        /// Use a file of `covey snapshot save`, without an agent. Without a command: what would move or wait as it is
+        #[arg(long, global = true, value_name = "FILE")]
+        snapshot: Option<PathBuf>,
+        #[command(subcommand)]
+        change: Option<whatif::WhatIf>,
+    },
+    /// Save the state of the cell to a file
+    #[command(subcommand, after_help = "Example: covey snapshot save cell.json")]
+    Snapshot(snapshot::Snapshot),
     Events(Events),
     /// List nodes with their state, role and resources
     ///

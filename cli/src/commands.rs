@@ -23,6 +23,7 @@ mod schema;
 mod set;
 mod show;
 pub(crate) mod simulate;
+mod snapshot;
 mod task;
 mod token;
 mod top;
@@ -135,7 +136,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Nodes(wide) => show::nodes(wide.is_wide(), session, out).await,
         Verb::Why { target: Some(target), .. } => show::why(target, session, out).await,
         Verb::Why { target: None, .. } => show::fit(session, out).await,
-        Verb::Whatif(args) => whatif::whatif(args, session, out).await,
+        Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session, out).await,
+        Verb::Snapshot(args::snapshot::Snapshot::Save { file }) => snapshot::save(&file, session, out).await,
         Verb::Set(args) => set::set(args, session, out).await,
         Verb::Diff(args) => update::diff(&args.files, &args.set, args.owner, session, out).await,
         Verb::Trigger(args) => trigger::trigger(args, session, out).await,
@@ -223,7 +225,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),
         Verb::Set(args) => format!("change {}", JobDisplay(&args.job)),
-        Verb::Whatif(_) => "show what would happen".into(),
+        Verb::Snapshot(_) => "save a snapshot".into(),
+        Verb::Whatif { .. } => "show what would happen".into(),
         Verb::Why { target: None, .. } => "show what fits".into(),
         Verb::Why { target: Some(target), .. } => format!("show why {target} does not run"),
         Verb::Events(_) => "list events".into(),

@@ -23,6 +23,7 @@ mod names;
 mod output;
 mod printable;
 mod session;
+mod snapshot_file;
 mod times;
 mod token;
 mod trace;

@@ -30,6 +30,8 @@ pub const MAX_NEW_NODES: u32 = 1_000;
 /// A change that is not made.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Scenario {
+    /// No change: the state as it was reported is compared with the state at rest.
+    AsItIs,
     Crash(BTreeSet<NodeId>),
     Drain(BTreeSet<NodeId>),
     /// Empty nodes join. They have the capacity and labels of the node `like`, as far as these are not given.
@@ -90,7 +92,10 @@ pub fn whatif(
     scenario: &Scenario,
     has_time: HasTime<'_>,
 ) -> Result<Prediction, Refusal> {
-    let old_rest = before.settle(has_time, |_| ()).ok_or_else(out_of_time)?;
+    let old_rest = match scenario {
+        Scenario::AsItIs => Plan::default(),
+        _ => before.settle(has_time, |_| ()).ok_or_else(out_of_time)?,
+    };
     let mut after = before.clone();
     make(&mut after, scenario)?;
     let (mut evicted, mut remarks) = (BTreeMap::new(), BTreeMap::new());
@@ -139,7 +144,11 @@ pub fn whatif(
         tasks.push(TaskOutcome { job: job.clone(), index: key.index, outcome, node, to, evicted_by, text });
     }
     tasks.sort_by(|a, b| (a.outcome, &a.job, a.index).cmp(&(b.outcome, &b.job, b.index)));
-    Ok(Prediction { tasks, pending: (old_rest.pending.len(), rest.pending.len()) })
+    let pending_before = match scenario {
+        Scenario::AsItIs => tasks.iter().filter(|task| task.node.is_none()).count(),
+        _ => old_rest.pending.len(),
+    };
+    Ok(Prediction { tasks, pending: (pending_before, rest.pending.len()) })
 }
 
 /// The answer to a question that took too long.
@@ -158,6 +167,7 @@ fn copies(view: &View) -> BTreeMap<TaskKey, (NodeId, &str, &Report)> {
 
 fn make(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusal> {
     match scenario {
+        Scenario::AsItIs => Ok(()),
         Scenario::Crash(nodes) => {
             for (_, node) in cell.view.nodes.iter_mut().filter(|(id, _)| nodes.contains(id)) {
                 node.status = NodeStatus::Gone;

@@ -144,7 +144,7 @@ impl Question {
         }
     }
 
-    fn whatif(
+    pub(super) fn whatif(
         &self,
         call: &WhatIfCall,
         mut cell: Forecast,
@@ -230,7 +230,7 @@ fn select(cell: &Forecast, texts: &[String]) -> Result<BTreeSet<NodeId>, Refusal
     Ok(all)
 }
 
-fn document(
+pub(super) fn document(
     Prediction { tasks, pending: (pending_before, pending) }: Prediction,
     loses_quorum: bool,
 ) -> WhatIf {

@@ -191,13 +191,20 @@ pub(super) async fn own(services: &Services) -> Result<NodeSnapshot, Refusal> {
 
 /// The snapshots of all nodes that answer before the timeout. This node's own snapshot is the first.
 pub(super) async fn parts(services: &Services) -> Result<Vec<NodeSnapshot>, Refusal> {
+    parts_within(services, SNAPSHOT_TIMEOUT).await
+}
+
+pub(super) async fn parts_within(
+    services: &Services,
+    within: Duration,
+) -> Result<Vec<NodeSnapshot>, Refusal> {
     let cell = &services.cell;
     let ledger = services.cell.ledger.state();
     let mut asked = JoinSet::new();
     for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && cell.peers.is_alive(*node))
     {
         let peers = cell.peers.clone();
-        asked.spawn(async move { peers.ask_within(node, &PeerRequest::Snapshot, SNAPSHOT_TIMEOUT).await });
+        asked.spawn(async move { peers.ask_within(node, &PeerRequest::Snapshot, within).await });
     }
     let mut parts = vec![own(services).await?];
     while let Some(answer) = asked.join_next().await {
@@ -215,7 +222,7 @@ pub(super) async fn parts(services: &Services) -> Result<Vec<NodeSnapshot>, Refu
 async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
     let ledger = services.cell.ledger.state();
     let parts = parts(services).await?;
-    let ledger = newest(services, ledger, &parts).await;
+    let ledger = newest(services, ledger, &parts, SNAPSHOT_TIMEOUT).await;
     let mut seen = view_of(services, ledger.clone(), true);
     seen.voters.extend(parts.iter().filter(|part| part.voter).map(|part| part.node.id));
     let turn = turn(services, read).await?;
@@ -226,7 +233,12 @@ async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
 
 /// The newest ledger among the nodes. It contains changes that were acknowledged by a placer that is dead
 /// now.
-async fn newest(services: &Services, ledger: Arc<Ledger>, parts: &[NodeSnapshot]) -> Arc<Ledger> {
+pub(super) async fn newest(
+    services: &Services,
+    ledger: Arc<Ledger>,
+    parts: &[NodeSnapshot],
+    within: Duration,
+) -> Arc<Ledger> {
     let Some(newest) = parts.iter().max_by_key(|part| part.applied) else { return ledger };
     if newest.applied <= ledger.applied {
         return ledger;
@@ -249,7 +261,7 @@ async fn newest(services: &Services, ledger: Arc<Ledger>, parts: &[NodeSnapshot]
         }
     };
     // If the newer ledger cannot be read, this node's copy is used.
-    timeout(SNAPSHOT_TIMEOUT, pulled).await.ok().flatten().unwrap_or(ledger)
+    timeout(within, pulled).await.ok().flatten().unwrap_or(ledger)
 }
 
 /// Applies more entries to a copy of the ledger. `first` is the index of the first entry.

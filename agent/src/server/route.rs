@@ -11,8 +11,8 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
-    gather, image, invalid, leave, locate::exists, log, orphans, reach, read::Read, registries, usage,
-    volume, watch,
+    gather, image, invalid, leave, locate::exists, log, orphans, reach, read::Read, registries, snapshot,
+    usage, volume, watch,
 };
 use crate::removed;
 
@@ -78,6 +78,7 @@ pub(super) async fn route(
         Call::Top => out.item(usage::top(services).await?).await,
         Call::Leave { deadline_ms } => leave::leave(services, &forwarded.request, deadline_ms, out).await,
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
+        Call::Snapshot => snapshot::save(services, &stamp, out).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) => Err(invalid("this request opens a stream".to_string()).into()),

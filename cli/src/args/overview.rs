@@ -26,7 +26,7 @@ Images and data
   image, volume              load, pull, list and remove them
 Resources
   usage, top, advise         what tasks use; live; better limits
-  simulate                   try policies on recorded usage, offline
+  snapshot, simulate         save the cell's state; try policies offline
 Nodes and the cell
   nodes, doctor              list nodes; find problems and their solution
   token, agent               create a join token; run the agent of a node

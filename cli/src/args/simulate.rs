@@ -27,11 +27,14 @@ pub(crate) enum Simulate {
 )]
 pub(crate) struct Placement {
     /// File of the nodes (CSV)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) nodes: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "snapshot")]
+    pub(crate) nodes: Option<PathBuf>,
     /// File of the tasks (CSV)
+    #[arg(long, value_name = "FILE", required_unless_present = "snapshot")]
+    pub(crate) tasks: Option<PathBuf>,
+    /// Take nodes and tasks that have no CSV file from this file of `covey snapshot save`; only limits and priorities count
     #[arg(long, value_name = "FILE")]
-    pub(crate) tasks: PathBuf,
+    pub(crate) snapshot: Option<PathBuf>,
     /// covey, first-fit, best-fit or worst-fit
     #[arg(long, value_name = "NAME", default_value = "covey")]
     pub(crate) policy: placement::simulate::Policy,

@@ -1,5 +1,7 @@
 //! `covey whatif`.
 
+use std::path::PathBuf;
+
 use placement::ledger::Refusal;
 use serde_json::Value;
 use wire::{Call, ReadCall, WhatIfCall};
@@ -12,10 +14,32 @@ use crate::{
     names::parse_job,
     output::{self, Output},
     session::Session,
+    snapshot_file,
 };
 
-pub(super) async fn whatif(args: WhatIf, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let call = match args {
+pub(super) async fn whatif(
+    change: Option<WhatIf>,
+    snapshot: Option<PathBuf>,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let is_more = matches!(change, Some(WhatIf::More { .. }));
+    let call = match change {
+        Some(change) => Some(call(change, session).await?),
+        None => None,
+    };
+    let answer = match (snapshot, call) {
+        (Some(path), call) => agent::whatif_on_snapshot(snapshot_file::read(&path)?, call)?,
+        (None, Some(call)) => session.ask(Call::Read(ReadCall::WhatIf(call))).await?,
+        (None, None) => {
+            return Err(Failure::Arguments("name a change: crash, drain, add, run or more".into()));
+        }
+    };
+    if is_more { out.print(&answer, output::more) } else { out.print(&answer, output::whatif) }
+}
+
+async fn call(change: WhatIf, session: &Session) -> Result<WhatIfCall, Failure> {
+    Ok(match change {
         WhatIf::Crash(Nodes { nodes }) => WhatIfCall::Crash { nodes },
         WhatIf::Drain(Nodes { nodes }) => WhatIfCall::Drain { nodes },
         WhatIf::Add { count, like, capacity, label } => {
@@ -27,12 +51,8 @@ pub(super) async fn whatif(args: WhatIf, session: &Session, out: &mut Output) ->
             set.extend(count.map(DocumentOverride::count));
             WhatIfCall::Run { documents: documents(&files, &set, session).await?, owner }
         }
-        WhatIf::More { source, options } => {
-            let call = more(source, options, session).await?;
-            return out.print(&session.ask(Call::Read(ReadCall::WhatIf(call))).await?, output::more);
-        }
-    };
-    out.print(&session.ask(Call::Read(ReadCall::WhatIf(call))).await?, output::whatif)
+        WhatIf::More { source, options } => more(source, options, session).await?,
+    })
 }
 
 async fn more(

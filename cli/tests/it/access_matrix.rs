@@ -67,6 +67,7 @@ const CALLS: &str = r#"
 {"usage": {"by": "band"}}
 "top"
 "doctor"
+"snapshot"
 {"advise": {"risk": 0.1, "enough_ms": 1}}
 {"events": {"follow": false}}
 {"audit": {"filter": {"limit": 1}, "follow": false}}

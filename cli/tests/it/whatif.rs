@@ -1,5 +1,7 @@
 //! `why`, `whatif`, `set` and the deadline of a drain, with a real agent and real containers. Needs root.
 
+use std::os::unix::fs::MetadataExt;
+
 use serde_json::json;
 
 use crate::support::node::Node;
@@ -88,4 +90,32 @@ fn a_drain_says_what_blocks_it_and_ends_that_at_its_deadline() {
     node.until("web/0", |task| task["state"] == "pending");
     assert_says(&node, &format!("undrain {name}"), "accepts tasks again");
     node.until("web/0", |task| task["state"] == "running");
+}
+
+#[test]
+fn a_snapshot_answers_as_the_cell_did() {
+    let node = Node::start("cpu=2,memory=1GiB,gpu=3");
+    node.run_job(&job("low", 110));
+    assert_says(&node, "scale low 2", "scaled");
+    let [file, saved] =
+        ["web.toml", "cell.json"].map(|name| node.dir.path().join(name).display().to_string());
+    std::fs::write(&file, job("web", 150)).unwrap();
+    assert_says(&node, &format!("snapshot save {saved}"), "(nodes: 1, jobs: 1, tasks: 1)");
+    assert_eq!(std::fs::metadata(&saved).unwrap().mode() & 0o777, 0o600);
+    let questions = [format!("run {file}"), "add".into(), "more low".into(), "crash os=linux".into()];
+    let answers = questions.each_ref().map(|question| says(&node, &format!("whatif {question}")));
+    node.stop_job("low");
+    for (question, answer) in questions.iter().zip(answers) {
+        assert_eq!(says(&node, &format!("whatif {question} --snapshot {saved}")), answer);
+    }
+    let as_it_is = format!("whatif --snapshot {saved}");
+    assert_says(&node, &as_it_is, "1 now, 1 then");
+    let packing = node.json(&["simulate", "placement", "--snapshot", &saved, "--json"]);
+    assert_eq!([&packing["placed"], &packing["pending"]], [1, 1]);
+
+    let text = std::fs::read_to_string(&saved).unwrap();
+    std::fs::write(&saved, &text[..text.len() / 2]).unwrap();
+    assert_says(&node, &as_it_is, "is not a complete snapshot");
+    std::fs::write(&saved, text.replace("\"format\":1", "\"format\":2")).unwrap();
+    assert_says(&node, &as_it_is, "newer format");
 }

@@ -125,6 +125,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::ImageLogout { registry: "r.example.org".into() },
         Call::VolumeRm { job: name(), index: 2, name: Some("data".into()), on: None },
         Call::Doctor,
+        Call::Snapshot,
         Call::Read(ReadCall::Cell),
         Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000), host_network: None }),
         Call::Change(ChangeCall::Token {

@@ -100,6 +100,7 @@ verbs! {
     PortForward: "port-forward", Change, AtStart;
     VolumeRm: "volume rm", Change, AtEnd;
     Audit: "audit", Admin, IfDenied;
+    SnapshotSave: "snapshot save", Admin, AtStart;
     TokenLs: "token ls", Admin, IfDenied;
     Token: "token", Admin, AtEnd;
     TokenRm: "token rm", Admin, AtEnd;

@@ -94,6 +94,7 @@ impl Call {
             | Call::ImageLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
+            | Call::Snapshot
             | Call::Read(ReadCall::Cell)
             | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _ })
             | Call::Read(ReadCall::Principals)

@@ -129,6 +129,8 @@ pub enum Call {
         name: Option<String>,
         on: Option<String>,
     },
+    /// The ledger and the reports of all nodes: `Item`s with the `snapshot::SnapshotPart`s of a file.
+    Snapshot,
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// Stops orphaned containers on a node's host. None: on that of the node that takes the request. Answered by a

@@ -16,6 +16,7 @@ pub mod peer_request;
 pub mod profile;
 pub mod service;
 mod session;
+pub mod snapshot;
 pub mod usage;
 mod whatif;
 

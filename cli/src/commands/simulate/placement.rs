@@ -2,7 +2,10 @@
 
 use std::{path::Path, time::Instant};
 
-use placement::simulate::{compact, place};
+use placement::{
+    ledger::Refusal,
+    simulate::{compact, place},
+};
 use serde_json::json;
 
 use super::bar;
@@ -11,10 +14,20 @@ use crate::{
     cell_files::{self, CellFileError},
     failure::Failure,
     output::{self, Output, Packing},
+    snapshot_file,
 };
 
 pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Result<(), Failure> {
-    let (nodes, tasks) = (cell_files::nodes(&args.nodes)?, cell_files::tasks(&args.tasks)?);
+    let snapshot = args.snapshot.as_deref().map(snapshot_file::read).transpose()?;
+    let (nodes, tasks) = snapshot.map(snapshot_file::workload).unwrap_or_default();
+    let nodes = args.nodes.as_deref().map_or(Ok(nodes), cell_files::nodes)?;
+    let tasks = args.tasks.as_deref().map_or(Ok(tasks), cell_files::tasks)?;
+    if args.snapshot.is_some() && (nodes.is_empty() || tasks.is_empty()) {
+        let message = "the snapshot has no nodes, or no tasks that should run";
+        return Err(
+            Refusal::new("invalid", message, Some("--nodes and --tasks take them from CSV files")).into()
+        );
+    }
     let progress = bar("places", "{bar:30} {pos}/{len} {msg}");
     progress.set_length(tasks.len() as u64);
     let start = Instant::now();
@@ -30,7 +43,10 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
         let found = compact(&nodes, &tasks, (args.policy, args.seed), &mut || progress.inc(1));
         progress.finish_and_clear();
         let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell".into();
-        found.ok_or(CellFileError::Invalid { path: args.tasks.clone(), why })
+        found.ok_or(CellFileError::Invalid {
+            path: args.tasks.clone().or(args.snapshot.clone()).unwrap_or_default(),
+            why,
+        })
     });
     let compaction = compaction.transpose()?;
     let result = Packing {

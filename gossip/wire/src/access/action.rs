@@ -45,6 +45,7 @@ impl Action {
             Call::VolumeRm { job, index, name, on } => {
                 by.on(Verb::VolumeRm, job, Some(*index)).each("", name).each("--on ", on)
             }
+            Call::Snapshot => by.asks(Verb::SnapshotSave),
             Call::Doctor => by.asks(Verb::Doctor),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::Leave { .. } => by.asks(Verb::Leave),

@@ -1,0 +1,96 @@
+//! `covey snapshot save`, and `covey whatif` on its file. Any node takes a snapshot, also without a placer.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use agent_core::place::PlacerCore;
+use host::clock;
+use placement::{
+    ids::{Principal, RequestId},
+    job::Job,
+    ledger::{ROOT, Refusal, RequestStamp},
+    time::Now,
+    view::NodeStatus,
+    whatif::{self, Scenario},
+};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use wire::{
+    WhatIfCall,
+    documents::Coverage,
+    snapshot::{CellSnapshot, FORMAT, SnapshotHeader, SnapshotPart},
+};
+
+use super::{
+    Out, Services, Stopped,
+    compute::{self, Question, Topic},
+    gather, invalid,
+    read::{Seen, one},
+};
+
+/// For the nodes' reports, and for the newest ledger. Longer than for lists: a file should be complete.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_PART_BYTES: usize = 1 << 20;
+
+pub(super) async fn save(services: &Services, stamp: &RequestStamp, out: &mut Out) -> Result<(), Stopped> {
+    let turn = services.computations.take(&stamp.principal).await?;
+    let reports = gather::parts_within(services, NODE_TIMEOUT).await?;
+    let ledger = gather::newest(services, services.cell.state(), &reports, NODE_TIMEOUT).await;
+    let mut voters = services.cell.ledger.voters();
+    voters.extend(reports.iter().filter(|report| report.voter).map(|report| report.node.id));
+    let written = spawn_blocking(move || {
+        let mut ledger = Arc::unwrap_or_clone(ledger);
+        (ledger.tokens, ledger.requests) = Default::default();
+        ledger.roster.values_mut().for_each(|member| member.token = None);
+        let covey_snapshot = SnapshotHeader { format: FORMAT, version: env!("CARGO_PKG_VERSION").into() };
+        let snapshot =
+            CellSnapshot { covey_snapshot, taken_ms: clock::now().wall_ms, ledger, voters, reports };
+        (serde_json::to_string(&snapshot), turn)
+    });
+    let (text, _turn) = written.await.map_err(|error| invalid(error.to_string()))?;
+    let text = text.map_err(|error| invalid(error.to_string()))?;
+    let mut offset = 0;
+    while offset < text.len() {
+        let end = text.floor_char_boundary(offset + MAX_PART_BYTES);
+        out.item(json!(SnapshotPart { offset, text: text[offset..end].into() })).await?;
+        offset = end;
+    }
+    Ok(())
+}
+
+/// Answers `covey whatif` as the placer would have answered root, without an agent and without a time limit. Nodes without a report
+/// count as gone. Without a question: what the planner does with the state as it is.
+///
+/// # Errors
+/// The question names what does not exist, or the ledger would refuse the change.
+pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> Result<Value, Refusal> {
+    let coverage = Coverage { missing: snapshot.missing(), ..Coverage::default() };
+    let CellSnapshot { taken_ms, ledger, voters, reports, .. } = snapshot;
+    let (ledger, now) = (Arc::new(ledger), Now { mono_ms: 0, wall_ms: taken_ms });
+    let alive = reports.iter().map(|report| report.node.id).collect();
+    let cell = PlacerCore::from_node_reports(ledger.clone(), reports, now).forecast();
+    let mut cell = cell.ok_or_else(|| invalid("the snapshot has no state".into()))?;
+    cell.view.wall_ms = taken_ms;
+    for node in cell.view.nodes.values_mut().filter(|node| node.status != NodeStatus::Live) {
+        node.status = NodeStatus::Gone;
+    }
+    let Some(call) = call else {
+        return Ok(one(
+            coverage,
+            compute::document(whatif::whatif(cell, &Scenario::AsItIs, &|| true)?, false),
+        ));
+    };
+    // No registry is asked. An image keeps the digest that it has in a job of this name; any other counts as a new one.
+    let mut images = BTreeMap::new();
+    for document in call.documents() {
+        let job = Job::from_submission(document)?;
+        for image in job.images() {
+            let mut same = ledger.jobs.iter().filter(|(key, _)| key.name == job.name);
+            let digest = images.entry(image.to_string()).or_insert_with(|| image.to_string());
+            same.find_map(|(_, record)| record.images.get(image)).inspect(|known| digest.clone_from(known));
+        }
+    }
+    let stamp = RequestStamp { principal: Principal(ROOT.into()), id: RequestId(String::new()), node: None };
+    let question = Question { topic: Topic::WhatIf(call.clone()), stamp, images: Some(images) };
+    let seen = Seen { ledger, stale: false, placer: None, voters, alive, addresses: BTreeMap::new(), now };
+    Ok(one(coverage, question.whatif(&call, cell, &seen, &|| true)?))
+}

@@ -1,0 +1,67 @@
+//! Reads the file of `covey snapshot save`.
+
+use std::{fs::File, io::Read, path::Path};
+
+use placement::{
+    intent::Intent,
+    ledger::{Refusal, level::LEVEL},
+    simulate::{Node, Task},
+};
+use serde::Deserialize;
+use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
+
+pub(crate) fn read(path: &Path) -> Result<CellSnapshot, Refusal> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_SNAPSHOT_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|why| Refusal::new("io", format_args!("cannot read {}: {why}", path.display()), None))?;
+    parse(&bytes, path)
+}
+
+/// `path` is for errors.
+pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> {
+    #[derive(Deserialize)]
+    struct Any {
+        covey_snapshot: SnapshotHeader,
+    }
+    let invalid = |why: String, hint| Refusal::new("invalid", format_args!("{} {why}", path.display()), hint);
+    if bytes.len() as u64 > MAX_SNAPSHOT_BYTES {
+        return Err(invalid(format!("is larger than {} MiB", MAX_SNAPSHOT_BYTES >> 20), None));
+    }
+    let unreadable = |why| {
+        invalid(format!("is not a complete snapshot: {why}"), Some("`covey snapshot save FILE` writes one"))
+    };
+    let SnapshotHeader { format, version } =
+        serde_json::from_slice::<Any>(bytes).map_err(unreadable)?.covey_snapshot;
+    let known = (format <= FORMAT).then(|| serde_json::from_slice::<CellSnapshot>(bytes));
+    known.transpose().map_err(unreadable)?.filter(|snapshot| snapshot.ledger.level <= LEVEL).ok_or_else(
+        || {
+            invalid(
+                format!("has the newer format of covey {}", version.escape_debug()),
+                Some("use that version"),
+            )
+        },
+    )
+}
+
+/// For `covey simulate placement`: the nodes that have reported, and the tasks that should run, oldest job first.
+pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
+    let CellSnapshot { ledger, reports, .. } = snapshot;
+    let mut nodes = Vec::new();
+    for mut node in reports.into_iter().map(|report| report.node) {
+        node.labels.extend(ledger.roster.get(&node.id).into_iter().flat_map(|member| member.labels.clone()));
+        nodes.push(Node { name: node.name, capacity: node.capacity, labels: node.labels });
+    }
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut jobs: Vec<_> = Intent::read(&ledger, &Intent::default()).jobs.into_values().collect();
+    jobs.sort_by_key(|job| job.uid());
+    let mut tasks = Vec::new();
+    for wanted in jobs.iter().filter(|job| !job.record.queued) {
+        tasks.extend(wanted.indexes().filter_map(|index| {
+            let job = wanted.job_of(index).ok()?;
+            let (name, limit) = (format!("{}/{index}", wanted.key), job.template(index).limit.clone());
+            Some(Task { name, limit, band: job.band, priority: job.priority })
+        }));
+    }
+    (nodes, tasks)
+}

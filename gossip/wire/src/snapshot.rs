@@ -1,0 +1,49 @@
+//! The file of `covey snapshot save`: one JSON document with the ledger and the nodes' reports.
+
+use placement::ledger::Ledger;
+use serde::{Deserialize, Serialize};
+
+use crate::peer_request::NodeSnapshot;
+
+/// Raised when older readers would misread a file. New optional fields leave it as it is.
+pub const FORMAT: u32 = 1;
+/// The largest file that is written or read.
+pub const MAX_SNAPSHOT_BYTES: u64 = 1 << 30;
+
+/// What every format has. It is read first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotHeader {
+    pub format: u32,
+    /// The version of covey that wrote it.
+    pub version: String,
+}
+
+/// The state of a cell at one time. It contains the environment variables of jobs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CellSnapshot {
+    pub covey_snapshot: SnapshotHeader,
+    /// Milliseconds since 1970.
+    pub taken_ms: u64,
+    /// Without tokens and remembered requests.
+    pub ledger: Ledger,
+    pub voters: std::collections::BTreeSet<placement::ids::NodeId>,
+    /// Of the nodes that answered.
+    pub reports: Vec<NodeSnapshot>,
+}
+
+impl CellSnapshot {
+    /// The names of the members without a report.
+    pub fn missing(&self) -> Vec<String> {
+        let mut members = self.ledger.roster.clone();
+        self.reports.iter().for_each(|report| drop(members.remove(&report.node.id)));
+        members.into_values().map(|member| member.name).collect()
+    }
+}
+
+/// A piece of the file, which may be larger than a frame.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SnapshotPart {
+    /// Of its first byte.
+    pub offset: usize,
+    pub text: String,
+}
