@@ -96,6 +96,18 @@ const BENCHES: &[Bench] = &[
         20,
         cell::reclaimed::run,
     ),
+    (
+        "schedule",
+        "N times of a schedule of each second, with the placer killed every ten",
+        200,
+        cell::batch::schedule,
+    ),
+    (
+        "pipeline",
+        "N pipelines of three batch jobs whose tasks are killed at random",
+        5,
+        cell::batch::pipeline,
+    ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", 10, updates::run),
