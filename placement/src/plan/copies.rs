@@ -84,7 +84,7 @@ impl<'a> Cell<'a> {
 
     /// Whether no copy of the job can be on a node that has not reported yet (PROTOCOL 11).
     pub(super) fn knows_copies(self, wanted: &DesiredJob) -> bool {
-        self.all_reported() || !self.view.older_jobs.contains(&wanted.key)
+        self.all_reported() || !self.view.older_jobs.contains(&wanted.key.base())
     }
 
     /// Everything of an index, including that of older jobs of the name. Nodes that are gone are ignored.

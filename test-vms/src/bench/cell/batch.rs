@@ -31,8 +31,10 @@ fn submit(cell: &Cell, name: &str, keys: &str, script: &str) -> Result<()> {
 fn lines(cell: &Cell, job: &str, count: usize, file: &str) -> Vec<String> {
     let mut all = Vec::new();
     for host in &cell.hosts {
+        // Only the host's processes see its disk.
+        let (pid, dir) = (cell.agent_pid(host).ok().flatten().unwrap_or(0), cell.dir(host));
         for index in 0..count {
-            let path = cell.dir(host).join(format!("data/volumes/root/{job}/{index}/out/{file}"));
+            let path = format!("/proc/{pid}/root{}/data/volumes/root/{job}/{index}/out/{file}", dir.display());
             all.extend(std::fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned));
         }
     }
