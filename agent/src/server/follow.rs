@@ -76,6 +76,12 @@ pub(super) async fn logs(
                 return Err(nothing_before(&about, &found.but()).into());
             }
             None if !follow => {
+                services
+                    .cell
+                    .state()
+                    .jobs
+                    .get(about.job)
+                    .map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
                 let count =
                     services.cell.ledger.state().jobs.get(about.job).map_or(0, |record| record.count());
                 let why = match found.newest_missing {

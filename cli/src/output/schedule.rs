@@ -14,7 +14,8 @@ use super::{
 pub(super) fn schedule(owner: &str, schedule: &JobSchedule) -> String {
     let mut table = Table::fitting(&["RUN", "TIME", "STATE", ">TOOK", ">VERSION", "REASON"], false);
     for run in &schedule.runs {
-        let took = optional(run.duration_ms.map(|ms| format_duration(ms.max(1).next_multiple_of(1000))));
+        let took =
+            optional(run.duration_ms.map(|ms| format_duration(if ms < 1000 { ms } else { ms - ms % 1000 })));
         let reason = optional(run.reason.as_deref().or(run.manual.then_some("started by hand")));
         let row = [
             full_name(owner, &run.job, None),

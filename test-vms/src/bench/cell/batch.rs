@@ -34,7 +34,8 @@ fn lines(cell: &Cell, job: &str, count: usize, file: &str) -> Vec<String> {
         // Only the host's processes see its disk.
         let (pid, dir) = (cell.agent_pid(host).ok().flatten().unwrap_or(0), cell.dir(host));
         for index in 0..count {
-            let path = format!("/proc/{pid}/root{}/data/volumes/root/{job}/{index}/out/{file}", dir.display());
+            let path =
+                format!("/proc/{pid}/root{}/data/volumes/root/{job}/{index}/out/{file}", dir.display());
             all.extend(std::fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned));
         }
     }
@@ -119,7 +120,7 @@ pub(crate) fn pipeline(count: usize) -> Result<bool> {
     let all = count * STEPS.len();
     Ok(show_check("tasks were killed", kills > 0, &format!("{kills}, and the placer once in each pipeline"))
         & show_check("each index succeeded exactly once", exact == all, &format!("in {exact} of {all} jobs"))
-        & show_check("no task began before the step before had ended", early == 0, &format!("{early} did")))
+        & show_check("no task began before its predecessors ended", early == 0, &format!("{early} did")))
 }
 
 /// Kills tasks at random, and the placer once, until all jobs have succeeded. Returns the number of killed tasks.
