@@ -131,6 +131,7 @@ pub(crate) fn task(row: &TaskRow) -> Task {
         pid: copy.and_then(|c| c.pid),
         ports: copy.map(|c| c.ports.clone()).unwrap_or_default(),
         address: copy.and_then(|c| c.address.clone()),
+        alloc: copy.and_then(|c| c.alloc.as_ref()).map(|alloc| alloc.set.clone()),
         restarts: copy.map_or(0, |c| c.restarts),
         version: row.version.number,
         image: image(&row.image, &row.digest),

@@ -111,7 +111,8 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: 
     let mut pause = MEASURE_INTERVAL;
     loop {
         sleep(pause).await;
-        let Some(running) = node.read(NodeCore::running_containers).await else { return };
+        let look = |core: &NodeCore| (core.running_containers(), core.has_allocs());
+        let Some((running, has_allocs)) = node.read(look).await else { return };
         let limited = running.iter().any(|(.., disk)| disk.is_some());
         pause = (if limited { DISK_LIMIT_INTERVAL } else { MEASURE_INTERVAL })
             .max(MIN_INTERVAL_PER_TASK * running.len() as u32);
@@ -134,7 +135,7 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: 
         if let Some(bands) = round.bands {
             node.tell(Event::BandPressureMeasured(bands));
         }
-        if !round.usage.is_empty() {
+        if has_allocs || !round.usage.is_empty() {
             node.tell(Event::UsageMeasured(round.usage));
         }
     }

@@ -60,7 +60,7 @@ pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
     let mut tasks = Vec::new();
     for wanted in jobs.iter().filter(|job| !job.record.queued) {
         tasks.extend(wanted.indexes().filter_map(|index| {
-            let job = wanted.job_of(index).ok()?;
+            let job = wanted.job_of(index).ok().filter(|job| job.alloc.is_none())?;
             let (name, limit) = (format!("{}/{index}", wanted.key), job.template(index).limit.clone());
             Some(Task { name, limit, band: job.band, priority: job.priority })
         }));

@@ -10,6 +10,7 @@ mod block_io;
 mod change;
 mod devices;
 mod exec_cgroup;
+mod group;
 mod hierarchies;
 mod memory_monitor;
 mod memory_protection;
@@ -170,7 +171,7 @@ pub struct Placement {
     pub trees: BTreeMap<String, PathBuf>,
     /// The run's band.
     pub band: Band,
-    /// The run's name.
+    /// The run's name; in a group, `GROUP/RUN`.
     pub run: String,
 }
 

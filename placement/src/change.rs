@@ -29,6 +29,9 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
     (bare.restart_at, bare.watch_ms) = (old.restart_at, old.watch_ms);
     bare.gate.clone_from(&old.gate);
+    if old.alloc.as_ref().zip(new.alloc.as_ref()).is_some_and(|(old, new)| old.set == new.set) {
+        bare.alloc.clone_from(&old.alloc);
+    }
     if bare == *old {
         return Change::None;
     }

@@ -76,6 +76,7 @@ impl Forecast {
                 break;
             }
             let mut plan = planner.plan(&self.intent, &self.view);
+            plan.balanced.iter().for_each(|job| _ = self.view.rebalancing.remove(job));
             if plan.is_empty() && !starting.is_empty() {
                 for (node, key) in starting.drain(..) {
                     nodes::set_ready(&mut self.view, node, key, true);

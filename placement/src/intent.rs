@@ -1,22 +1,24 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
 mod after;
+mod changes;
 mod indexes;
 mod system;
 
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     string::{String, ToString},
     sync::Arc,
     vec::Vec,
 };
 use serde_json::Value;
 
+use self::changes::changes;
 use crate::{
-    change::{Change, required_change},
+    change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
-    ledger::{JobRecord, Ledger, Update, UpdateState, VersionRecord, level},
+    ledger::{JobRecord, Ledger, Update, UpdateState, level},
     task::{Report, TaskSpec},
 };
 
@@ -410,36 +412,6 @@ impl ChangeOf for Changes {
         let changed = self.get(&version);
         changed.map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
     }
-}
-
-/// What copies of all other versions need to get to the version `to`.
-fn changes(
-    key: &JobKey,
-    record: &JobRecord,
-    to: Version,
-    (job, images): (&Result<Job, String>, &BTreeMap<String, String>),
-) -> Changes {
-    let Ok(new) = job else { return Changes::new() };
-    let changed_since = |before: &VersionRecord| {
-        let old = Job::from_document(&before.document).ok()?;
-        let differs = |index: u32| {
-            let old = old.task_spec(index, key, &before.images, 0);
-            let new = new.task_spec(index, key, images, 0);
-            match (old, new) {
-                (Ok(old), Ok(new)) => required_change(&old, &new),
-                _ => Change::Restart,
-            }
-        };
-        let named: BTreeSet<u32> = new.overrides.keys().chain(old.overrides.keys()).copied().collect();
-        // All indexes without an override are equal, so one of them stands for all.
-        let plain = (0..=u32::MAX).find(|i| !named.contains(i))?;
-        Some(Changed {
-            default: differs(plain),
-            indexes: named.into_iter().map(|i| (i, differs(i))).collect(),
-        })
-    };
-    let others = record.versions.iter().filter(|known| known.version != to);
-    others.filter_map(|before| Some((before.version, changed_since(before)?))).collect()
 }
 
 fn has_passed(record: &JobRecord) -> bool {

@@ -107,6 +107,8 @@ pub enum Kind {
     Service,
     /// Each task runs until it succeeds once.
     Batch,
+    /// Each task is an alloc: it has no process, and holds resources for tasks of other jobs.
+    Alloc,
     /// A service with one task on each node that fits. To their nodes, its tasks are those of a service.
     System,
 }
@@ -124,6 +126,7 @@ impl fmt::Display for Kind {
             Kind::Service => "service",
             Kind::Batch => "batch",
             Kind::System => "system",
+            Kind::Alloc => "alloc",
         })
     }
 }
@@ -211,6 +214,10 @@ pub struct Job {
     pub after: Vec<String>,
     /// Complete templates of the indexes with an `[[override]]`. Indexes beyond the count apply when the job grows.
     pub overrides: BTreeMap<u32, Arc<Template>>,
+    /// The name of an alloc set of the same owner: each task runs in the alloc with its index.
+    pub alloc: Option<String>,
+    /// Whether its tasks may be moved to restore its spread.
+    pub rebalance: bool,
 }
 
 /// No digest was recorded for an image of the job.
@@ -270,6 +277,8 @@ impl Job {
             update: UpdatePolicy::default(),
             after: Vec::new(),
             overrides: BTreeMap::new(),
+            alloc: None,
+            rebalance: true,
         }
     }
 
@@ -286,6 +295,6 @@ impl Job {
     /// The images of all indexes, including overrides beyond the count.
     pub fn images(&self) -> BTreeSet<&str> {
         let overrides = self.overrides.values().map(|task| task.image.as_str());
-        overrides.chain([self.task.image.as_str()]).collect()
+        overrides.chain([self.task.image.as_str()]).filter(|_| self.kind != Kind::Alloc).collect()
     }
 }

@@ -6,6 +6,7 @@
 //! remembers answers. `service_address` assigns an address to each job.
 
 mod access;
+mod allocs;
 mod answer;
 mod apply;
 mod bounds;
@@ -40,13 +41,14 @@ use serde_json::Value;
 
 pub use crate::text::truncate;
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
+pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
-pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};
+pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
@@ -191,6 +193,8 @@ pub enum Command {
         lost_after_ms: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host_network: Option<HostNetwork>,
+        #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
+        node_loss: NodeLossSettings,
     },
     /// All voters know entries and rules up to this level: from now on they may be used.
     RaiseLevel {
@@ -264,6 +268,8 @@ pub enum Command {
         count: u32,
         expect: Expect,
     },
+    /// Sets `Ledger::rebalancing`. Only the placer proposes it.
+    Rebalancing(bool),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -333,6 +339,9 @@ pub struct Ledger {
     pub removals: BTreeMap<NodeId, String>,
     #[serde(default, skip_serializing_if = "Settings::is_default")]
     pub settings: Settings,
+    /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub rebalancing: bool,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -378,6 +387,7 @@ impl Default for Ledger {
             removed: BTreeSet::new(),
             removals: BTreeMap::new(),
             settings: Settings::default(),
+            rebalancing: false,
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),

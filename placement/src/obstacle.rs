@@ -105,6 +105,17 @@ pub enum Infeasible {
     AfterFailed {
         why: String,
     },
+    /// Its alloc cannot take it, or a task in this alloc may not be disrupted. A sentence.
+    Alloc(String),
+    /// Its alloc, `SET/INDEX`, is being placed or moved.
+    AllocNotReady(String),
+    /// The node's version of covey does not know allocs.
+    NoAllocs,
+    /// So many nodes were lost at once, and so many tasks a second are replaced.
+    Brake {
+        nodes: u32,
+        rate: u32,
+    },
     /// The node is being drained.
     Draining,
     /// The same index of an older job of this name has not ended yet.
@@ -145,6 +156,8 @@ impl Infeasible {
             self,
             Infeasible::Offered
                 | Infeasible::StoppingCopy { .. }
+                | Infeasible::AllocNotReady(_)
+                | Infeasible::Brake { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
                 | Infeasible::DisruptionLimit { .. }
@@ -184,7 +197,13 @@ impl fmt::Display for Obstacle {
         let many = self.nodes.len() > 1;
         let (is, has) = if many { ("are", "have") } else { ("is", "has") };
         match &self.reason {
-            Infeasible::Job(text) => f.write_str(text),
+            Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
+            Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
+            Infeasible::NoAllocs => write!(f, "{nodes} {has} a version of covey without allocs"),
+            Infeasible::Brake { nodes, rate } => write!(
+                f,
+                "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
+            ),
             Infeasible::NoNode => f.write_str("the cell has no node"),
             Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
                 let amounts = Amounts { resource, wanted: *wanted, free: *free, capacity: *capacity };

@@ -5,6 +5,8 @@
 //! so that the next plan does not repeat it. If nothing needs to change, the plan is empty. Comments cite the rules of
 //! docs/protocol.md as PROTOCOL n.
 
+mod allocs;
+mod budgets;
 mod choose;
 mod copies;
 mod directory;
@@ -16,6 +18,7 @@ mod pending;
 mod planner;
 mod preempt;
 mod preview;
+mod rebalance;
 mod replace;
 mod request;
 mod settle;
@@ -34,7 +37,7 @@ pub use self::{
 };
 
 use crate::{
-    ids::{Generation, NodeId, TaskKey, Uid, Version},
+    ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     intent::Intent,
     ledger::{Completion, UpdateStep},
     obstacle::Obstacle,
@@ -50,7 +53,7 @@ pub struct Plan {
     /// In the order in which they were chosen: by priority, then round-robin over owners.
     pub offers: Vec<PlannedOffer>,
     pub stops: Vec<PlannedStop>,
-    /// For the stops of drains: where each task goes.
+    /// For the stops of drains and of rebalancing: where each task goes.
     pub destinations: Vec<(TaskKey, NodeId)>,
     pub keeps: Vec<PlannedKeep>,
     pub restarts: Vec<PlannedRestart>,
@@ -73,6 +76,10 @@ pub struct Plan {
     /// Tasks that keep running in an old version or on a node where they fail repeatedly, and why they are not replaced
     /// now.
     pub blocked: BTreeMap<TaskKey, Arc<Vec<Obstacle>>>,
+    /// The jobs of `View::rebalancing` whose spread no move improves.
+    pub balanced: Vec<JobKey>,
+    /// How many of the offers count against `View::brake`.
+    pub braked_offers: u32,
 }
 
 /// A task to offer. The sender assigns its generation.
@@ -105,6 +112,7 @@ impl PlannedOffer {
             ports: self.spec.ports.len() as u32,
             beside: self.beside,
             victims: self.victims.clone(),
+            alloc: self.spec.alloc.as_ref().map(|alloc| alloc.generation),
         }
     }
 }

@@ -203,6 +203,9 @@ impl Column {
 
     /// What the end of a copy frees, by side, as in `FreeCapacity::release`.
     fn held_by(&self, at: usize, copy: &Report, is_predicted: bool) -> [i64; 2] {
+        if at != PORTS && copy.alloc.is_some() {
+            return [0; 2];
+        }
         let limit = if at == PORTS { copy.ports.len() as u64 } else { copy.limit.get(&self.name) };
         let needed =
             if is_predicted && self.is_reclaimable { copy.reservation.get(&self.name) } else { limit };

@@ -1,18 +1,19 @@
 //! A task is one index of a job. Its states, its specification, and how a run ended.
 
+mod from_job;
+mod in_alloc;
 mod oom;
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::oom::OomKills;
+pub use self::{in_alloc::InAlloc, oom::OomKills};
 use crate::{
     ids::{Generation, JobKey, TaskKey, Version},
     job::{
-        Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Job, Kind, UnresolvedImage,
-        container::Container, update::Gate,
+        Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Kind, container::Container, update::Gate,
     },
     preemption::Victim,
     resources::Resources,
@@ -181,6 +182,8 @@ pub struct TaskSpec {
     /// Judges the task by its own metric, while an update to its version is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<Gate>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alloc: Option<Box<InAlloc>>,
 }
 
 fn usual() -> bool {
@@ -209,47 +212,6 @@ fn usual_settle() -> u64 {
 
 fn is_usual_settle(ms: &u64) -> bool {
     *ms == DEFAULT_SETTLE_MS
-}
-
-impl Job {
-    /// The specification that a node needs to run an index. `images` maps references to digests, from the submission.
-    /// `restart_at` is the ledger index of the last requested restart, 0 for none.
-    pub fn task_spec(
-        &self,
-        index: u32,
-        key: &JobKey,
-        images: &BTreeMap<String, String>,
-        restart_at: u64,
-    ) -> Result<TaskSpec, UnresolvedImage> {
-        let mut task = self.template(index).clone();
-        if task.container.network.is_host() {
-            task.container.container_ports.clear();
-        }
-        let digest = images.get(&task.image).ok_or_else(|| UnresolvedImage { image: task.image.clone() })?;
-        Ok(TaskSpec {
-            job: key.clone(),
-            kind: if self.kind.is_service() { Kind::Service } else { self.kind },
-            band: self.band,
-            priority: self.priority,
-            digest: digest.clone(),
-            image: task.image,
-            command: task.command,
-            env: task.env,
-            limit: task.limit,
-            ports: task.ports,
-            grace_ms: task.grace_ms,
-            settle_ms: task.settle_ms,
-            health: task.health,
-            ready: task.ready,
-            startup: task.startup,
-            container: task.container,
-            estimate: task.estimate,
-            restart_at,
-            retries: self.retries,
-            watch_ms: self.update.watch_ms,
-            gate: self.update.gate.clone(),
-        })
-    }
 }
 
 impl TaskSpec {
@@ -334,6 +296,8 @@ pub struct Report {
     /// It is ending for a task of this job, and will leave the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<JobKey>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alloc: Option<Box<InAlloc>>,
 }
 
 impl Report {
@@ -374,6 +338,7 @@ impl Report {
             replaces: None,
             waits_for: Default::default(),
             preempted_by: None,
+            alloc: spec.alloc.clone(),
         }
     }
 }

@@ -12,7 +12,7 @@ use alloc::{
 use crate::{
     capacity::FreeCapacity,
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
-    job::Band,
+    job::{Band, Kind},
     node::{Allocations, NodeInfo},
     preemption::Victim,
     resources::Resources,
@@ -46,6 +46,23 @@ pub struct View {
     pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
     pub sent_steps: BTreeMap<Uid, SentStep>,
+    /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL 106).
+    pub rebalancing: BTreeSet<JobKey>,
+    /// Set while many nodes were lost at once (PROTOCOL 107).
+    pub brake: Option<Brake>,
+}
+
+/// Limits how fast lost tasks are replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Brake {
+    /// The number of nodes that were lost.
+    pub nodes: u32,
+    /// Tasks per second.
+    pub rate: u32,
+    /// How many may still be offered in this second.
+    pub left: u32,
+    /// The ledger's index at the last loss. Jobs that were created later have lost nothing.
+    pub applied: u64,
 }
 
 /// A proposed step of an update.
@@ -133,6 +150,8 @@ pub struct OpenOffer {
     pub beside: Option<Generation>,
     /// The tasks that end for it.
     pub victims: Vec<Victim>,
+    /// The generation of the alloc in which it will run.
+    pub alloc: Option<Generation>,
 }
 
 /// An update in place that was sent.
@@ -179,7 +198,7 @@ impl NodeView {
     pub fn free_capacity(&self) -> FreeCapacity {
         let Some(info) = &self.info else { return FreeCapacity::default() };
         let mut free = self.allocations.free_capacity(&info.capacity);
-        self.offers.values().for_each(|o| free.allocate(o.band, &o.limit));
+        self.offers.values().filter(|o| o.alloc.is_none()).for_each(|o| free.allocate(o.band, &o.limit));
         self.sent_updates.values().for_each(|a| free.allocate(a.band, &a.added));
         free
     }
@@ -242,15 +261,36 @@ impl NodeView {
         (same && refusal.until_ms > now_ms).then_some(refusal)
     }
 
-    /// Whether the copy will leave the node: it was stopped or preempted.
+    /// Whether the copy will leave the node: it was stopped or preempted, or its alloc was.
     pub fn is_leaving(&self, copy: &Report) -> bool {
-        copy.preempted_by.is_some() || self.is_stopping(copy.key, copy.generation)
+        copy.preempted_by.is_some()
+            || self.is_stopping(copy.key, copy.generation)
+            || self.alloc_of(copy).is_some_and(|alloc| self.is_leaving(alloc))
     }
 
     /// Whether an open offer tells the node to end the copy. The node may still spare it.
     pub fn is_named(&self, copy: &Report) -> bool {
         let victim = Victim { key: copy.key, generation: copy.generation, deferred: false };
         self.offers.values().any(|offer| offer.victims.contains(&victim))
+            || self.alloc_of(copy).is_some_and(|alloc| self.is_named(alloc))
+    }
+
+    /// The alloc in which a copy runs.
+    pub fn alloc_of(&self, copy: &Report) -> Option<&Report> {
+        let link = copy.alloc.as_ref()?;
+        // No alloc is in another one, whatever a node reports.
+        self.tasks
+            .get(&link.key(copy.key))
+            .filter(|alloc| alloc.generation == link.generation && alloc.alloc.is_none())
+    }
+
+    /// The copies that hold resources in an alloc. None if it is another kind of task.
+    pub fn tasks_in(&self, alloc: &Report) -> impl Iterator<Item = &Report> + Clone + use<'_> {
+        let (all, generation) = ((alloc.kind == Kind::Alloc).then(|| self.tasks.values()), alloc.generation);
+        all.into_iter().flatten().filter(move |copy| {
+            copy.state.holds_resources()
+                && copy.alloc.as_ref().is_some_and(|link| link.generation == generation)
+        })
     }
 
     /// Whether a stop of this generation was sent (PROTOCOL 16).

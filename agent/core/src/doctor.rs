@@ -1,6 +1,7 @@
 //! The checks of `covey doctor`: problems of a cell, from what its nodes report. No I/O. Each finding says what it means and
 //! what to do.
 
+mod brake;
 mod memory;
 mod network;
 mod node;
@@ -84,6 +85,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     facts.examined.values().for_each(|node| services::services(node, &mut found));
     node::versions(facts, &mut found);
     node::warnings(facts, &mut found);
+    brake::brake(facts, &mut found);
     memory::killed(facts, &mut found);
     quota::promised(facts, &mut found);
     node::disks(facts, &mut found);

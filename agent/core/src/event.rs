@@ -259,7 +259,7 @@ pub enum Action {
         run: RunId,
         signal: Signal,
     },
-    /// Change the limits of a running container; answered by `Updated`. Idempotent.
+    /// Change the limits of a running container, or of an alloc; answered by `Updated`. Idempotent.
     Update(Box<UpdateRun>),
     /// Kill the processes left in the run's cgroup (a lost shim may leave some), wait until it is empty, remove cgroup and
     /// bundle, retry until that is done, then send `Removed`. A run without a bundle is `Removed` at once. After that, a scan
@@ -346,6 +346,8 @@ pub struct StartRun {
     pub ports: BTreeMap<String, u16>,
     pub container: Container,
     pub devices: Vec<Device>,
+    /// The alloc in which it runs, and its CPU limit in thousandths of a core.
+    pub alloc: Option<(CopyId, u64)>,
 }
 
 /// New limits for a running container.

@@ -6,6 +6,7 @@
 //! brings the run closer to the goal. The state that users see is derived from the three.
 
 mod admit;
+mod alloc;
 mod devices;
 mod env;
 mod estimate;
@@ -251,6 +252,7 @@ impl NodeCore {
 
     fn finish(&mut self) -> Vec<Action> {
         self.advance_preemptions();
+        self.end_allocs();
         self.flush();
         let opening = self.opening.as_ref().and_then(|o| o.retry_at);
         let forget = self.failures_expire.values().min().copied();

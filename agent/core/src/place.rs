@@ -6,6 +6,7 @@
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
 
+mod brake;
 mod drain_status;
 mod instruct;
 mod jobs;
@@ -14,6 +15,7 @@ pub mod lease;
 pub mod node_liveness;
 mod preview;
 mod profiles;
+mod rebalance;
 mod rollout_status;
 mod rows;
 mod schedules;
@@ -157,6 +159,8 @@ struct Active {
     /// Stops that were sent in the open session. The next session repeats them (PROTOCOL 16).
     sent_stops: BTreeSet<(NodeId, TaskKey)>,
     wake: Option<u64>,
+    losses: brake::Losses,
+    returns: rebalance::Returns,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -248,6 +252,7 @@ impl PlacerCore {
                 active.services_may_have_changed();
             }
             active.propose_timed(now, &mut actions);
+            active.mark_rebalancing(now, &mut actions);
             active.share_services(now, &mut actions);
             if effect != Effect::Nothing {
                 actions.push(PlacerAction::ViewChanged);
@@ -279,6 +284,8 @@ impl Active {
             completing: BTreeMap::new(),
             sent_stops: BTreeSet::new(),
             wake: None,
+            losses: brake::Losses::default(),
+            returns: rebalance::Returns::new(&ledger, now),
             ledger: ledger.clone(),
         };
         active.apply_ledger(ledger, now);
@@ -354,6 +361,7 @@ impl Active {
     fn apply_roster(&mut self, ledger: &Ledger, now: Now) {
         for (id, _) in self.view.nodes.extract_if(.., |id, _| !ledger.roster.contains_key(id)) {
             self.links.remove(&id);
+            self.returns.forget(id);
             self.planner.node_changed(id);
         }
         for (id, member) in &ledger.roster {

@@ -9,6 +9,7 @@ pub(crate) fn offer_refusal(refused: &OfferRefusal) -> String {
         OfferRefusal::NoPort { free } => format!("it needs more ports than the {free} that are free"),
         OfferRefusal::Stale { seen } => format!("the node has already seen generation {seen}"),
         OfferRefusal::Busy { generation } => format!("generation {generation} is still on the node"),
+        OfferRefusal::NoAlloc => "its alloc is not on the node any more".to_string(),
         OfferRefusal::Succeeded { .. } => "it has already succeeded on the node".to_string(),
         OfferRefusal::Store { why } => format!("cannot write the task's record: {why}"),
     }

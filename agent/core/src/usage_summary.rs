@@ -63,7 +63,9 @@ pub fn usage_by(parts: &[NodeSnapshot], by: UsageBy) -> BTreeMap<UsageGroup, Usa
         }
         UsageBy::Owner | UsageBy::Job | UsageBy::Task => BTreeMap::new(),
     };
-    for (part, report) in holding(parts) {
+    // An alloc includes its tasks, so sums over both leave these out.
+    let is_sum = !matches!(by, UsageBy::Job | UsageBy::Task);
+    for (part, report) in holding(parts).filter(|(_, report)| !is_sum || report.alloc.is_none()) {
         let (job, node) = (&report.job, part.node.id);
         let group = match by {
             UsageBy::Band => UsageGroup::Band(report.band),
@@ -80,7 +82,9 @@ pub fn usage_by(parts: &[NodeSnapshot], by: UsageBy) -> BTreeMap<UsageGroup, Usa
 /// One sum over the tasks of some bands.
 pub fn usage_of_bands(parts: &[NodeSnapshot], which: impl Fn(Band) -> bool) -> UsageSum {
     let mut share = UsageSum::default();
-    holding(parts).filter(|(_, report)| which(report.band)).for_each(|(_, report)| share.add(report));
+    holding(parts)
+        .filter(|(_, report)| which(report.band) && report.alloc.is_none())
+        .for_each(|(_, report)| share.add(report));
     share
 }
 
@@ -197,6 +201,7 @@ pub mod tests {
             replaces: None,
             waits_for: Vec::new(),
             preempted_by: None,
+            alloc: None,
             gate: None,
         }
     }

@@ -201,7 +201,9 @@ impl MemoryEvictor {
         let tasks = self.tasks.borrow().clone();
         self.about.prod_limits = tasks.prod_limits;
         let Some(protection) = &mut self.protection else { return };
-        let of = |task: &Protected| (cgroup_band(task.band), task.run.to_string(), task.memory);
+        let of = |task: &Protected| {
+            (cgroup_band(task.band), self.tree.path_of(&task.run.to_string()), task.memory)
+        };
         let runs: Vec<(Band, String, u64)> = tasks.protected.iter().map(of).collect();
         if let Err(error) = protection.set(&runs, self.about.capacity) {
             self.warn(&format!("production's memory cannot be protected: {error}"));

@@ -79,6 +79,7 @@ impl Containers {
             self.remove_own(run);
         }
         self.remove_run(run)?;
+        self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
         self.storage.anonymous.run_ended();
         Ok(())
     }

@@ -48,11 +48,15 @@ pub(super) fn of(
                 continue;
             }
             Source::Name(name) => (volumes.path(&job, start.run.key.index, name), BindKind::Volume),
+            Source::Shared(name) => {
+                let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
+                (containers.storage.anonymous.shared(alloc, name), BindKind::Volume)
+            }
             Source::Host(path) => (host_path(&containers.cell.state(), &start.owner, path)?, BindKind::Host),
         };
         binds.push(Bind { source, target, kind });
     }
-    if binds.iter().any(|bind| bind.kind == BindKind::Volume) {
+    if start.container.volumes.iter().any(|volume| matches!(volume.source, Source::Name(_))) {
         volumes.mark_used(&job, start.run.key.index, start.run.generation).map_err(|e| {
             transient(format!("cannot write down who uses the volumes of {job}/{}: {e}", start.run.key.index))
         })?;

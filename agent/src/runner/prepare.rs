@@ -106,6 +106,13 @@ pub(super) async fn spawn(
         etc.write().map_err(transient)?;
         let job = JobKey { owner, name };
         logs::record_job(&bundle.log(), &job).map_err(transient)?;
+        if let Some((alloc, cpu_milli)) = start.alloc {
+            config.cgroup.create().map_err(transient)?;
+            containers
+                .tree
+                .limit_group(config.cgroup.band, &alloc.generation.to_string(), cpu_milli)
+                .map_err(transient)?;
+        }
         devices::allow_devices(&config)?;
         let announcement = containers.server.spawn(bundle.dir(), &config.cgroup).map_err(transient)?;
         Ok((bundle, announcement, wired))
@@ -175,6 +182,9 @@ fn bundle(
         spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
     }
     let run = start.run.to_string();
+    if let Some((alloc, _)) = start.alloc {
+        containers.tree.join_group(&run, &alloc.generation.to_string());
+    }
     let limits = limits(containers, start.band, &start.limit, container);
     let config = BundleConfig {
         version: oci::bundle::VERSION,

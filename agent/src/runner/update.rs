@@ -2,10 +2,11 @@
 
 use agent_core::event::{Event, RunEvent, UpdateRun};
 use oci::bundle::Bundle;
-use placement::task::TaskSpec;
+use placement::{job::Kind, resources::CPU, task::TaskSpec};
 use tokio::task::spawn_blocking;
 
 use super::{Runner, prepare};
+use crate::machine::cgroup_band;
 
 impl Runner {
     pub fn update(&self, update: UpdateRun) {
@@ -13,6 +14,14 @@ impl Runner {
         let UpdateRun { run, version, from, to } = update;
         tokio::spawn(async move {
             let done = spawn_blocking(move || {
+                if to.kind == Kind::Alloc {
+                    let limited = containers.tree.limit_group(
+                        cgroup_band(to.band),
+                        &run.generation.to_string(),
+                        to.limit.get(CPU),
+                    );
+                    return limited.map_err(|e| e.to_string()).inspect_err(|e| tracing::warn!("{run}: {e}"));
+                }
                 let limits =
                     |spec: &TaskSpec| prepare::limits(&containers, spec.band, &spec.limit, &spec.container);
                 let (mut from, mut to_limits) = (limits(&from), limits(&to));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Command, HostNetwork, Ledger, PrincipalRecord, RequestStamp, Role},
+    ledger::{Command, HostNetwork, Ledger, NodeLossSettings, PrincipalRecord, RequestStamp, Role},
 };
 use serde_json::{Value, json};
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
@@ -74,6 +74,9 @@ fn settings(ledger: &Ledger) -> CellSettings {
     CellSettings {
         lost_after_ms: Some(ledger.settings.lost_after_ms),
         host_network: Some(ledger.settings.host_network),
+        brake_nodes: Some(ledger.settings.node_loss.brake_nodes()),
+        brake_rate: Some(ledger.settings.node_loss.brake_rate()),
+        rebalance_after_ms: Some(ledger.settings.node_loss.rebalance_after_ms()),
         later: Default::default(),
     }
 }
@@ -84,9 +87,11 @@ pub(super) async fn set(
     stamp: &RequestStamp,
     lost_after_ms: Option<u64>,
     host_network: Option<HostNetwork>,
+    node_loss: NodeLossSettings,
 ) -> Result<Value, ForwardError> {
     let by = stamp.principal.0.clone();
-    let (_, changed) = propose(services, stamp, Command::Set { lost_after_ms, host_network }).await?;
+    let (_, changed) =
+        propose(services, stamp, Command::Set { lost_after_ms, host_network, node_loss }).await?;
     if changed {
         let now = json!(settings(&services.cell.ledger.state()));
         services.journal.node("cell_set", format!("{by} changed the cell's settings to {now}"));

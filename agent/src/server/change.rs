@@ -82,8 +82,8 @@ pub(super) async fn decide(
             let command = Command::Scale { job: job.clone(), count: *count, expect: Expect::Any };
             change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
         }
-        ChangeCall::CellSet { lost_after_ms, host_network } => {
-            cell::set(services, stamp, *lost_after_ms, *host_network).await
+        ChangeCall::CellSet { lost_after_ms, host_network, node_loss } => {
+            cell::set(services, stamp, *lost_after_ms, *host_network, *node_loss).await
         }
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
             let (hash, name) = (hash.clone(), name.clone());

@@ -105,6 +105,7 @@ pub(crate) async fn examine(services: &Services) -> NodeDiagnosis {
         core.view().map(|(_, view)| view.nodes.iter().filter_map(quiet).collect::<Vec<_>>())
     });
     let silent = silent.await.flatten();
+    let brake = services.placer.read(|core| core.brake()).await.flatten();
     let orphans = orphans::list(services.containers.tree.clone()).await;
     let mut peers: Vec<Reachability> = Vec::new();
     while let Some(reached) = reaching.join_next().await {
@@ -132,6 +133,7 @@ pub(crate) async fn examine(services: &Services) -> NodeDiagnosis {
         certificate_begins_ms: certificate.map(|(from, _)| from),
         certificate_ends_ms: certificate.map(|(_, until)| until),
         not_reporting: silent.unwrap_or_default(),
+        brake,
         warnings: services.journal.warnings(),
         oom_killed,
         peers,

@@ -52,6 +52,11 @@ impl AnonymousVolumes {
         self.copy_dir(run).join(encode_component(&target.to_string_lossy()))
     }
 
+    /// The directory that the tasks of an alloc share under this name. It is deleted with the alloc's copy.
+    pub fn shared(&self, alloc: CopyId, name: &str) -> PathBuf {
+        self.path(RunId { key: alloc.key, generation: alloc.generation, run: 0 }, Path::new(name))
+    }
+
     /// Requests a check, since a run has ended and its copy may be over.
     pub fn run_ended(&self) {
         self.ended.notify_one();

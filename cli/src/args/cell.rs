@@ -221,6 +221,12 @@ pub(crate) enum CellVerb {
     ///
     /// host-network: who may submit jobs that use the network of their nodes: all (default), or granted: only admins and
     /// users with the right kernel.host_network. Jobs that exist go on.
+    ///
+    /// brake-nodes, brake-rate: if so many nodes are lost within a minute (default 6), their tasks are replaced at this rate a
+    /// second (default 20).
+    ///
+    /// rebalance-after: how long a node that was gone or drained must be back before tasks move to restore the spread of their
+    /// jobs; default 30s.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     Set {
         /// The setting and its new value
@@ -234,6 +240,9 @@ pub(crate) enum CellVerb {
 pub(crate) enum Setting {
     LostAfter(DurationArg),
     HostNetwork(HostNetwork),
+    BrakeNodes(u32),
+    BrakeRate(u32),
+    RebalanceAfter(DurationArg),
 }
 
 impl std::str::FromStr for Setting {
@@ -242,14 +251,21 @@ impl std::str::FromStr for Setting {
     fn from_str(text: &str) -> Result<Self, String> {
         let (key, value) =
             text.split_once('=').ok_or("must have the form KEY=VALUE, for example lost-after=5s")?;
+        let number = || value.parse().map_err(|_| format!("{key} is a whole number, not `{value}`"));
         match key {
             "lost-after" => value.parse().map(Setting::LostAfter),
+            "brake-nodes" => number().map(Setting::BrakeNodes),
+            "brake-rate" => number().map(Setting::BrakeRate),
+            "rebalance-after" => value.parse().map(Setting::RebalanceAfter),
             "host-network" => match value {
                 "all" => Ok(Setting::HostNetwork(HostNetwork::All)),
                 "granted" => Ok(Setting::HostNetwork(HostNetwork::Granted)),
                 other => Err(format!("host-network is all or granted, not `{other}`")),
             },
-            other => Err(format!("unknown setting `{other}`; the settings are: lost-after, host-network")),
+            other => Err(format!(
+                "unknown setting `{other}`; the settings are: lost-after, host-network, brake-nodes, brake-rate, \
+                 rebalance-after"
+            )),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! `covey cell`.
 
+use placement::ledger::NodeLossSettings;
 use wire::{Call, ChangeCall, ReadCall};
 
 use crate::{
@@ -14,13 +15,17 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Ou
         None => Call::Read(ReadCall::Cell),
         Some(CellVerb::Set { settings }) => {
             let (mut lost_after_ms, mut host_network) = (None, None);
+            let mut node_loss = NodeLossSettings::default();
             for setting in settings {
                 match setting {
                     Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),
                     Setting::HostNetwork(who) => host_network = Some(who),
+                    Setting::BrakeNodes(nodes) => node_loss.brake_nodes = Some(nodes),
+                    Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
+                    Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
                 }
             }
-            Call::Change(ChangeCall::CellSet { lost_after_ms, host_network })
+            Call::Change(ChangeCall::CellSet { lost_after_ms, host_network, node_loss })
         }
     };
     out.print(&session.ask(call).await?, output::cell)

@@ -11,7 +11,7 @@ pub(crate) fn cell(cell: &Cell) -> String {
         text.push_str(", unchanged");
     }
     text.push('\n');
-    let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<12} {value}\n"));
+    let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<15} {value}\n"));
     line("id", optional(cell.id.as_ref().map(|id| &id.0)));
     line("nodes", cell.nodes.to_string());
     line("placer", optional(cell.placer.as_ref()));

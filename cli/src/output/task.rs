@@ -77,6 +77,7 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
         ("cpu", usage_of_limit(task, CPU, cpu)),
         ("memory", usage_of_limit(task, MEMORY, bytes)),
     ];
+    rows.extend(task.alloc.as_ref().map(|set| ("alloc", format!("{}/{}", text(set), task.index))));
     if task.oom_kills > 0 {
         let text = format!("{} of its processes were killed at the memory limit", task.oom_kills);
         rows.push(("oom kills", text));

@@ -146,8 +146,8 @@ fn the_cell_and_its_settings() {
         move |_, _| vec![item(cell.clone()), end()]
     });
     let text = format!(
-        "cell lab\n  id           {}\n  nodes        5\n  placer       n1\n  voters       n1, n2, n3\n  later-thing  7\n  \
-         lost-after   5s\n",
+        "cell lab\n  id              {}\n  nodes           5\n  placer          n1\n  voters          n1, n2, n3\n  later-thing     7\n  \
+         lost-after      5s\n",
         "ab".repeat(32)
     );
     assert_eq!(fake.covey(&["cell"]).out, text);
@@ -156,7 +156,11 @@ fn the_cell_and_its_settings() {
         fake.calls(),
         [
             Call::Read(ReadCall::Cell),
-            Call::Change(ChangeCall::CellSet { lost_after_ms: Some(5000), host_network: None })
+            Call::Change(ChangeCall::CellSet {
+                lost_after_ms: Some(5000),
+                node_loss: Default::default(),
+                host_network: None
+            })
         ]
     );
 }

@@ -127,7 +127,11 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Doctor,
         Call::Snapshot,
         Call::Read(ReadCall::Cell),
-        Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000), host_network: None }),
+        Call::Change(ChangeCall::CellSet {
+            lost_after_ms: Some(1000),
+            node_loss: Default::default(),
+            host_network: None,
+        }),
         Call::Change(ChangeCall::Token {
             hash: "ab".repeat(32),
             role: Role::User,

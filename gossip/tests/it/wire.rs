@@ -80,6 +80,7 @@ fn spec() -> TaskSpec {
         restart_at: 0,
         retries: 3,
         watch_ms: 10_000,
+        alloc: None,
         gate: None,
     }
 }

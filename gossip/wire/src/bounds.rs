@@ -96,7 +96,7 @@ impl Call {
             | Call::Doctor
             | Call::Snapshot
             | Call::Read(ReadCall::Cell)
-            | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _ })
+            | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _ })
             | Call::Read(ReadCall::Principals)
             | Call::Read(ReadCall::Quotas)
             | Call::Read(ReadCall::Tokens)

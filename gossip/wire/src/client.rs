@@ -252,6 +252,8 @@ pub enum ChangeCall {
         lost_after_ms: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host_network: Option<placement::ledger::HostNetwork>,
+        #[serde(default, skip_serializing_if = "placement::ledger::NodeLossSettings::is_empty")]
+        node_loss: placement::ledger::NodeLossSettings,
     },
     /// Creates a token for nodes, or for a user or admin called `name`. The client generates the secret and sends only
     /// its hash, so that a repeated request creates one token. Answered by a

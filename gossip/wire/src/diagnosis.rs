@@ -48,6 +48,9 @@ pub struct NodeDiagnosis {
     /// If it is the placer: members that are alive and do not report to it.
     #[serde(default)]
     pub not_reporting: Vec<NodeId>,
+    /// If it is the placer, and the brake is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brake: Option<BrakeState>,
     /// Warnings since the agent's start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<NodeWarning>,
@@ -152,4 +155,13 @@ pub struct Reachability {
 /// The ledger level of covey 0.1.0.
 pub(crate) fn first_level() -> u32 {
     1
+}
+
+/// The brake on the replacement of lost tasks (PROTOCOL 107).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrakeState {
+    pub lost_nodes: u32,
+    /// Tasks per second.
+    pub rate: u32,
+    pub waiting_tasks: usize,
 }

@@ -227,6 +227,8 @@ pub enum OfferRefusal {
     Busy {
         generation: Generation,
     },
+    /// The alloc that the offer names is not on the node, or is ending (PROTOCOL 102).
+    NoAlloc,
     /// The index has already succeeded here (PROTOCOL 24).
     Succeeded {
         exit: Exit,

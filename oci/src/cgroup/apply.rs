@@ -18,7 +18,8 @@ impl Placement {
     /// has warned about them.
     pub fn apply(&self, limits: &Limits) -> Result<(), Error> {
         if let Some(hierarchy) = self.controller_dir("cpu") {
-            set_cpu(&hierarchy, limits.cpu_milli, limits.yields)?;
+            set_cpu_priority(&hierarchy, limits.cpu_milli, limits.yields)?;
+            set_cpu_quota(&hierarchy, limits.cpu_milli.filter(|_| !self.is_in_group()))?;
         }
         if let Some(hierarchy) = self.controller_dir("memory") {
             set_memory_limit(&hierarchy, limits.memory_bytes)?;
@@ -53,7 +54,7 @@ pub(super) fn set_cpu_weight(unified: bool, dir: &Path, weight: u64) -> Result<(
     }
 }
 
-fn set_cpu(hierarchy: &Hierarchy, milli: Option<u64>, yields: bool) -> Result<(), Error> {
+pub(super) fn set_cpu_priority(hierarchy: &Hierarchy, milli: Option<u64>, yields: bool) -> Result<(), Error> {
     let (unified, dir) = match hierarchy {
         Hierarchy::V1(dir) => (false, dir),
         Hierarchy::V2(dir) => (true, dir),
@@ -70,7 +71,7 @@ fn set_cpu(hierarchy: &Hierarchy, milli: Option<u64>, yields: bool) -> Result<()
             weighed => weighed?,
         }
     }
-    set_cpu_quota(hierarchy, milli)
+    Ok(())
 }
 
 pub(super) fn set_cpu_quota(hierarchy: &Hierarchy, milli: Option<u64>) -> Result<(), Error> {

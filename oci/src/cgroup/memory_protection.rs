@@ -89,6 +89,9 @@ fn protected_bytes(tree: &Path, runs: &[(Band, String, u64)], capacity: u64) -> 
         let share = u128::from(*bytes) * u128::from(most.min(sum)) / u128::from(sum);
         let bytes = u64::try_from(share).unwrap_or(0) & !(STEP_BYTES - 1);
         *protected.entry(band.dir(tree)).or_default() += bytes;
+        if let Some((group, _)) = run.split_once('/') {
+            *protected.entry(band.dir(tree).join(group)).or_default() += bytes;
+        }
         protected.insert(band.dir(tree).join(run), bytes);
         all += bytes;
     }

@@ -7,11 +7,12 @@ use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use super::block_io::BLKIO;
 use super::hierarchies::{HierarchyMount, hierarchies};
 use super::{
-    Band, DEVICES, Device, Error, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, devices, join,
+    Band, DEVICES, Device, Error, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, devices, group, join,
     memory_protection, read_number, remove_tree, weights,
 };
 
@@ -55,6 +56,8 @@ pub struct Tree {
     pub(super) roots: BTreeMap<String, HierarchyMount>,
     /// An earlier release had batch and free beside production, and may have left runs there.
     has_legacy_bands: bool,
+    /// The group of each run that is in one. Clones share it.
+    pub(super) groups: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl Tree {
@@ -103,7 +106,15 @@ impl Tree {
             .chain(&blkio)
             .any(|tree| [Band::Batch, Band::Free].iter().any(|b| has_legacy_band(tree, *b)));
         let weighs_all = blkio.is_some() && weights::any_disk_has_weights();
-        let tree = Tree { trees, blkio, weighs_all_runs: weighs_all, roots, has_legacy_bands: old };
+        let tree = Tree {
+            trees,
+            blkio,
+            weighs_all_runs: weighs_all,
+            roots,
+            has_legacy_bands: old,
+            groups: Arc::default(),
+        };
+        tree.find_groups();
         if let Err(error) = tree.restrict_devices() {
             warnings.push(Warning {
                 problem: error.to_string(),
@@ -149,7 +160,7 @@ impl Tree {
     pub fn placement(&self, band: Band, run: &str) -> Placement {
         let trees =
             self.trees.iter().map(|(key, tree)| (key.clone(), self.above_band(tree, band, run))).collect();
-        Placement { trees, band, run: run.into() }
+        Placement { trees, band, run: self.path_of(run) }
     }
 
     fn above_band(&self, tree: &Path, band: Band, run: &str) -> PathBuf {
@@ -242,18 +253,22 @@ impl Tree {
     /// All runs that have a cgroup here, whether the agent knows them or not.
     pub fn list(&self) -> Vec<(Band, String)> {
         let mut runs = BTreeSet::new();
+        for (band, dir) in self.band_dirs() {
+            runs.extend(group::runs_in(&dir).into_iter().map(|run| (band, run)));
+        }
+        runs.into_iter().collect()
+    }
+
+    /// All directories that may contain runs.
+    pub(super) fn band_dirs(&self) -> Vec<(Band, PathBuf)> {
+        let mut all = Vec::new();
         let granted = self.trees.get(DEVICES).map(|tree| tree.join(DEVICE_RUNS_DIR));
         let trees = self.trees.values().chain(&granted).chain(&self.blkio);
         for (tree, band) in trees.flat_map(|tree| Band::ALL.map(|band| (tree, band))) {
             let dirs = [Some(band.dir(tree)), self.has_legacy_bands.then(|| tree.join(band.name()))];
-            let entries = dirs.into_iter().flatten().flat_map(fs::read_dir).flatten();
-            for entry in entries.flatten() {
-                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    runs.insert((band, entry.file_name().to_string_lossy().into_owned()));
-                }
-            }
+            all.extend(dirs.into_iter().flatten().map(|dir| (band, dir)));
         }
-        runs.into_iter().collect()
+        all
     }
 
     /// Kill all processes of a run, in whatever band. An unknown run is no error.
@@ -395,7 +410,7 @@ fn create_unified(
 
 /// Enable the controllers in [`USED_CONTROLLERS`] for the children of a cgroup, as far as they exist. An error if one
 /// is refused.
-fn enable_controllers(dir: &Path) -> io::Result<()> {
+pub(super) fn enable_controllers(dir: &Path) -> io::Result<()> {
     let there = fs::read_to_string(dir.join("cgroup.controllers"))?;
     let on = fs::read_to_string(dir.join("cgroup.subtree_control"))?;
     let has = |list: &str, controller: &str| list.split_whitespace().any(|c| c == controller);

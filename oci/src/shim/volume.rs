@@ -40,11 +40,17 @@ pub(super) fn fill(container_root: &ContainerRoot, bind: &Bind, owner: Owner) ->
     };
     let fresh = parent.join(format!(".{}.new", name.to_string_lossy()));
     let make = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        // Containers that share the volume may start at the same time.
+        let parent = File::open(parent)?;
+        parent.lock()?;
+        if volume.is_dir() {
+            return Ok(());
+        }
         match fs::remove_dir_all(&fresh) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
         fs::create_dir(&fresh)?;
         match &image {
             Some(image) => Copying { owner, links: HashMap::new() }.directory(&of(image), &fresh)?,
@@ -56,7 +62,7 @@ pub(super) fn fill(container_root: &ContainerRoot, bind: &Bind, owner: Owner) ->
         }
         sync_all(&fresh)?;
         fs::rename(&fresh, volume)?;
-        File::open(parent)?.sync_all()
+        parent.sync_all()
     };
     make().map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
 }

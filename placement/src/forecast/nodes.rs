@@ -63,10 +63,13 @@ pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSe
 pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
     view.completing.clear();
     view.sent_steps.clear();
+    view.brake = None;
     for node in view.nodes.values_mut().filter(|node| node.status == NodeStatus::Live) {
         let mut victims: Vec<_> =
             node.tasks.values_mut().flat_map(|copy| take(&mut copy.waits_for)).collect();
         victims.extend(node.offers.values().flat_map(|offer| &offer.victims));
+        // The next plan repeats them, for the alloc that is there then.
+        node.offers.retain(|_, offer| offer.alloc.is_none());
         let successors = node.tasks.values().filter_map(|copy| {
             let next = copy.successor.as_ref().filter(|next| next.failures == 0)?;
             let is_on_trial = matches!(next.state, State::Starting | State::Running);
@@ -136,7 +139,9 @@ fn start(node: &mut NodeView, copy: Report) {
 
 fn end(node: &mut NodeView, key: TaskKey) {
     if let Some(copy) = node.remove_task(key) {
-        if copy.state.holds_resources() {
+        let inside: Vec<_> = node.tasks_in(&copy).map(|task| task.key).collect();
+        inside.into_iter().for_each(|task| end(node, task));
+        if copy.state.holds_resources() && copy.alloc.is_none() {
             node.allocations.remove(copy.band, &copy.limit, &copy.reservation);
         }
         node.refusals.retain(|_, refusal| !refusal.for_capacity);
@@ -150,17 +155,21 @@ fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) 
     // A node reserves no more than the limit.
     let unreserved = growth(&spec.limit, &copy.reservation);
     let added = growth(&copy.limit, &spec.limit);
-    node.allocations.remove(copy.band, &growth(&spec.limit, &copy.limit), &unreserved);
-    node.allocations.add(copy.band, &added, &added);
-    node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&added));
+    if copy.alloc.is_none() {
+        node.allocations.remove(copy.band, &growth(&spec.limit, &copy.limit), &unreserved);
+        node.allocations.add(copy.band, &added, &added);
+        node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&added));
+    }
     copy.reservation.sub(&unreserved);
     copy.reservation.add(&added);
     (copy.version, copy.priority, copy.limit) = (version, spec.priority, spec.limit.clone());
 }
 
 fn insert(node: &mut NodeView, copy: Report) {
-    node.allocations.add(copy.band, &copy.limit, &copy.reservation);
-    node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&copy.reservation));
+    if copy.alloc.is_none() {
+        node.allocations.add(copy.band, &copy.limit, &copy.reservation);
+        node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&copy.reservation));
+    }
     node.tasks.insert(copy.key, copy);
 }
 

@@ -118,6 +118,8 @@ pub enum Source {
     Tmpfs(u64),
     /// A path of the node, mounted read-only. Needs a grant.
     Host(String),
+    /// A directory of the task's alloc. All its tasks that use this name see the same one. It ends with the alloc's copy.
+    Shared(String),
 }
 
 /// An additional process of a task.

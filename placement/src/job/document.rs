@@ -3,6 +3,7 @@
 //! In each table unknown keys are reported first, since a misspelt key is often the reason why another seems to be
 //! missing. Then the known keys are read in the order of the tables below.
 
+mod allocs;
 mod arguments;
 mod consistency;
 mod container;
@@ -104,7 +105,7 @@ impl Job {
         let update = table.get("update").map_or(Ok(UpdatePolicy::default()), |f| update::update(&f))?;
         let after = table.get("after").map_or(Ok(Vec::new()), |f| after(&f, &name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
-        let task = template(&task.table(&TASK)?, None)?;
+        let task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
         let overrides = table.get("override").map_or(Ok(BTreeMap::new()), |f| overrides(&f, &task))?;
         let in_override = overrides.values().any(|task| task.container.signal.is_some());
         let with_signal = [("task", task.container.signal.is_some()), ("override", in_override)];
@@ -114,7 +115,7 @@ impl Job {
                 format!("signals protect production from other bands, and this job has the band {band}");
             return Err(f.error("has a `signal`, which only production jobs may have", Some(hint)));
         }
-        Ok(Job {
+        let job = Job {
             name,
             kind,
             band,
@@ -133,7 +134,13 @@ impl Job {
             after,
             task,
             overrides,
-        })
+            alloc: table.get("alloc").map(|f| label(&f)).transpose()?,
+            rebalance: table.get("rebalance").map_or(Ok(true), |f| {
+                f.value.as_bool().ok_or_else(|| f.error("must be true or false", None))
+            })?,
+        };
+        allocs::check(&table, &job)?;
+        Ok(job)
     }
 }
 
@@ -145,7 +152,7 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
 
 /// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
 /// update goes back.
-const JOB_SETTINGS: [&str; 5] = ["count", "labels", "max_unavailable", "update", "after"];
+const JOB_SETTINGS: [&str; 6] = ["count", "labels", "max_unavailable", "update", "after", "rebalance"];
 
 /// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
 pub fn is_same_version(a: &Value, b: &Value) -> bool {
@@ -212,11 +219,8 @@ fn read_kind(f: &Field<'_>) -> Result<Kind, DocumentError> {
         "service" => Ok(Kind::Service),
         "batch" => Ok(Kind::Batch),
         "system" => Ok(Kind::System),
-        later @ "alloc" => {
-            let hint = "use service, batch or system".to_string();
-            Err(f.error(format_args!("= \"{later}\" is not supported yet"), Some(hint)))
-        }
-        other => Err(f.error(format_args!("must be service, batch or system, not `{other}`"), None)),
+        "alloc" => Ok(Kind::Alloc),
+        other => Err(f.error(format_args!("must be service, batch, system or alloc, not `{other}`"), None)),
     }
 }
 

@@ -61,8 +61,8 @@ pub static JOB: Keys = Keys {
         ),
         key(
             "kind",
-            Form::Choice(&["service", "batch", "system"]),
-            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. Default `service`.",
+            Form::Choice(&["service", "batch", "system", "alloc"]),
+            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. `alloc`: each holds resources for tasks of other jobs. Default `service`.",
         ),
         key(
             "band",
@@ -148,18 +148,28 @@ pub static JOB: Keys = Keys {
             TEXTS,
             "Names of jobs of the same owner: this one starts, and is updated, once they are ready.",
         ),
+        key(
+            "alloc",
+            Form::Text,
+            "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
+        ),
+        key(
+            "rebalance",
+            Form::Flag,
+            "`false`: its tasks are not moved to restore the spread after a node has returned. Default `true`.",
+        ),
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
-    planned: &["alloc", "strict"],
+    planned: &["strict"],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
 pub static TASK: Keys = Keys {
     known: &[
-        required(
+        key(
             "image",
             Form::Text,
-            "The name of an image: `\"postgres:17\"`, `\"registry.example/app:1\"`.",
+            "Required, except in an alloc set. The name of an image: `\"postgres:17\"`, `\"registry.example/app:1\"`.",
         ),
         key(
             "command",
@@ -339,6 +349,11 @@ pub(super) static IO: Keys = of_task(&[
 pub(super) static VOLUME: Keys = of_task(&[
     required("path", Form::Text, "Where the task sees it."),
     key("name", Form::Text, "A persistent directory of the task's index, on its node."),
+    key(
+        "shared",
+        Form::Text,
+        "A directory that the tasks of an alloc share. It is deleted when the alloc moves or ends.",
+    ),
     key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task."),
     key("host", Form::Text, "A directory of the node, read-only. Needs the right `host.path:PATH`."),
 ]);

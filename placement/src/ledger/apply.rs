@@ -101,7 +101,9 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.grant(principal, give, take),
-            Command::Set { lost_after_ms, host_network } => self.set(*lost_after_ms, *host_network),
+            Command::Set { lost_after_ms, host_network, node_loss } => {
+                self.set(*lost_after_ms, *host_network, *node_loss)
+            }
             Command::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
@@ -142,6 +144,11 @@ impl Ledger {
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
+            Command::Rebalancing(open) => Ok(if core::mem::replace(&mut self.rebalancing, *open) == *open {
+                UNCHANGED
+            } else {
+                CHANGED
+            }),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }

@@ -102,7 +102,7 @@ fn of_container(container: &Container) -> Vec<String> {
     let devices = privileges.devices.iter().map(|path| format!("{DEVICE}{path}"));
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
         Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
-        Source::Name(_) | Source::Tmpfs(_) => None,
+        Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) => None,
     });
     let users = privileges.host_users.then(|| HOST_USERS.to_string());
     capabilities.chain(devices).chain(binds).chain(users).collect()

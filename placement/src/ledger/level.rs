@@ -52,13 +52,14 @@ impl Command {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
-            Command::DrainWithin { .. } => 3,
+            Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,
             Command::Submit { again: true, .. } | Command::Submit { force: true, .. } => 2,
             Command::Submit { expect: Expect::Version { revision: 1.., .. }, .. }
             | Command::Scale { expect: Expect::Version { revision: 1.., .. }, .. } => 2,
             Command::Set { host_network: Some(_), .. } => 3,
+            Command::Set { node_loss, .. } if !node_loss.is_empty() => 3,
             Command::CreateCell { .. }
             | Command::Admit { .. }
             | Command::Remove { .. }
@@ -87,7 +88,10 @@ fn has_level_3_keys(document: &Value) -> bool {
     let mut prefer = document["prefer"].as_array().into_iter().flatten().filter_map(Value::as_str);
     has_timing(document)
         || document["kind"] == "system"
-        || ["tolerate", "max_per", "labels"].iter().any(|key| document.get(*key).is_some())
+        || document["kind"] == "alloc"
+        || ["tolerate", "max_per", "labels", "alloc", "rebalance"]
+            .iter()
+            .any(|key| document.get(*key).is_some())
         || prefer.any(|text| text.contains(" weight "))
 }
 

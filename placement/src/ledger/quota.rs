@@ -104,6 +104,8 @@ impl JobRecord {
             .into_iter()
             .flatten()
             .filter_map(|document| Job::from_document(document).ok())
+            // Its alloc set is charged instead.
+            .filter(|job| job.alloc.is_none())
             .collect();
         let desired: BTreeSet<u32> = match self.schedule {
             Some(_) if !self.stopped => (0..self.count()).collect(),
@@ -181,6 +183,7 @@ impl Ledger {
         for (owner, was, asked) in before {
             let checked = self
                 .check_bounds(owner, was)
+                .and_then(|()| self.check_allocs(&records))
                 .and_then(|()| self.check_quota(owner, &asked, &demand(self, owner), None));
             if let Err(refusal) = checked {
                 for (job, record) in records {

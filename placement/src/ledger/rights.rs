@@ -189,6 +189,7 @@ fn may(
         | Command::RaiseLevel { .. }
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
+        | Command::Rebalancing(_)
         | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,

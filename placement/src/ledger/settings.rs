@@ -20,9 +20,44 @@ pub struct Settings {
     /// Who may submit jobs that use the network of their nodes.
     #[serde(skip_serializing_if = "HostNetwork::is_for_all")]
     pub host_network: HostNetwork,
+    #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
+    pub node_loss: NodeLossSettings,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
+}
+
+/// What the placer does when nodes are lost and return. None: the default; in a command, no change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLossSettings {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub brake_nodes: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub brake_rate: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebalance_after_ms: Option<u64>,
+}
+
+impl NodeLossSettings {
+    pub fn is_empty(&self) -> bool {
+        *self == NodeLossSettings::default()
+    }
+
+    /// The brake goes on when so many nodes are lost within a minute.
+    pub fn brake_nodes(&self) -> u32 {
+        self.brake_nodes.unwrap_or(6)
+    }
+
+    /// How many tasks a second are replaced while the brake is on.
+    pub fn brake_rate(&self) -> u32 {
+        self.brake_rate.unwrap_or(20)
+    }
+
+    /// How long a node must be back before spreads are restored, in milliseconds.
+    pub fn rebalance_after_ms(&self) -> u64 {
+        self.rebalance_after_ms.unwrap_or(30_000)
+    }
 }
 
 /// Who may use the network of a node, with the services on its loopback address.
@@ -43,7 +78,12 @@ impl HostNetwork {
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { lost_after_ms: 1000, host_network: HostNetwork::All, unknown_fields: UnknownFields::new() }
+        Settings {
+            lost_after_ms: 1000,
+            host_network: HostNetwork::All,
+            node_loss: NodeLossSettings::default(),
+            unknown_fields: UnknownFields::new(),
+        }
     }
 }
 
@@ -59,6 +99,7 @@ impl Ledger {
         &mut self,
         lost_after_ms: Option<u64>,
         host_network: Option<HostNetwork>,
+        node_loss: NodeLossSettings,
     ) -> Result<Answer, Refusal> {
         let mut new = self.settings.clone();
         if let Some(ms) = lost_after_ms {
@@ -69,6 +110,19 @@ impl Ledger {
             new.lost_after_ms = ms;
         }
         new.host_network = host_network.unwrap_or(new.host_network);
+        if node_loss.brake_rate == Some(0) {
+            return Err(Refusal::invalid(
+                "brake-rate must be at least 1: the brake never stops replacements",
+            ));
+        }
+        if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
+            return Err(Refusal::invalid("brake-nodes must be at least 2"));
+        }
+        new.node_loss = NodeLossSettings {
+            brake_nodes: node_loss.brake_nodes.or(new.node_loss.brake_nodes),
+            brake_rate: node_loss.brake_rate.or(new.node_loss.brake_rate),
+            rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),
+        };
         if new == self.settings {
             return Ok(UNCHANGED);
         }

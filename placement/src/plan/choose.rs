@@ -61,6 +61,9 @@ fn queue(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
         let ended = now.ended.iter().map(|index| (*index..index + 1, true));
         for (indexes, has_ended) in now.missing.iter().map(|indexes| (indexes.clone(), false)).chain(ended) {
             let Ok(job) = now.wanted.job_of(indexes.start) else { continue };
+            if job.alloc.is_some() {
+                continue;
+            }
             let is_new = !has_ended && !now.cell.view.moving.contains_key(&now.wanted.task(indexes.start));
             let is_new = is_new && now.wanted.node_of(indexes.start).is_none();
             queue.push(Waiting { order: (Reverse(job.priority), is_new), at, indexes, has_ended });
@@ -94,6 +97,13 @@ fn place_first<'a>(
         request.on_row(left, Some(Infeasible::Draining), nodes)
     });
     let Some(place) = place else { return Err(request.into_obstacles(nodes)) };
+    if let Some(brake) = view.brake.filter(|brake| waiting.order.1 && key.uid.index <= brake.applied) {
+        if plan.braked_offers >= brake.left {
+            let reason = Infeasible::Brake { nodes: brake.nodes, rate: brake.rate };
+            return Err(Arc::new(Vec::from([Obstacle::everywhere(reason)])));
+        }
+        plan.braked_offers += 1;
+    }
     request.take(&place, now, nodes);
     waiting.indexes.start += 1;
     // Otherwise it is offered once its node has forgotten the last copy. Until then nobody else gets the place.

@@ -50,6 +50,11 @@ impl Copy<'_> {
         self.node.is_leaving(self.report)
     }
 
+    /// Its node is being drained. A task in an alloc does not move by itself (PROTOCOL 104).
+    pub(super) fn is_drained(&self) -> bool {
+        self.node.draining && self.report.alloc.is_none()
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.report.state.is_final()
     }

@@ -49,6 +49,10 @@ impl Disruptions {
         self.down.entry(indexes.start).or_insert((cause, indexes.len()));
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.down.is_empty()
+    }
+
     pub(super) fn contains(&self, index: u32) -> bool {
         self.down.contains_key(&index)
     }

@@ -24,6 +24,7 @@ pub fn is_current(failure: &FailureRecord, wanted: &DesiredJob) -> bool {
 /// Whether this copy failed so often that another node should be tried. Not if it was repaired since, by an update in place.
 pub(super) fn is_unwanted(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
     wanted.node_of(copy.report.key.index).is_none()
+        && copy.report.alloc.is_none()
         && failure_of(copy).is_some_and(|failure| !failure.everywhere && is_current(failure, wanted))
 }
 

@@ -37,8 +37,13 @@ impl PendingTasks {
     }
 
     pub fn get(&self, key: &TaskKey) -> Option<&Pending> {
+        self.range_with(key).map(|(_, pending)| pending)
+    }
+
+    /// The same, with the index after the last of the task's range.
+    pub(super) fn range_with(&self, key: &TaskKey) -> Option<(u32, &Pending)> {
         let (first, (end, pending)) = self.ranges.range(..=key).next_back()?;
-        (first.uid == key.uid && key.index < *end).then_some(pending)
+        (first.uid == key.uid && key.index < *end).then_some((*end, pending))
     }
 
     pub fn contains_key(&self, key: &TaskKey) -> bool {

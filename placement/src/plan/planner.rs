@@ -10,10 +10,12 @@ use alloc::{
 use core::ops::Range;
 
 use super::{
-    Plan, choose,
+    Plan, allocs,
+    budgets::Budgets,
+    choose,
     copies::Cell,
     directory::{Directory, Locations},
-    preempt, replace,
+    preempt, rebalance, replace,
     settle::{self, JobProgress},
     system::{self, SystemJobs},
     update_in_place, update_step,
@@ -70,6 +72,9 @@ impl Planner {
         let cell = Cell { intent, view, directory: &self.directory };
         let mut plan = Plan::default();
         let mut jobs = Vec::new();
+        for job in &view.rebalancing {
+            self.open.entry(Arc::new(job.clone())).or_default();
+        }
         self.open.retain(|name, open| {
             let (wanted, locations) =
                 (intent.jobs.get(&**name).map(|w| &**w), cell.directory.locations(name));
@@ -82,13 +87,21 @@ impl Planner {
             !open.indexes.is_empty() || !open.missing.is_empty() || wanted.is_some_and(is_busy)
         });
         let node_changes = self.system.changes(intent, view);
-        if jobs.iter().any(JobProgress::needs_nodes) {
+        if jobs.iter().any(JobProgress::needs_nodes) || !view.rebalancing.is_empty() {
             let nodes = self.nodes.get_or_insert_with(|| Nodes::new(view));
             system::reserve(&node_changes, view, &mut nodes.table);
             update_in_place::update_in_place(&mut jobs, &mut nodes.table, &mut plan);
             choose::choose(&mut jobs, nodes, &mut plan);
-            preempt::end_victims(&mut jobs, cell, &mut plan);
-            replace::replace(&mut jobs, nodes, &mut plan);
+            let with_nodes = plan.offers.len();
+            allocs::place(&mut jobs, &mut plan);
+            let has_offers_in_allocs = plan.offers.len() > with_nodes;
+            let budgets = &mut Budgets::new(cell, &mut jobs);
+            preempt::end_victims(budgets, &mut plan);
+            replace::replace(budgets, nodes, &mut plan);
+            rebalance::rebalance(budgets, nodes, &mut plan);
+            if has_offers_in_allocs {
+                allocs::drop_futile_offers(&mut plan);
+            }
         }
         update_step::update_steps(&jobs, &node_changes, cell, &mut plan);
         plan

@@ -8,12 +8,13 @@ use alloc::{
 
 use super::{
     Planner,
+    allocs::growth_on_node,
     copies::Copy,
     replace::{Target, reserve_for_successor},
     settle::JobProgress,
 };
 use crate::{
-    change::{Change, growth},
+    change::Change,
     ids::{JobKey, NodeId},
     intent::{Intent, Verdict},
     obstacle::Obstacle,
@@ -106,7 +107,7 @@ impl TaskEffect {
 
     /// Finds what happens to a running copy.
     fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> Effect {
-        let more = now.wanted.template(self.index).map(|task| growth(&copy.report.limit, &task.limit));
+        let more = now.wanted.template(self.index).and_then(|task| growth_on_node(copy, &task.limit).ok());
         let more = more.map(|more| nodes.table.demand(copy.report.band, &more, 0));
         let here = nodes
             .table

@@ -5,7 +5,8 @@
 use alloc::{format, sync::Arc, vec::Vec};
 
 use super::{
-    Plan, PlannedRestart, PlannedStop,
+    Plan, PlannedRestart, PlannedStop, allocs,
+    budgets::Budgets,
     copies::Copy,
     disruption::{DownCause, Purpose},
     node_avoidance,
@@ -15,20 +16,21 @@ use super::{
 };
 use crate::{
     change::Change,
-    job::Job,
+    job::{Job, Kind},
     obstacle::{Infeasible, Obstacle},
     search::{Nodes, Place},
 };
 
-pub(super) fn replace(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
+pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
     // Their successors start once they have ended. Until then their place is not free for the successors of others, which would
     // be stopped with nowhere to go.
-    for now in &mut *jobs {
+    for now in &mut *budgets.open {
         for copy in core::mem::take(&mut now.stopping) {
             let _ = reserve_for_successor(now, &copy, Target::HereFirst, nodes);
         }
     }
-    for now in jobs {
+    (0..budgets.open.len()).for_each(|at| replace_allocs(budgets, at, nodes, plan));
+    for now in &mut *budgets.open {
         // PROTOCOL 11: a replacement is a new generation, too.
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
@@ -59,6 +61,30 @@ pub(super) fn replace(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mu
     }
 }
 
+/// If the job at this position is an alloc set: replaces those of its allocs whose tasks may all be disrupted (PROTOCOL 104).
+fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) {
+    let now = &mut budgets.open[at];
+    if now.outdated.first().is_none_or(|copy| copy.report.kind != Kind::Alloc)
+        || !now.cell.knows_copies(now.wanted)
+    {
+        return;
+    }
+    let (mut outdated, wall_ms) = (core::mem::take(&mut now.outdated), now.cell.view.wall_ms);
+    outdated.sort_by_key(|copy| !copy.node.is_overdue(wall_ms));
+    for alloc in outdated.iter().filter(|copy| copy.is_connected()) {
+        if let Some(obstacle) = budgets.blocker_in(alloc).filter(|_| !alloc.node.is_overdue(wall_ms)) {
+            alloc.node.drain_deadline_ms.into_iter().for_each(|ms| plan.wake_at(ms));
+            plan.blocked.insert(alloc.report.key, Arc::new(Vec::from([obstacle])));
+            continue;
+        }
+        let stops = plan.stops.len();
+        replace_copy(&mut budgets.open[at], alloc, nodes, plan);
+        if plan.stops.len() > stops {
+            budgets.charge(alloc.node, alloc.report);
+        }
+    }
+}
+
 /// Replaces a copy that has an old version, or whose node is being drained.
 fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {
     let (key, generation, wanted) = (copy.report.key, copy.report.generation, now.wanted);
@@ -70,7 +96,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms).min();
     let if_down = !copy.report.ready;
     let limit = wanted.job.as_ref().map_or(1, Job::disruption_limit);
-    let purpose = if copy.node.draining { Purpose::Move } else { Purpose::Update };
+    let purpose = if copy.is_drained() { Purpose::Move } else { Purpose::Update };
     let blocker = now.down.blocker(key.index, purpose, limit);
     if blocker.is_none() && start_beside(now, copy, nodes, plan) {
         return;
@@ -80,7 +106,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
             let pending = plan.pending.get(&wanted.task(index)).filter(|pending| !pending.unknown);
             let has_no_place =
                 pending.is_some_and(|task| task.obstacles.iter().any(|why| !why.reason.is_passing()));
-            let reason = match copy.node.draining && has_no_place {
+            let reason = match copy.is_drained() && has_no_place {
                 true => Infeasible::DrainWaitsForPlace { index },
                 false => Infeasible::DisruptionLimit { index, limit },
             };
@@ -90,9 +116,9 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     };
     match stuck {
         Ok(place) => {
-            plan.destinations.extend(copy.node.draining.then(|| (key, nodes.table.rows[place.row].id)));
+            plan.destinations.extend(copy.is_drained().then(|| (key, nodes.table.rows[place.row].id)));
             now.down.add(key.index, DownCause::Ordered);
-            let reason = match copy.node.draining {
+            let reason = match copy.is_drained() {
                 true => format!("{} is being drained: it moves to another node", copy.node.name),
                 false => format!("replaced by version {}", wanted.version(key.index).number),
             };
@@ -156,6 +182,10 @@ pub(super) fn reserve_for_successor(
     to: Target,
     nodes: &mut Nodes,
 ) -> Result<Place, Arc<Vec<Obstacle>>> {
+    if let Some(node) = allocs::node_of_successor(now, copy) {
+        let node = node.map_err(|obstacle| Arc::new(Vec::from([obstacle])))?;
+        return Ok(Place { row: nodes.table.row_of(node).ok_or_else(Arc::default)?, victims: Vec::new() });
+    }
     let here = nodes.table.row_of(copy.id).ok_or_else(Arc::default)?;
     let mut request =
         Request::new(now, copy.report.key.index, (to == Target::Elsewhere).then_some(here), nodes)?;

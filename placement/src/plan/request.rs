@@ -9,7 +9,8 @@ use alloc::{
 
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
-    job::Job,
+    job::{Job, Kind},
+    ledger::ALLOC_LEVEL,
     obstacle::{Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{RowSet, Table},
@@ -92,6 +93,11 @@ impl<'a> Request<'a> {
         if !wanted.may_start_on(index, |_| None) {
             let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
+        }
+        if job.kind == Kind::Alloc {
+            let info = |row: usize| cell.view.nodes.get(&table.rows[row].id)?.info.as_ref();
+            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < ALLOC_LEVEL);
+            request.exclude(table, RowSet::matching(table, is_old), Infeasible::NoAllocs);
         }
         for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
             if let Some(refusal) =

@@ -353,7 +353,7 @@ fn settle_staying<'a>(
     let restarting = copy.report.restart_at < restart_at
         && copy.node.sent_restarts.get(&key).is_some_and(|at| *at >= restart_at);
     // A copy that will be replaced need not settle first. But while it serves, the other ones must be settled.
-    let replaced = outdated || copy.node.draining;
+    let replaced = outdated || copy.is_drained();
     let settled = if replaced || is_kept { copy.serves() } else { copy.is_settled(checked) };
     if !settled || restarting {
         now.down.add(key.index, disruption::cause(copy, replaced, now.wanted, now.cell.view));

@@ -43,6 +43,9 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     else {
         return Start::StopFirst;
     };
+    if job.alloc.is_some() || report.alloc.is_some() {
+        return Start::StopFirst;
+    }
     let task = job.template(key.index);
     let chosen = settings.update.start_first;
     let knows = copy.node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);

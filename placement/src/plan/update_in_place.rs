@@ -4,9 +4,8 @@
 use alloc::{sync::Arc, vec::Vec};
 use core::cmp::Reverse;
 
-use super::{Plan, PlannedUpdate, settle::JobProgress};
+use super::{Plan, PlannedUpdate, allocs, settle::JobProgress};
 use crate::{
-    change::growth,
     obstacle::{Infeasible, Obstacle},
     table::Table,
 };
@@ -34,7 +33,13 @@ pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
                 continue;
             }
         };
-        let more = growth(&copy.report.limit, &spec.limit);
+        let more = match allocs::growth_on_node(&copy, &spec.limit) {
+            Ok(more) => more,
+            Err(obstacle) => {
+                plan.blocked.insert(key, Arc::new(Vec::from([obstacle])));
+                continue;
+            }
+        };
         let demand = table.demand(copy.report.band, &more, 0);
         if table.shortage(row, &demand).is_some() {
             jobs[at].outdated.push(copy);

@@ -69,6 +69,23 @@ impl Spread {
         }
     }
 
+    /// Undoes `add`.
+    pub(crate) fn remove(&mut self, row: usize) {
+        for Counts { domains, tasks, unit } in self.of_blocks.iter_mut().chain(&mut self.of_rows) {
+            let domain = domains.of[row] as usize;
+            let Some(fewer) = tasks[domain].checked_sub(1) else { continue };
+            tasks[domain] = fewer;
+            if let Some(blocks) = &domains.blocks {
+                blocks[domain].iter().for_each(|block| self.blocks[*block] -= *unit);
+            }
+        }
+    }
+
+    /// The whole crowd of a row.
+    pub(crate) fn crowd(&self, table: &Table, row: usize) -> Crowd {
+        self.blocks[table.rows[row].block] | self.within_block(row)
+    }
+
     /// Each block, with the part of the crowd that its rows share.
     pub(super) fn blocks(&self) -> impl Iterator<Item = (usize, Crowd)> {
         self.blocks.iter().copied().enumerate()

@@ -113,7 +113,10 @@ impl Cell {
         let node = self.view.nodes.get(&id)?;
         let limits = node.allocations.limits();
         let (short, ..) = node.info.as_ref()?.capacity.first_shortage(&limits)?;
-        let holders = node.tasks.values().filter(|copy| !copy.band.is_prod() && copy.limit.get(short) > 0);
+        let holders = node
+            .tasks
+            .values()
+            .filter(|copy| !copy.band.is_prod() && copy.alloc.is_none() && copy.limit.get(short) > 0);
         let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.limit.get(short))))?;
         Some(PlannedStop {
             node: id,

@@ -56,7 +56,8 @@ impl Column {
 
 impl Table {
     pub(super) fn read_holders(&mut self, row: usize, node: &NodeView) {
-        let copies = || node.tasks.values().filter(|copy| copy.state.holds_resources());
+        let copies =
+            || node.tasks.values().filter(|copy| copy.state.holds_resources() && copy.alloc.is_none());
         let prod = copies().filter(|copy| copy.band.is_prod());
         self.lowest_prod[row] = prod.map(|copy| copy.priority).min().unwrap_or(u32::MAX);
         let awaited = copies().filter(|copy| !node.is_leaving(copy)).flat_map(|copy| &copy.waits_for);

@@ -8,10 +8,10 @@ use alloc::{
 };
 use serde_json::{Value, json};
 
-use super::{Fix, largest, obstacles_of, search::search, waiting_update};
+use super::{Fix, largest, obstacles_of, search::search, short_name, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
-    ids::{Principal, TaskKey},
+    ids::{JobKey, Principal, TaskKey},
     intent::{DesiredJob, Verdict},
     ledger::{Command, Expect, UpdateState},
     obstacle::{Infeasible, format_amount},
@@ -55,6 +55,7 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
             all.extend(question.more_memory(index));
             all.extend(question.scale_down(index));
             all.extend(question.raise_max_per(index));
+            all.extend(question.more_allocs(index));
             all.extend(search(question, index));
         }
     }
@@ -189,7 +190,8 @@ impl Question<'_> {
 
     fn load_image(&self, index: u32) -> Option<Fix> {
         let image = &self.wanted.template(index)?.image;
-        (!self.wanted.record.images.contains_key(image)).then(|| Fix {
+        // An alloc has no image.
+        (!image.is_empty() && !self.wanted.record.images.contains_key(image)).then(|| Fix {
             command: self.set(&[(self.key_of("image"), json!(image))]).1,
             text: format!(
                 "looks the image up again; `covey image load FILE --name {image}` adds it to the cell"
@@ -235,6 +237,18 @@ impl Question<'_> {
             text: "more of its tasks can fail together".to_string(),
             cost: 25,
         })
+    }
+
+    /// For a job with more tasks than its alloc set has allocs.
+    fn more_allocs(&self, index: u32) -> Option<Fix> {
+        let job = self.wanted.job.as_ref().ok()?;
+        let set = JobKey { owner: self.wanted.key.owner.clone(), name: job.alloc.clone()? };
+        self.cell.ledger.jobs.get(&set).filter(|set| set.count() <= index)?;
+        let command = format!("covey scale {} {}", short_name(&set, self.asker), job.count);
+        let after = self.after([Command::Scale { job: set, count: job.count, expect: Expect::Any }])?;
+        let cost = if after.evicted.is_empty() { 5 } else { 100 };
+        let all_run = after.rest.pending.ranges_of(self.wanted.uid()).next().is_none();
+        all_run.then(|| Fix { command, text: "then each task has an alloc".to_string(), cost })
     }
 
     /// Only for the whole job: reduces the count to the tasks that can run now.

@@ -119,5 +119,5 @@ impl Room {
 
 /// The copies that hold resources of a node.
 pub(super) fn holders(node: &NodeView) -> impl Iterator<Item = &Report> {
-    node.tasks.values().filter(|copy| copy.state.holds_resources())
+    node.tasks.values().filter(|copy| copy.state.holds_resources() && copy.alloc.is_none())
 }

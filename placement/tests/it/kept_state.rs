@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use placement::{
     feasible::{CandidateNode, candidates, satisfies},
     ids::NodeId,
-    job::{Band, Job, update::Share},
+    job::{Band, Job, Kind, update::Share},
     node::PredictedUsage,
     plan::plan,
     resources::{CPU, MEMORY, Resources},
@@ -70,7 +70,7 @@ fn change_node(node: &mut NodeView, random: &mut Random) {
 fn change(cell: &mut Cell, random: &mut Random) {
     let jobs: Vec<_> = cell.intent.jobs.values().cloned().collect();
     let id = NodeId(random.below(cell.view.nodes.len() as u64 + 1));
-    match random.below(12) {
+    match random.below(16) {
         0 if !jobs.is_empty() => drop(cell.withdraw(random.pick(&jobs).uid())),
         1 if !jobs.is_empty() => {
             let mut scaled = Arc::unwrap_or_clone(random.pick(&jobs));
@@ -80,6 +80,18 @@ fn change(cell: &mut Cell, random: &mut Random) {
         2 => {
             cell.view.nodes.remove(&id);
             cell.planner.node_changed(id);
+        }
+        12 => cell.view.rebalancing = cell.intent.jobs.keys().cloned().collect(),
+        13 => {
+            let name = random.pick(&["s", "t"]).into();
+            cell.submit(
+                "a",
+                Job { name, kind: Kind::Alloc, band: Band::Batch, priority: 110, ..job(cell, random).1 },
+            );
+        }
+        14 | 15 => {
+            let job = Job::new(format!("j{}", cell.intent.applied), Band::Batch, Resources::new(50, 1 << 20));
+            cell.submit("a", Job { count: 20, alloc: Some(random.pick(&["s", "t"]).into()), ..job });
         }
         3..8 => {
             cell.view.nodes.entry(id).and_modify(|node| change_node(node, random));

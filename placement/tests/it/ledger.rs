@@ -145,9 +145,14 @@ impl Run {
             ["address", id, addr] => Command::Address { node: node(id), addr: addr.to_string() },
             ["host-network", who] => Command::Set {
                 lost_after_ms: None,
+                node_loss: Default::default(),
                 host_network: serde_json::from_value(json!(who)).unwrap(),
             },
-            ["set", ms] => Command::Set { lost_after_ms: ms.parse().ok(), host_network: None },
+            ["set", ms] => Command::Set {
+                lost_after_ms: ms.parse().ok(),
+                node_loss: Default::default(),
+                host_network: None,
+            },
             ["drain", id, on] => Command::Drain { node: node(id), on: *on == "on", leaves: false },
             ["remove", id] => Command::Remove { node: node(id), proof: None },
             ["label", id, labels @ ..] => {

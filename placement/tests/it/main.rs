@@ -1,6 +1,7 @@
 //! Integration tests. One program, since each further one would compile and link the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod allocs;
 mod change;
 mod constraints;
 mod contention;

@@ -67,6 +67,7 @@ fn what_a_node_is_given_and_reports() {
         replaces: None,
         waits_for: Vec::new(),
         preempted_by: None,
+        alloc: None,
         gate: Some(GateReport { verdict: GateVerdict::Above, text: "errors is 9, above 3".into() }),
     };
     let written = frozen("report", &report);

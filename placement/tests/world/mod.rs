@@ -87,6 +87,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         replaces: None,
         waits_for: Vec::new(),
         preempted_by: None,
+        alloc: None,
         gate: None,
     }
 }
@@ -226,6 +227,7 @@ impl World {
             ports: 0,
             beside: None,
             victims: Vec::new(),
+            alloc: None,
         };
         self.node(node).offers.insert(key, offer);
     }

@@ -110,6 +110,7 @@ const BENCHES: &[Bench] = &[
         cell::batch::pipeline,
     ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
+    ("allocs", "an alloc with two tasks, moved N times by drains", 50, cell::allocs::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", 10, updates::run),
     ("soak", "N minutes of updates, drains and batch jobs, with a fault in each", 10, soak::run),

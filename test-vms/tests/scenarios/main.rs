@@ -5,6 +5,7 @@ mod fixture;
 
 mod agent_killed;
 mod all_off_and_on;
+mod allocs;
 mod antagonists;
 mod bad_token;
 mod cell_forms;

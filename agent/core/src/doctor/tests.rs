@@ -29,6 +29,7 @@ fn well() -> CellFacts {
         certificate_begins_ms: Some(NOW - 2 * 24 * 3_600_000),
         certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
         not_reporting: Vec::new(),
+        brake: None,
         warnings: Vec::new(),
         oom_killed: Vec::new(),
         peers: ids

@@ -150,7 +150,7 @@ impl NodeCore {
         if let Some(task) = namesake {
             return Err(OfferRefusal::Busy { generation: task.record.generation });
         }
-        Ok(())
+        self.admit_to_alloc(key, spec)
     }
 
     pub(crate) fn accept(&mut self, copy: CopyId) {

@@ -29,6 +29,7 @@ impl NodeCore {
             ports: task.record.ports.clone(),
             devices: self.devices_of(task).cloned().collect(),
             container: spec.container.clone(),
+            alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
         })))
     }
 

@@ -218,7 +218,7 @@ impl NodeCore {
     /// allocations are read.
     pub(crate) fn update_task_list(&mut self) {
         let Some(own) = self.estimation.active.as_ref() else { return };
-        let held = self.tasks.values().filter(|task| task.holds_resources());
+        let held = self.tasks.values().filter(|task| task.is_allocated());
         let (mut listed, mut same) = (0, true);
         for task in held {
             listed += 1;
@@ -239,7 +239,7 @@ impl NodeCore {
         let Some(own) = self.estimation.active.as_mut() else { return };
         let (mut present, mut listed) = (Vec::new(), 0);
         for task in self.tasks.values_mut() {
-            if !task.holds_resources() {
+            if !task.is_allocated() {
                 task.need.listed = None;
                 continue;
             }
@@ -268,7 +268,7 @@ impl NodeCore {
         let mut used = 0;
         let mut changed: Vec<TaskKey> = Vec::new();
         for (copy, task) in &mut self.tasks {
-            if !task.holds_resources() {
+            if !task.is_allocated() {
                 continue;
             }
             let limit = amounts(&task.held());

@@ -5,7 +5,7 @@ use placement::{
     job::quantity::format_duration,
     node::FailureRecord,
     obstacle::format_amount,
-    resources::{CPU, DISK, MEMORY},
+    resources::{DISK, MEMORY},
     task::Cause,
 };
 
@@ -172,7 +172,7 @@ impl NodeCore {
     pub fn eviction_snapshot(&self) -> Snapshot {
         let mut snapshot = Snapshot::default();
         for task in self.tasks.values() {
-            if task.record.spec.band.is_prod() && task.holds_resources() {
+            if task.record.spec.band.is_prod() && task.is_allocated() {
                 snapshot.prod_limits += task.held().get(MEMORY);
             }
             snapshot.gates.extend(task.gate_source());
@@ -196,7 +196,7 @@ impl NodeCore {
                     priority: spec.priority,
                     reserved,
                     disk: task.usage.get(DISK),
-                    cpu_milli: spec.limit.get(CPU),
+                    cpu_milli: self.cpu_quota(task),
                     since_ms,
                 });
             }

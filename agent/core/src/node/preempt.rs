@@ -76,6 +76,9 @@ impl NodeCore {
         named: &[Victim],
         alternatives: Option<String>,
     ) -> Result<(PortNumbers, Option<Box<Preemption>>), OfferRefusal> {
+        if spec.alloc.is_some() {
+            return Ok((self.allot_ports(spec, &[])?, None));
+        }
         let free = self.allocations().free_capacity(&self.config.node.capacity);
         let candidates = self.candidates(spec, named);
         let reserved = free.reserved_from(spec.band).map(|(name, _)| (name, spec.limit.get(name), 0));
@@ -95,7 +98,7 @@ impl NodeCore {
 
     /// A victim that still holds resources.
     fn present(&self, victim: &Victim) -> Option<&Task> {
-        self.tasks.get(&copy_of(victim)).filter(|task| task.holds_resources())
+        self.tasks.get(&copy_of(victim)).filter(|task| task.is_allocated())
     }
 
     /// The first task that waits for this one and has the right to end it.
@@ -292,7 +295,7 @@ impl NodeCore {
     }
 
     /// Shortens the grace period of a copy that was stopping already.
-    fn cap_grace(&mut self, copy: CopyId) {
+    pub(crate) fn cap_grace(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.awaited = true;
         let latest = Some(self.now.mono_ms + MAX_VICTIM_GRACE_MS);

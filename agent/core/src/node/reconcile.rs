@@ -42,6 +42,7 @@ impl NodeCore {
 
     fn step(&mut self, copy: CopyId) {
         let now = self.now;
+        let has_tasks = self.tasks.get(&copy).is_some_and(|task| self.has_tasks(task));
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let stage = task.run.as_ref().map(|r| r.stage);
         if matches!(stage, Some(Stage::Running { .. })) {
@@ -67,8 +68,9 @@ impl NodeCore {
             (Some(Stage::Ended { .. }), _) => self.remove_run(copy),
             // An earlier run of the task is still being removed.
             (None, _) if self.orphans.iter().any(|stray| stray.key == copy.key) => {}
+            (None, Goal::Remove) if has_tasks => {}
             (None, Goal::Remove) => self.write(copy, Writing::Drop),
-            (None, _) if task.record.outcome.is_some() => {
+            (None, _) if task.record.outcome.is_some() || task.is_alloc() => {
                 if task.unsaved {
                     self.write(copy, Writing::Save);
                 }
@@ -185,7 +187,9 @@ impl NodeCore {
             return self.wait_for(copy, what);
         }
         if let Err(reason) = self.allot_devices(copy) {
-            return self.end_for_good(copy, reason);
+            // An alloc that lacks a device is placed again as a whole.
+            let alloc = self.tasks.get(&copy).and_then(Task::alloc);
+            return self.end_for_good(alloc.unwrap_or(copy), reason);
         }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.stored != Stored::NextRun || task.unsaved {
@@ -292,7 +296,7 @@ impl NodeCore {
         }
         // Store the stop, so that it survives a restart of the agent. `end_run` does that for a running container.
         let mark = matches!(&task.run, Some(r) if r.stage == Stage::Starting || told_ms.is_some());
-        if mark {
+        if mark || task.is_alloc() {
             self.save(copy.key);
         }
         self.dirty.insert(copy.key);
@@ -307,6 +311,10 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal != Goal::Run {
             return;
+        }
+        if task.is_alloc() {
+            // It has no process, and its tasks have restarts of their own.
+            return self.reconcile(copy);
         }
         match task.run.as_ref().map(|r| r.stage) {
             Some(Stage::Starting | Stage::Running { .. }) => task.goal = Goal::Restart(cause),

@@ -107,7 +107,7 @@ impl NodeCore {
     /// Sums of limits and reservations of all tasks that still hold resources (PROTOCOL 20).
     pub fn allocations(&self) -> Allocations {
         let mut books = Allocations::default();
-        for task in self.tasks.values().filter(|t| t.holds_resources()) {
+        for task in self.tasks.values().filter(|t| t.is_allocated()) {
             books.add(task.record.spec.band, &task.held(), &task.reservation());
         }
         books.predicted = self.predicted();
@@ -118,7 +118,7 @@ impl NodeCore {
     /// Current usage of all tasks.
     pub fn usage(&self) -> Resources {
         let mut usage = Resources::default();
-        self.tasks.values().for_each(|t| usage.add(&t.usage));
+        self.tasks.values().filter(|t| !t.is_alloc()).for_each(|t| usage.add(&t.usage));
         usage
     }
 
@@ -238,6 +238,7 @@ impl Task {
             waits_for: self.victims().to_vec(),
             preempted_by: self.preempted_by().cloned(),
             gate: self.gate_report(),
+            alloc: record.spec.alloc.clone(),
         }
     }
 }

@@ -127,7 +127,9 @@ impl NodeCore {
     /// All that is to be stored of a task: its copies, without those of which nothing is left. (The deletion of their records may have
     /// failed, and is repeated.)
     pub(crate) fn stored_copies(&self, key: TaskKey) -> StoreChange {
-        let kept = self.copies(key).filter(|task| task.goal != Goal::Remove || task.run.is_some());
+        let kept = self
+            .copies(key)
+            .filter(|task| task.goal != Goal::Remove || task.run.is_some() || self.has_tasks(task));
         let whole =
             kept.rev().fold(None, |newer, task| Some(Box::new(TaskRecord { newer, ..task.record.clone() })));
         whole.map_or(StoreChange::DropTask(key), StoreChange::PutTask)

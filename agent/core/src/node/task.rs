@@ -293,9 +293,12 @@ impl Task {
         }
         let begun =
             self.run.as_ref().is_some_and(|r| matches!(r.stage, Stage::Running { .. }) && !r.initializing);
+        let holds = self.is_alloc()
+            && self.record.preemption.is_none()
+            && !matches!(self.writing, Some((_, Writing::Accept)));
         match self.goal {
             Goal::Remove | Goal::Restart(_) => State::Stopping,
-            Goal::Run if begun => State::Running,
+            Goal::Run if begun || holds => State::Running,
             Goal::Run => State::Starting,
         }
     }
@@ -352,7 +355,7 @@ impl Task {
 
     /// Whether its reservation may be below its limit.
     pub(crate) fn is_estimated(&self) -> bool {
-        self.record.spec.estimate && self.holds_resources() && self.record.preemption.is_none()
+        self.record.spec.estimate && self.is_allocated() && self.record.preemption.is_none()
     }
 
     /// Its reservation now: what it is expected to need.

@@ -73,7 +73,13 @@ impl NodeCore {
         }
         let more = growth(&task.held(), &spec.limit);
         let room = self.allocations().free_capacity(&self.config.node.capacity);
-        match room.first_shortage(spec.band, &more) {
+        let inside = self.held_in(copy);
+        let shortage = match task.alloc() {
+            Some(alloc) => self.free_in(alloc).first_shortage(&more),
+            // An alloc does not shrink below the limits of its tasks.
+            None => room.first_shortage(spec.band, &more).or(spec.limit.first_shortage(&inside)),
+        };
+        match shortage {
             Some((resource, wanted, free)) => {
                 Err(UpdateRefusal::Short { resource: resource.to_string(), wanted, free })
             }
@@ -138,6 +144,11 @@ impl NodeCore {
         let PendingUpdate { version, mut spec } = *next;
         // An update does not change when the task was last restarted.
         spec.restart_at = task.record.spec.restart_at;
+        spec.alloc.clone_from(&task.record.spec.alloc);
+        if task.is_alloc() {
+            let (run, from, to) = (task.run_id(0), task.record.spec.clone(), spec.clone());
+            self.out.push(Action::Update(Box::new(UpdateRun { run, version, from, to })));
+        }
         let words = describe(&task.record.spec, &spec);
         // An evicted task did not fail: it waits for capacity, which no update provides.
         let other_limits =

@@ -33,6 +33,14 @@ impl NodeCore {
                 self.enforce_disk_limit(id.copy());
             }
         }
+        for (copy, usage) in self.usage_of_allocs() {
+            let Some(alloc) = self.tasks.get_mut(&copy) else { continue };
+            if usage_changed(&alloc.reported_usage, &usage, &alloc.record.spec.limit) {
+                self.dirty.insert(copy.key);
+            }
+            alloc.need.add_measurement(&usage);
+            alloc.usage = usage;
+        }
         self.sample_usage();
     }
 

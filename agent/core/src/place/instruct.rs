@@ -23,6 +23,10 @@ impl Active {
             if self.config.checks_plans {
                 assert_eq!(self.plan, plan(&self.intent, &self.view), "the planner has missed a change");
             }
+            self.plan.balanced.iter().for_each(|job| _ = self.view.rebalancing.remove(job));
+            if let Some(brake) = &mut self.view.brake {
+                brake.left = brake.left.saturating_sub(self.plan.braked_offers);
+            }
             if self.plan.is_empty() {
                 break;
             }

@@ -76,7 +76,7 @@ impl Active {
                     why.unwrap_or(format!("{left} of {} have not ended yet", job.count)),
                 )
             }
-            Kind::Service => self.service_settled(wanted, job),
+            Kind::Service | Kind::Alloc => self.service_settled(wanted, job),
             Kind::System if !system::open_changes(wanted, &self.intent, &self.view).is_empty() => {
                 RolloutStatus::InProgress("its nodes are being chosen".to_string())
             }

@@ -37,13 +37,17 @@ impl Active {
                     continue;
                 }
             }
-            node.status = NodeStatus::Gone;
+            if std::mem::replace(&mut node.status, NodeStatus::Gone) != NodeStatus::Gone {
+                self.losses.add(*id, now, self.ledger.applied);
+            }
             // It may still have accepted offers. If it comes back, its full report will show that (PROTOCOL 15).
             node.offers.clear();
             link.offered_ms = None;
         }
         let gathering = self.gathers_until().is_some_and(|until| until > now.mono_ms);
         changed |= std::mem::replace(&mut self.view.gathering, gathering) && !gathering;
+        changed |= self.update_brake(now);
+        changed |= self.update_rebalancing(now);
         self.propose_again(now, actions);
         let due = |until: &u64| *until <= now.mono_ms;
         let updates = self.plan.wake_ms.is_some_and(|wall_ms| wall_ms <= now.wall_ms)
@@ -101,7 +105,7 @@ impl Active {
         // The deadlines of updates are wall time, since they are in the ledger.
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
         let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);
-        let others = others.chain(updates).chain(steps);
+        let others = others.chain(updates).chain(steps).chain(self.brake_due()).chain(self.rebalancing_due());
         let next = nodes.chain(self.completing.values().map(|c| c.again_ms)).chain(others).min();
         let next = next.map(|at| at.max(now.mono_ms + 1));
         if let Some(mono_ms) = next

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 92;
+const SCRIPTS: usize = 93;
 
 #[test]
 fn scripts() {

@@ -122,6 +122,7 @@ fn refusal(refused: &OfferRefusal) -> String {
         OfferRefusal::NoPort { free } => format!("no port, free {free}"),
         OfferRefusal::Stale { seen } => format!("stale, seen {seen}"),
         OfferRefusal::Busy { generation } => format!("busy with {generation}"),
+        OfferRefusal::NoAlloc => "no alloc".into(),
         OfferRefusal::Succeeded { .. } => "succeeded".into(),
         OfferRefusal::Store { why } => format!("store: {why}"),
     }

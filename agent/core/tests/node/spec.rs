@@ -11,7 +11,7 @@ use placement::{
     },
     preemption::Victim,
     resources::{CPU, MEMORY, Resources},
-    task::TaskSpec,
+    task::{InAlloc, TaskSpec},
 };
 
 pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
@@ -36,6 +36,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         restart_at: 0,
         retries: 0,
         watch_ms: 10_000,
+        alloc: None,
         gate: None,
     }
 }
@@ -55,6 +56,11 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             None if *word == "startup" => spec.startup = health(Probe::Tcp { tcp: "http".into() }),
             None if *word == "ready" => {
                 spec.ready = health(Probe::Command { command: vec!["/ready".into(), "now".into()] })
+            }
+            None if *word == "alloc" => spec.kind = Kind::Alloc,
+            Some(("in", copy)) => {
+                let Victim { key, generation, .. } = victims(copy)[0];
+                spec.alloc = Some(Box::new(InAlloc { set: "slots".into(), uid: key.uid, generation }));
             }
             Some(("job", name)) => spec.job.name = name.into(),
             Some(("cpu", amount)) => spec.limit.set(CPU, amount.parse().unwrap()),

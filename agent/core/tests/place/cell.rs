@@ -3,6 +3,7 @@
 //! run after each event; at the end, without faults, everything must be as users asked for. `SEED=n` runs and prints one seed,
 //! `SEEDS=n` sets the number of seeds.
 
+mod allocs;
 mod checks;
 mod contention;
 pub(crate) mod node;
@@ -77,7 +78,7 @@ fn random_cell_reaches_everything() {
 fn play(seed: u64, print: bool) -> BTreeMap<String, u32> {
     let mut cell = Cell::new(seed, print);
     for _ in 0..STEPS {
-        cell.step();
+        cell.step(Cell::people);
     }
     cell.settle();
     cell.reached
@@ -126,10 +127,10 @@ impl Cell {
         cell
     }
 
-    fn step(&mut self) {
+    fn step(&mut self, people: fn(&mut Cell)) {
         let id = NodeId(1 + self.dice.below(NODES as usize) as u64);
         match self.dice.below(100) {
-            0..10 => self.people(),
+            0..10 => people(self),
             10..28 => self.agent_hears(id),
             28..46 => self.placer_hears(id),
             46..62 => self.on_node(id, |node, _| node.stored()),

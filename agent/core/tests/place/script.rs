@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 32;
+const SCRIPTS: usize = 35;
 
 #[test]
 fn scripts() {
@@ -141,6 +141,7 @@ impl Script {
                     within_ms: words[2].parse().unwrap(),
                 });
             }
+            "set" => self.set(words[1]),
             "commit" => {
                 while let Some(command) = self.proposed.pop_front() {
                     self.entry(command);
@@ -339,6 +340,12 @@ impl Script {
         });
     }
 
+    fn set(&mut self, json: &str) {
+        self.entry(Command::RaiseLevel { level: 3 });
+        let node_loss = serde_json::from_str(json).unwrap();
+        self.entry(Command::Set { lost_after_ms: None, host_network: None, node_loss });
+    }
+
     fn entry(&mut self, command: Command) {
         let index = self.ledger.applied + 1;
         let answer = self.ledger.apply(index, &Entry::new(None, self.now, command));
@@ -368,6 +375,14 @@ impl Script {
                     let name = self.name(node);
                     self.sessions.retain(|_, (mine, _)| *mine != session);
                     format!("{name}: close session {}", session.placer)
+                }
+                PlacerAction::Propose(Command::Rebalancing(open)) => {
+                    self.proposed.push_back(Command::Rebalancing(open));
+                    format!("propose: rebalancing {open}")
+                }
+                PlacerAction::Propose(command @ Command::StepUpdate { .. }) => {
+                    self.proposed.push_back(command);
+                    "propose: a step of an update".to_string()
                 }
                 PlacerAction::Propose(command) => {
                     let Command::Complete { done } = &command else { panic!("{command:?}") };

@@ -37,6 +37,11 @@ impl Here {
                 let bundle = Bundle::at(services.containers.bundles.join(run.to_string()));
                 Ok(Here { about, run, bundle, over: false, exe: services.containers.exe.clone(), node })
             }
+            Some((None, Some(report))) if report.kind == placement::job::Kind::Alloc => Err(Refusal {
+                code: "invalid".into(),
+                message: format!("{}/{} is an alloc, and has no container", about.job, about.index),
+                hint: Some("name a task of a job that runs in it".into()),
+            }),
             Some((None, Some(report))) => {
                 let task = Task {
                     state: report.state.into(),

@@ -55,7 +55,7 @@ impl Target {
     fn is_reached_by(&self, task: &Task) -> bool {
         match self.kind {
             Kind::Batch => task.state.is(State::Succeeded),
-            Kind::Service | Kind::System => {
+            Kind::Service | Kind::System | Kind::Alloc => {
                 let checked = self.overrides.get(&task.index).copied().unwrap_or(self.checked);
                 let healthy = task.healthy.unwrap_or(!checked);
                 let settled = task.settling_ms.is_none();

@@ -31,6 +31,9 @@ pub struct Task {
     pub ports: BTreeMap<String, u16>,
     /// Its own address in the node's private network.
     pub address: Option<String>,
+    /// The name of the alloc set in which it runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alloc: Option<String>,
     /// Restarts in place, within this generation.
     pub restarts: u32,
     /// The number of the job's version that runs, or would.

@@ -45,7 +45,8 @@ impl Cell {
         self.contention.iter().for_each(|c| c.checks.at_rest(&self.ledger, &self.nodes));
         let plan = self.place.plan().unwrap();
         assert!(plan.is_empty(), "{plan:?}");
-        for (name, record) in &self.ledger.jobs {
+        for (name, record) in self.ledger.jobs.iter().filter(|(_, record)| record.document["kind"] != "alloc")
+        {
             let runs: Vec<(NodeId, u32)> = self
                 .nodes
                 .iter()

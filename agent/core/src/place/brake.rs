@@ -1,0 +1,75 @@
+//! The brake: when many nodes are lost at once, their tasks are replaced at a limited rate (PROTOCOL 107).
+
+use std::collections::BTreeMap;
+
+use placement::{
+    ids::NodeId,
+    obstacle::Infeasible,
+    time::Now,
+    view::{Brake, NodeStatus},
+};
+use wire::diagnosis::BrakeState;
+
+use super::{Active, PlacerCore};
+
+/// Nodes that are lost within this time count together.
+const LOSS_WINDOW_MS: u64 = 60_000;
+/// The rate is per second.
+const REFILL_INTERVAL_MS: u64 = 1_000;
+
+/// The nodes that were lost recently. Times are monotonic.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    at_ms: BTreeMap<NodeId, u64>,
+    /// The ledger's index at the last loss.
+    applied: u64,
+    /// When the next second begins.
+    refill_ms: u64,
+}
+
+impl Losses {
+    pub(super) fn add(&mut self, node: NodeId, now: Now, applied: u64) {
+        self.at_ms.insert(node, now.mono_ms);
+        self.applied = applied;
+    }
+}
+
+impl Active {
+    /// Turns the brake on or off, and begins its next second. Returns whether a new plan is needed.
+    pub(super) fn update_brake(&mut self, now: Now) -> bool {
+        if self.view.brake.is_some() && now.mono_ms < self.losses.refill_ms {
+            return false;
+        }
+        // While tasks wait, losses do not expire: all of these would start at once.
+        let is_in_use = self.view.brake.is_some_and(|brake| brake.left == 0);
+        self.losses.at_ms.retain(|id, at_ms| {
+            self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Gone)
+                && (is_in_use || now.mono_ms < *at_ms + LOSS_WINDOW_MS)
+        });
+        let settings = self.ledger.settings.node_loss;
+        let (nodes, rate) = (self.losses.at_ms.len() as u32, settings.brake_rate());
+        let brake = Brake { nodes, rate, left: rate, applied: self.losses.applied };
+        self.view.brake = (nodes >= settings.brake_nodes()).then_some(brake);
+        self.losses.refill_ms = now.mono_ms + REFILL_INTERVAL_MS;
+        is_in_use
+    }
+
+    pub(super) fn brake_due(&self) -> Option<u64> {
+        self.view.brake.map(|_| self.losses.refill_ms)
+    }
+}
+
+impl PlacerCore {
+    /// None: the brake is off, or this node is not the placer.
+    pub fn brake(&self) -> Option<BrakeState> {
+        let Brake { nodes, rate, .. } = self.view()?.1.brake?;
+        let waiting = self.plan()?.pending.ranges().filter(|(.., pending)| {
+            pending.obstacles.iter().any(|why| matches!(why.reason, Infeasible::Brake { .. }))
+        });
+        Some(BrakeState {
+            lost_nodes: nodes,
+            rate,
+            waiting_tasks: waiting.map(|(_, indexes, _)| indexes.len()).sum(),
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! When spreads are restored: once a node that was gone or drained has been back for `rebalance-after` (PROTOCOL 106). The planner
+//! chooses the moves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use placement::{
+    ids::{JobKey, NodeId},
+    ledger::{Command, Ledger},
+    time::Now,
+    view::NodeStatus,
+};
+
+use super::{Active, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
+
+/// The planner gets so many more jobs in each interval, so that no plan looks at all tasks of a large cell.
+const JOBS_PER_INTERVAL: usize = 50;
+const HANDOVER_INTERVAL_MS: u64 = 200;
+
+/// Times are monotonic.
+#[derive(Debug, Default)]
+pub(super) struct Returns {
+    /// Nodes that were gone or drained, and are not back.
+    away: BTreeSet<NodeId>,
+    /// Since when the others have been back without interruption.
+    back_ms: BTreeMap<NodeId, u64>,
+    /// The jobs that the planner has yet to get, and when it gets the next ones.
+    backlog: Vec<JobKey>,
+    next_ms: u64,
+    /// When to propose the ledger's mark again. None: it is right.
+    again_ms: Option<u64>,
+}
+
+impl Returns {
+    /// If an earlier placer has not finished, this one's node stands for those that have returned.
+    pub(super) fn new(ledger: &Ledger, now: Now) -> Returns {
+        let own = ledger.placer.filter(|_| ledger.rebalancing);
+        Returns { back_ms: own.map(|id| (id, now.mono_ms)).into_iter().collect(), ..Returns::default() }
+    }
+
+    /// The node was removed from the cell.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.away.remove(&node);
+    }
+}
+
+impl Active {
+    /// Notes which nodes have left and returned, and hands jobs to the planner. Returns whether a new plan is needed.
+    pub(super) fn update_rebalancing(&mut self, now: Now) -> bool {
+        let Returns { away, back_ms, backlog, next_ms, .. } = &mut self.returns;
+        for (id, node) in self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id)) {
+            if node.status == NodeStatus::Live && !node.draining {
+                back_ms.extend(away.take(id).map(|id| (id, now.mono_ms)));
+            } else if back_ms.remove(id).is_some() || node.draining || node.status == NodeStatus::Gone {
+                away.insert(*id);
+            }
+        }
+        let after_ms = self.ledger.settings.node_loss.rebalance_after_ms();
+        if back_ms.extract_if(.., |_, since_ms| since_ms.saturating_add(after_ms) <= now.mono_ms).count() > 0
+        {
+            *backlog = self.intent.jobs.keys().cloned().collect();
+        }
+        if backlog.is_empty() || now.mono_ms < *next_ms {
+            return false;
+        }
+        *next_ms = now.mono_ms + HANDOVER_INTERVAL_MS;
+        self.view.rebalancing.extend(backlog.drain(backlog.len().saturating_sub(JOBS_PER_INTERVAL)..));
+        true
+    }
+
+    /// Keeps `Ledger::rebalancing` true from a node's absence to the last move. The return of a voter often causes an election.
+    pub(super) fn mark_rebalancing(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+        let Returns { away, back_ms, backlog, again_ms, .. } = &mut self.returns;
+        let is_open = away.len() + back_ms.len() + backlog.len() + self.view.rebalancing.len() > 0;
+        let command = Command::Rebalancing(is_open);
+        if is_open == self.ledger.rebalancing || command.level() > self.ledger.level {
+            *again_ms = None;
+        } else if again_ms.is_none_or(|at| at <= now.mono_ms) {
+            *again_ms = Some(now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS);
+            actions.push(PlacerAction::Propose(command));
+        }
+    }
+
+    pub(super) fn rebalancing_due(&self) -> Option<u64> {
+        let after_ms = self.ledger.settings.node_loss.rebalance_after_ms();
+        let back = self.returns.back_ms.values().map(|since_ms| since_ms.saturating_add(after_ms));
+        back.chain(self.returns.backlog.first().map(|_| self.returns.next_ms))
+            .chain(self.returns.again_ms)
+            .min()
+    }
+}

@@ -1,0 +1,106 @@
+//! Checks at submission that jobs fit into their alloc sets. The planner does not rely on it: a set may be stopped later.
+
+use alloc::{collections::BTreeSet, format, sync::Arc, vec::Vec};
+
+use super::{JobRecord, Ledger, Refusal};
+use crate::{
+    change::growth,
+    ids::JobKey,
+    job::{Job, Kind},
+    obstacle::{format_amount, resource_name},
+    resources::Resources,
+};
+
+/// The ledger level from which voters and nodes know allocs.
+pub(crate) const ALLOC_LEVEL: u32 = 3;
+/// Most jobs in one alloc set that have not ended.
+const MAX_JOBS_IN_SET: usize = 64;
+
+impl Ledger {
+    /// Checks the alloc sets that the new versions of these jobs concern. Each job has its record from before the entry.
+    pub(super) fn check_allocs(&self, jobs: &[(&JobKey, Option<Arc<JobRecord>>)]) -> Result<(), Refusal> {
+        let mut sets = BTreeSet::new();
+        for (key, before) in jobs {
+            let Some(record) = self.jobs.get(*key) else { continue };
+            let before = before.as_ref().filter(|before| before.uid == record.uid);
+            if before.is_some_and(|before| before.version == record.version) {
+                continue;
+            }
+            if let Some(name) = record.document["alloc"].as_str() {
+                sets.insert(JobKey { owner: key.owner.clone(), name: name.into() });
+            } else if record.document["kind"] == "alloc" {
+                let band = |record: &JobRecord| Job::from_document(&record.document).ok().map(|job| job.band);
+                if before.is_some_and(|before| band(before) != band(record)) {
+                    let hint = format!("`covey stop {key}`, then run it again");
+                    return Err(Refusal::conflict(
+                        format_args!("the band of the alloc set {key} cannot change"),
+                        &hint,
+                    ));
+                }
+                sets.insert((*key).clone());
+            }
+        }
+        sets.iter().try_for_each(|set| self.check_set(set))
+    }
+
+    fn check_set(&self, key: &JobKey) -> Result<(), Refusal> {
+        let parse = |record: &Arc<JobRecord>| {
+            (!record.is_ended()).then(|| Job::from_document(&record.document).ok())?
+        };
+        let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
+            let hint =
+                "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
+            return Err(Refusal::new(
+                "invalid",
+                format_args!("there is no running alloc set {key}"),
+                Some(hint),
+            ));
+        };
+        let records = self.jobs_of(&key.owner).map(|(_, record)| record);
+        let inside = records.filter(|record| record.document["alloc"] == key.name.as_str());
+        let jobs: Vec<Job> = inside.filter_map(parse).take(MAX_JOBS_IN_SET + 1).collect();
+        if jobs.len() > MAX_JOBS_IN_SET {
+            return Err(Refusal::invalid(format_args!(
+                "the alloc set {key} can have at most {MAX_JOBS_IN_SET} jobs"
+            )));
+        }
+        if let Some(job) = jobs.iter().find(|job| job.band != set.band || job.priority > set.priority) {
+            let message = format_args!(
+                "{} has band {} and priority {}, but its alloc set {} has band {} and priority {}",
+                job.name, job.band, job.priority, set.name, set.band, set.priority
+            );
+            let hint = "a job needs the band of its alloc set, and at most its priority";
+            return Err(Refusal::new("invalid", message, Some(hint)));
+        }
+        let needed = needed(&jobs);
+        let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
+        let names = jobs.iter().map(|job| job.name.as_str()).collect::<Vec<_>>().join(", ");
+        let [needed, held] = [needed, held].map(|amount| format_amount(resource, amount));
+        let message = format!(
+            "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",
+            resource_name(resource),
+            set.name
+        );
+        Err(Refusal::new(
+            "invalid",
+            message,
+            Some("raise the limit of the alloc set, or lower those of its jobs"),
+        ))
+    }
+}
+
+/// The largest task of each service, and the largest batch task: batch tasks can run one after the other.
+fn needed(jobs: &[Job]) -> Resources {
+    let (mut sum, mut batch) = (Resources::default(), Resources::default());
+    for job in jobs {
+        let mut service = Resources::default();
+        let largest = if job.kind == Kind::Batch { &mut batch } else { &mut service };
+        let mut tasks: Vec<_> =
+            job.overrides.values().map(|task| &task.limit).chain([&job.task.limit]).collect();
+        tasks.dedup();
+        tasks.into_iter().for_each(|limit| largest.add(&growth(largest, limit)));
+        sum.add(&service);
+    }
+    sum.add(&batch);
+    sum
+}

@@ -1,0 +1,192 @@
+//! Tasks in allocs (docs/allocs.md). Index i of a job runs in index i of its alloc set, so there is no search: the alloc can take the
+//! task, or it waits. The alloc itself is placed like any task.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
+use core::{cmp::Reverse, ops::Range};
+
+use super::{
+    Pending, Plan, PlannedOffer,
+    copies::{Cell, Copy},
+    disruption::DownCause,
+    settle::JobProgress,
+};
+use crate::{
+    change::growth,
+    ids::{Generation, JobKey, NodeId},
+    intent::{DesiredJob, Verdict},
+    job::{Job, Kind},
+    obstacle::{Infeasible, Obstacle, shortage_text},
+    resources::Resources,
+    task::{Report, State},
+    view::NodeView,
+};
+
+/// What this plan has left free in the allocs that it has looked at.
+type Rooms = BTreeMap<Generation, Resources>;
+
+/// Offers the missing tasks of jobs in alloc sets. Services come first, so that one that is replaced gets its room back; then the
+/// highest priority.
+pub(super) fn place(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
+    let mut queue = Vec::new();
+    for (at, now) in jobs.iter().enumerate() {
+        for indexes in &now.missing {
+            let job = now.wanted.job_of(indexes.start).ok().filter(|job| job.alloc.is_some());
+            queue.extend(job.map(|job| (job, at, indexes.clone())));
+        }
+    }
+    queue.sort_by_key(|(job, ..)| (job.kind == Kind::Batch, Reverse(job.priority)));
+    let mut rooms = Rooms::new();
+    for (job, at, mut indexes) in queue {
+        let now = &mut jobs[at];
+        while !indexes.is_empty() {
+            let (end, outcome) = match without_alloc(now, job, &indexes, plan) {
+                Some((end, obstacles)) => (end, Err(obstacles)),
+                None => (
+                    indexes.start + 1,
+                    offer(now, job, indexes.start, &mut rooms).map_err(|why| Vec::from([why])),
+                ),
+            };
+            let alike = core::mem::replace(&mut indexes.start, end)..end;
+            let is_stuck = outcome.as_ref().is_err_and(|all| all.iter().any(|why| !why.reason.is_passing()));
+            now.down.add_all(alike.clone(), if is_stuck { DownCause::Unplaced } else { DownCause::Ordered });
+            match outcome.map_err(Arc::new) {
+                Ok(offer) => plan.offers.push(offer),
+                Err(obstacles) => {
+                    plan.pending.insert(now.wanted.uid(), alike, Pending { unknown: false, obstacles })
+                }
+            }
+        }
+    }
+}
+
+/// Removes the offers for allocs that this plan ends.
+pub(super) fn drop_futile_offers(plan: &mut Plan) {
+    let victims = plan.offers.iter().flat_map(|offer| &offer.victims).map(|victim| victim.generation);
+    let ending: BTreeSet<_> = plan.stops.iter().map(|stop| stop.generation).chain(victims).collect();
+    plan.offers
+        .retain(|offer| offer.spec.alloc.as_ref().is_none_or(|alloc| !ending.contains(&alloc.generation)));
+}
+
+/// Where the successor of a copy will run, or why it cannot. None: not in an alloc.
+pub(super) fn node_of_successor(now: &JobProgress<'_>, copy: &Copy<'_>) -> Option<Result<NodeId, Obstacle>> {
+    let index = copy.report.key.index;
+    let job = now.wanted.job_of(index).ok().filter(|job| job.alloc.is_some())?;
+    Some(ready_alloc(now, job, index).and_then(|alloc| {
+        fits(
+            alloc.report,
+            &free_in(alloc.node, alloc.report, Some(copy.report)),
+            &job.template(index).limit,
+        )?;
+        Ok(alloc.id)
+    }))
+}
+
+/// What an update in place to these limits needs of the copy's node.
+///
+/// # Errors
+/// The copy's alloc is too small.
+pub(super) fn growth_on_node(copy: &Copy<'_>, limit: &Resources) -> Result<Resources, Obstacle> {
+    let Some(alloc) = copy.node.alloc_of(copy.report) else { return Ok(growth(&copy.report.limit, limit)) };
+    fits(alloc, &free_in(copy.node, alloc, Some(copy.report)), limit).map(|()| Resources::default())
+}
+
+fn because(text: String) -> Obstacle {
+    Obstacle::everywhere(Infeasible::Alloc(text))
+}
+
+/// The job's alloc set, if it has this index.
+fn set_of<'a>(cell: Cell<'a>, owner: &str, job: &Job, index: u32) -> Result<&'a DesiredJob, Obstacle> {
+    let key = JobKey { owner: owner.into(), name: job.alloc.clone().unwrap_or_default() };
+    let name = &key.name;
+    let set = cell.intent.jobs.get(&key).and_then(|set| Some((&**set, set.job.as_ref().ok()?)));
+    Err(because(match set.filter(|(_, allocs)| allocs.kind == Kind::Alloc) {
+        None => format!("there is no alloc set {name}"),
+        Some((set, _)) if set.record.stopped => format!("its alloc set {name} was stopped"),
+        Some((_, allocs)) if allocs.band != job.band => {
+            format!("its alloc set {name} has the band {}", allocs.band)
+        }
+        Some((_, allocs)) if index >= allocs.count => {
+            format!("no free alloc: {name} has a count of {}", allocs.count)
+        }
+        Some((set, _)) => return Ok(set),
+    }))
+}
+
+/// If the first of these indexes has no alloc on any node: the end of those with the same reasons, and the reasons.
+fn without_alloc(
+    now: &JobProgress<'_>,
+    job: &Job,
+    indexes: &Range<u32>,
+    plan: &Plan,
+) -> Option<(u32, Vec<Obstacle>)> {
+    let set = match set_of(now.cell, &now.wanted.key.owner, job, indexes.start) {
+        Ok(set) => set,
+        Err(obstacle) => return Some((indexes.end, Vec::from([obstacle]))),
+    };
+    let (end, pending) = plan.pending.range_with(&set.task(indexes.start))?;
+    let is_moving =
+        |why: &Obstacle| matches!(why.reason, Infeasible::Offered | Infeasible::StoppingCopy { .. });
+    (!pending.obstacles.iter().any(is_moving)).then(|| {
+        let own = |why| because(format!("its alloc of {} has no place: {why}", set.key.name));
+        (end.min(indexes.end), pending.obstacles.iter().map(own).collect())
+    })
+}
+
+/// The alloc of an index, if it accepts tasks now.
+fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<'a>, Obstacle> {
+    let set = set_of(now.cell, &now.wanted.key.owner, job, index)?;
+    let name = || format!("{}/{index}", set.key.name);
+    if set.verdict(index) != Verdict::Wanted {
+        return Err(because(format!("its alloc {} was stopped", name())));
+    }
+    let is_ready = |alloc: &Copy<'_>| {
+        (alloc.report.state, alloc.report.band) == (State::Running, job.band)
+            && !alloc.is_stopping()
+            && !alloc.node.is_named(alloc.report)
+    };
+    match now.cell.newest(now.cell.directory.locations(&set.key), set.task(index)).filter(is_ready) {
+        Some(alloc) if alloc.is_connected() => Ok(alloc),
+        Some(alloc) => Err(Obstacle::on(Infeasible::Disconnected, &alloc.node.name)),
+        None => Err(Obstacle::everywhere(Infeasible::AllocNotReady(name()))),
+    }
+}
+
+/// What the tasks and open offers in an alloc leave free. `without`: a copy that does not count.
+fn free_in(node: &NodeView, alloc: &Report, without: Option<&Report>) -> Resources {
+    let mut free = alloc.limit.clone();
+    let tasks = node.tasks_in(alloc).filter(|task| without.is_none_or(|copy| copy.key != task.key));
+    let offers = node.offers.values().filter(|offer| offer.alloc == Some(alloc.generation));
+    tasks.map(|task| &task.limit).chain(offers.map(|offer| &offer.limit)).for_each(|limit| free.sub(limit));
+    free
+}
+
+fn fits(alloc: &Report, free: &Resources, limit: &Resources) -> Result<(), Obstacle> {
+    let Some((resource, wanted, free)) = free.first_shortage(limit) else { return Ok(()) };
+    Err(because(format!("{} in its alloc of {}", shortage_text(resource, wanted, free), alloc.job.name)))
+}
+
+fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Result<PlannedOffer, Obstacle> {
+    let Copy { id, node, report: alloc } = ready_alloc(now, job, index)?;
+    let (key, version) = (now.wanted.task(index), now.wanted.version(index));
+    let free = rooms.entry(alloc.generation).or_insert_with(|| free_in(node, alloc, None));
+    fits(alloc, free, &job.template(index).limit)?;
+    let mut spec = now.wanted.spec(index).map_err(|why| Obstacle::everywhere(Infeasible::Job(why)))?;
+    if let Some(refusal) = node.refusal(key, version, spec.restart_at, now.cell.view.now_ms) {
+        return Err(Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &node.name));
+    }
+    if !now.wanted.may_start_on(index, |label| node.label(label)) {
+        return Err(Obstacle::on(Infeasible::OtherStage, &node.name));
+    }
+    free.sub(&spec.limit);
+    if let Some(link) = &mut spec.alloc {
+        (link.uid, link.generation) = (alloc.key.uid, alloc.generation);
+    }
+    let (remark, beside, victims, alternatives) = Default::default();
+    Ok(PlannedOffer { node: id, key, version, spec: Arc::new(spec), remark, beside, victims, alternatives })
+}

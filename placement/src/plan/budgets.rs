@@ -1,0 +1,71 @@
+//! The disruptions of all jobs in one plan, for orders that concern several jobs: preemptions, and moves of allocs.
+
+use alloc::{collections::BTreeMap, format};
+
+use super::{
+    copies::{Cell, Copy},
+    disruption::{Disruptions, DownCause, Purpose},
+    settle::JobProgress,
+};
+use crate::{
+    ids::{JobKey, TaskKey, Uid},
+    intent::{DesiredJob, Verdict},
+    obstacle::{Infeasible, Obstacle},
+    task::Report,
+    view::NodeView,
+};
+
+pub(super) struct Budgets<'j, 'a> {
+    pub(super) cell: Cell<'a>,
+    /// Sorted by name.
+    pub(super) open: &'j mut [JobProgress<'a>],
+    /// Of the jobs of which nothing was down before this plan.
+    others: BTreeMap<Uid, Disruptions>,
+}
+
+impl<'j, 'a> Budgets<'j, 'a> {
+    pub(super) fn new(cell: Cell<'a>, open: &'j mut [JobProgress<'a>]) -> Self {
+        Budgets { cell, open, others: BTreeMap::new() }
+    }
+
+    /// The position of a job in `open`.
+    pub(super) fn position(&self, job: &JobKey) -> Option<usize> {
+        self.open.binary_search_by_key(&job, |now| &now.wanted.key).ok()
+    }
+
+    /// The job of a task, and what is down of it. None: the task should not run.
+    pub(super) fn of(&mut self, key: TaskKey) -> Option<(&'a DesiredJob, &mut Disruptions)> {
+        let wanted =
+            self.cell.intent.by_uid(key.uid).filter(|wanted| wanted.verdict(key.index) == Verdict::Wanted)?;
+        Some(match self.position(&wanted.key) {
+            Some(at) => (wanted, &mut self.open[at].down),
+            None => (wanted, self.others.entry(key.uid).or_default()),
+        })
+    }
+
+    /// Counts a copy as down; of an alloc, also its tasks. This plan does nothing else with them.
+    pub(super) fn charge(&mut self, node: &NodeView, copy: &Report) {
+        for &Report { key, .. } in node.tasks_in(copy).chain([copy]) {
+            let Some((wanted, down)) = self.of(key) else { continue };
+            down.add(key.index, DownCause::Ordered);
+            let Some(at) = self.position(&wanted.key) else { continue };
+            let now = &mut self.open[at];
+            for copies in [&mut now.outdated, &mut now.restart, &mut now.failing] {
+                copies.retain(|copy| copy.report.key != key);
+            }
+        }
+    }
+
+    /// Why a task in this alloc must not be moved now.
+    pub(super) fn blocker_in(&mut self, alloc: &Copy<'_>) -> Option<Obstacle> {
+        alloc.node.tasks_in(alloc.report).find_map(|task| {
+            let (wanted, down) = self.of(task.key)?;
+            let (name, index) = (&wanted.key.name, task.key.index);
+            let other = down.blocker(index, Purpose::Move, wanted.job.as_ref().ok()?.disruption_limit())?;
+            let text = format!(
+                "{name}/{index} runs in it, and cannot move while {name}/{other} is down (`max_unavailable`)"
+            );
+            Some(Obstacle::on(Infeasible::Alloc(text), &alloc.node.name))
+        })
+    }
+}

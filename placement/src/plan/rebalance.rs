@@ -1,0 +1,104 @@
+//! Restores the spread of the jobs in `View::rebalancing` (PROTOCOL 106).
+//!
+//! A task moves only to a node that is less crowded than its own is without it. Each move makes the job's distribution more even, so
+//! the moves end.
+
+use alloc::{format, vec::Vec};
+use core::cmp::Reverse;
+
+use super::{
+    Plan, PlannedStop,
+    budgets::Budgets,
+    copies::{Cell, Copy},
+    request::Request,
+    settle::JobProgress,
+};
+use crate::{
+    feasible::satisfies,
+    intent::DesiredJob,
+    job::{Job, Kind},
+    search::{Nodes, Place},
+};
+
+pub(super) fn rebalance(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
+    let cell = budgets.cell;
+    for name in cell.view.rebalancing.iter().filter(|_| cell.all_reported()) {
+        if budgets.position(name).is_none_or(|at| !improve(budgets, at, nodes, plan)) {
+            plan.balanced.push(name.clone());
+        }
+    }
+}
+
+/// The job, if its tasks may be moved. Those of a batch job would lose their work.
+fn movable(wanted: &DesiredJob) -> Option<&Job> {
+    wanted.job.as_ref().ok().filter(|job| job.rebalance && matches!(job.kind, Kind::Service | Kind::Alloc))
+}
+
+/// Whether the copy may be moved, with the tasks in it.
+fn may_move(cell: Cell<'_>, copy: &Copy<'_>) -> bool {
+    copy.is_connected()
+        && copy.report.alloc.is_none()
+        && copy
+            .node
+            .tasks_in(copy.report)
+            .all(|task| cell.intent.by_uid(task.key.uid).and_then(movable).is_some())
+}
+
+/// Moves as many tasks of the job at this position as may be down. Returns whether the job has to be looked at again.
+fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) -> bool {
+    let now = &mut budgets.open[at];
+    let (cell, wanted) = (now.cell, now.wanted);
+    let Some(job) = movable(wanted).filter(|job| job.count > 1 && job.alloc.is_none()) else { return false };
+    if !now.down.is_empty() || !now.missing.is_empty() || wanted.record.open_update().is_some() {
+        return true;
+    }
+    let copies = wanted.indexes().filter_map(|index| cell.newest(now.locations, wanted.task(index)));
+    let mut copies: Vec<_> = copies.filter_map(|copy| Some((nodes.table.row_of(copy.id)?, copy))).collect();
+    let spread = nodes.spread(job, copies.iter().map(|(row, _)| *row));
+    copies.sort_by_cached_key(|(row, _)| Reverse(spread.crowd(&nodes.table, *row)));
+    now.spread = Some((job, spread));
+
+    let mut moves = 0;
+    for (from, copy) in copies.into_iter().filter(|(_, copy)| may_move(cell, copy)) {
+        let is_blocked = budgets.blocker_in(&copy).is_some();
+        let now = &mut budgets.open[at];
+        now.spread.iter_mut().for_each(|(_, spread)| spread.remove(from));
+        let Some((mut request, place)) = better_place(now, (from, &copy), nodes) else {
+            now.spread.iter_mut().for_each(|(_, spread)| spread.add(from));
+            continue;
+        };
+        if is_blocked || moves == job.disruption_limit() {
+            return true;
+        }
+        moves += 1;
+        request.take(&place, now, nodes);
+        budgets.charge(copy.node, copy.report);
+        let (key, generation, to) = (copy.report.key, copy.report.generation, &nodes.table.rows[place.row]);
+        let reason = format!("rebalanced to {} to restore the spread of {}", to.name, wanted.key.name);
+        plan.destinations.push((key, to.id));
+        plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
+    }
+    moves > 0
+}
+
+/// A less crowded row with room, which the job prefers no less. The job's spread does not count the copy.
+fn better_place<'a>(
+    now: &mut JobProgress<'a>,
+    (from, copy): (usize, &Copy<'_>),
+    nodes: &mut Nodes,
+) -> Option<(Request<'a>, Place)> {
+    let mut request = Request::new(now, copy.report.key.index, Some(from), nodes).ok()?;
+    // Also after the pause: the task would be stopped again and again for a node that refuses it.
+    let refusals = now.cell.directory.refusals.range(now.wanted.task(0)..=now.wanted.task(u32::MAX));
+    for row in refusals.filter_map(|(_, id)| nodes.table.row_of(*id)) {
+        request.search.only(&nodes.table).remove(nodes.table.place(row));
+    }
+    let place = request.best(now, nodes).filter(|place| place.victims.is_empty())?;
+    let ((job, spread), table) = (now.spread.as_ref()?, &nodes.table);
+    let keeps_preferences = job.prefer.iter().all(|(wish, _)| {
+        let [here, there] = [from, place.row].map(|row| satisfies(wish, table.rows[row].label(&wish.label)));
+        there || !here
+    });
+    (keeps_preferences && spread.crowd(table, place.row) < spread.crowd(table, from))
+        .then_some((request, place))
+}

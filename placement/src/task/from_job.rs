@@ -1,0 +1,57 @@
+//! Makes the specification of a task from its job.
+
+use alloc::{boxed::Box, collections::BTreeMap, string::String};
+
+use super::{InAlloc, TaskSpec};
+use crate::{
+    ids::JobKey,
+    job::{Job, Kind, UnresolvedImage},
+};
+
+impl Job {
+    /// The specification that a node needs to run an index. `images` maps references to digests, from the submission.
+    /// `restart_at` is the ledger index of the last requested restart, 0 for none.
+    pub fn task_spec(
+        &self,
+        index: u32,
+        key: &JobKey,
+        images: &BTreeMap<String, String>,
+        restart_at: u64,
+    ) -> Result<TaskSpec, UnresolvedImage> {
+        let mut task = self.template(index).clone();
+        if task.container.network.is_host() {
+            task.container.container_ports.clear();
+        }
+        let is_alloc = self.kind == Kind::Alloc;
+        let digest = images
+            .get(&task.image)
+            .cloned()
+            .or(is_alloc.then(String::new))
+            .ok_or_else(|| UnresolvedImage { image: task.image.clone() })?;
+        Ok(TaskSpec {
+            job: key.clone(),
+            kind: if self.kind.is_service() { Kind::Service } else { self.kind },
+            band: self.band,
+            priority: self.priority,
+            digest,
+            image: task.image,
+            command: task.command,
+            env: task.env,
+            limit: task.limit,
+            ports: task.ports,
+            grace_ms: task.grace_ms,
+            settle_ms: task.settle_ms,
+            health: task.health,
+            ready: task.ready,
+            startup: task.startup,
+            container: task.container,
+            // Batch and free tasks get all that is not reserved, so an idle alloc of these bands would hold nothing.
+            estimate: task.estimate && (!is_alloc || self.band.is_prod()),
+            restart_at,
+            retries: self.retries,
+            watch_ms: self.update.watch_ms,
+            gate: self.update.gate.clone(),
+            alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
+        })
+    }
+}

@@ -1,0 +1,23 @@
+//! The link from a task to its alloc.
+
+use alloc::string::String;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Generation, TaskKey, Uid};
+
+/// The alloc in which a task runs. The task's limits count against the alloc, not against the node (PROTOCOL 101).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InAlloc {
+    /// The name of the alloc set. It has the task's owner.
+    pub set: String,
+    /// Of the alloc's copy. The planner sets both when it offers the task (PROTOCOL 102).
+    pub uid: Uid,
+    pub generation: Generation,
+}
+
+impl InAlloc {
+    /// The key of the alloc of this task.
+    pub fn key(&self, task: TaskKey) -> TaskKey {
+        TaskKey { uid: self.uid, index: task.index }
+    }
+}
