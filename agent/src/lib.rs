@@ -9,6 +9,7 @@ pub mod cell;
 pub mod certificates;
 pub mod config;
 pub mod daemon;
+mod devices;
 pub mod dir;
 mod discovery;
 mod eviction;
@@ -41,3 +42,5 @@ pub mod session;
 pub mod store;
 mod task_dns;
 mod volumes;
+
+pub use server::snapshot::whatif_on_snapshot;

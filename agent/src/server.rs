@@ -33,6 +33,7 @@ mod request_limits;
 mod route;
 pub(crate) mod self_check;
 mod survey;
+pub(crate) mod snapshot;
 mod usage;
 mod volume;
 mod watch;

@@ -9,7 +9,9 @@ pub(crate) mod node_values;
 mod overview;
 mod render;
 mod run;
+mod select;
 pub(crate) mod simulate;
+pub(crate) mod snapshot;
 mod ui;
 pub(crate) mod update;
 pub(crate) mod usage;
@@ -21,10 +23,11 @@ use std::{path::PathBuf, str::FromStr};
 use clap::{Args, Parser, Subcommand};
 use wire::JobName;
 
-pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, ui::Ui, volume::Volume};
+pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, select::Targets, ui::Ui, volume::Volume};
 use crate::{
     address::HostPort,
     names::{Target, TaskName},
+    selector::Selector,
     times::{DurationArg, TimeArg},
 };
 
@@ -102,6 +105,9 @@ pub(crate) enum Verb {
         /// Also list jobs that have ended
         #[arg(short, long)]
         all: bool,
+        /// Only jobs with these labels: team=shop,tier!=db. Also knows owner, kind, band and state
+        #[arg(short = 'l', long, value_name = "SELECTOR")]
+        selector: Option<Selector>,
     },
     /// Show a job: state, versions and tasks
     #[command(after_help = "Examples:\n  covey job web\n  covey job web --show-env")]
@@ -123,12 +129,13 @@ pub(crate) enum Verb {
     },
     Set(update::Set),
     Diff(update::Diff),
-    /// Stop the update of a job for now: tasks that run stay as they are
+    Trigger(update::Trigger),
+    /// Stop the update or the schedule of a job for now: tasks that run stay as they are
     #[command(after_help = "Example: covey pause web")]
     Pause(update::OfJob),
-    /// Continue the update of a job that was paused or has halted
+    /// Continue the update of a job that was paused or has halted, or its schedule
     ///
-    /// Failures of the new version that happened before do not count any more.
+    /// Failures of the new version that happened before do not count any more. The times of a schedule during the pause get no runs.
     #[command(after_help = "Example: covey resume web")]
     Resume(update::OfJob),
     /// Pass the present stage of an update, or approve it
@@ -146,30 +153,18 @@ pub(crate) enum Verb {
     /// Each task gets SIGTERM, and SIGKILL after its grace period. A task that was stopped by its index stays stopped until
     /// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
     /// stopping.
-    #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2")]
-    Stop {
-        /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]")]
-        target: Target,
-    },
+    #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
+    Stop(Targets),
     /// Remove a job that has ended
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
-    #[command(after_help = "Example: covey rm etl")]
-    Rm {
-        /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
-        job: JobName,
-    },
+    #[command(after_help = "Example: covey rm etl", mut_arg("target", select::only_job))]
+    Rm(Targets),
     /// Restart the tasks of a job, or one of them
     ///
     /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
     #[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
-    Restart {
-        /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]")]
-        target: Target,
-    },
+    Restart(Targets),
     /// Change the number of tasks of a job
     ///
     /// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
@@ -208,10 +203,19 @@ pub(crate) enum Verb {
     /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
     /// use their whole limits, and that nothing else happens meanwhile.
     #[command(
-        subcommand,
-        after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web"
+        arg_required_else_help = true,
+        after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web\n  covey whatif --snapshot cell.json drain n2"
     )]
-    Whatif(whatif::WhatIf),
+    Whatif {
+        /// Use a file of `covey snapshot save`, without an agent. Without a command: what would move or wait as it is
+        #[arg(long, global = true, value_name = "FILE")]
+        snapshot: Option<PathBuf>,
+        #[command(subcommand)]
+        change: Option<whatif::WhatIf>,
+    },
+    /// Save the state of the cell to a file
+    #[command(subcommand, after_help = "Example: covey snapshot save cell.json")]
+    Snapshot(snapshot::Snapshot),
     Events(Events),
     /// List nodes with their state, role and resources
     ///
@@ -307,6 +311,9 @@ pub(crate) struct Tasks {
     /// NAME or OWNER/NAME [default: all jobs]
     #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
+    /// Only the tasks of jobs with these labels: team=shop,tier!=db
+    #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with = "job")]
+    pub(crate) selector: Option<Selector>,
     /// Also list tasks that have ended
     #[arg(short, long)]
     pub(crate) all: bool,
@@ -335,7 +342,8 @@ impl Wide {
 ///
 /// --previous prints the run before the last restart, move or update, or that of an earlier job of this name.
 ///
-/// Of a job with several tasks, each line begins with the task's name, and --tail counts for each task.
+/// Of a job with several tasks, each line begins with the task's name, and --tail counts for each task. Of a job with a schedule, the
+/// newest run is shown; others by their name, such as backup.17.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey logs web\n  covey logs web/0\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \

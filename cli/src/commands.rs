@@ -23,10 +23,12 @@ mod schema;
 mod set;
 mod show;
 pub(crate) mod simulate;
+mod snapshot;
 mod task;
 mod token;
 mod top;
 mod ui;
+mod trigger;
 mod update;
 mod usage;
 mod volume;
@@ -38,7 +40,6 @@ use std::{env, path::PathBuf};
 use ::agent::config::SOCKET;
 use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
-use wire::{Call, ChangeCall};
 
 use crate::{
     args::{self, Cli, Global, Verb},
@@ -128,7 +129,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Endpoints(args) => endpoints::endpoints(args, session, out).await,
         Verb::Image(args) => image::image(args, session, out).await,
         Verb::Volume(args) => volume::volume(args, session, out).await,
-        Verb::Jobs { all } => show::jobs(all, session, out).await,
+        Verb::Jobs { all, selector } => show::jobs(all, selector, session, out).await,
         Verb::Job { job, show_env } => show::job(job, show_env, session, out).await,
         Verb::Tasks(args) => show::tasks(args, session, out).await,
         Verb::Task { task } => show::task(task, session, out).await,
@@ -136,9 +137,11 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Why { target: Some(target), .. } => show::why(target, session, out).await,
         Verb::Why { target: None, fit: false } => show::problems(session, out).await,
         Verb::Why { target: None, fit: true } => show::fit(session, out).await,
-        Verb::Whatif(args) => whatif::whatif(args, session, out).await,
+        Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session, out).await,
+        Verb::Snapshot(args::snapshot::Snapshot::Save { file }) => snapshot::save(&file, session, out).await,
         Verb::Set(args) => set::set(args, session, out).await,
         Verb::Diff(args) => update::diff(&args.files, &args.set, args.owner, session, out).await,
+        Verb::Trigger(args) => trigger::trigger(args, session, out).await,
         Verb::Pause(args) => update::control(args.job, UpdateVerb::Pause, session, out).await,
         Verb::Resume(args) => update::control(args.job, UpdateVerb::Resume, session, out).await,
         Verb::Promote(args) => update::control(args.job, UpdateVerb::Promote, session, out).await,
@@ -147,28 +150,9 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
             update::control(args.job, UpdateVerb::Rollback { to: args.version }, session, out).await
         }
         Verb::History(args) => update::history(args.job, session, out).await,
-        Verb::Stop { target } => {
-            let what = format!("{target} is stopping");
-            let same = format!("{target} is already stopped");
-            change::change(
-                Call::Change(ChangeCall::Stop { job: target.job, index: target.index }),
-                &what,
-                &same,
-                session,
-                out,
-            )
-            .await
-        }
-        Verb::Rm { job } => {
-            let what = format!("{} is removed", JobDisplay(&job));
-            let call = Call::Change(ChangeCall::Delete { job });
-            change::change(call, &what, &what, session, out).await
-        }
-        Verb::Restart { target } => {
-            let what = format!("{target} is restarting");
-            let call = Call::Change(ChangeCall::Restart { job: target.job, index: target.index });
-            change::change(call, &what, &what, session, out).await
-        }
+        Verb::Stop(targets) => change::each(change::Action::Stop, targets, session, out).await,
+        Verb::Rm(targets) => change::each(change::Action::Remove, targets, session, out).await,
+        Verb::Restart(targets) => change::each(change::Action::Restart, targets, session, out).await,
         Verb::Label(args) => node::label(args, session, out).await,
         Verb::Drain { name, deadline } => node::drain(name, true, deadline, session, out).await,
         Verb::Undrain { name } => node::drain(name, false, None, session, out).await,
@@ -208,24 +192,26 @@ pub(crate) fn describe(verb: &Verb) -> String {
         },
         Verb::Task { task } => format!("show task {task}"),
         Verb::Diff(_) => "show what would change".into(),
-        Verb::Pause(args) => format!("pause the update of {}", JobDisplay(&args.job)),
-        Verb::Resume(args) => format!("resume the update of {}", JobDisplay(&args.job)),
+        Verb::Trigger(args) => format!("start a run of {}", JobDisplay(&args.job)),
+        Verb::Pause(args) => format!("pause {}", JobDisplay(&args.job)),
+        Verb::Resume(args) => format!("resume {}", JobDisplay(&args.job)),
         Verb::Promote(args) => format!("promote the update of {}", JobDisplay(&args.job)),
         Verb::Abort(args) => format!("abort the update of {}", JobDisplay(&args.job)),
         Verb::Rollback(args) => format!("roll back {}", JobDisplay(&args.job)),
         Verb::History(args) => format!("list the versions of {}", JobDisplay(&args.job)),
-        Verb::Stop { target } => format!("stop {target}"),
-        Verb::Restart { target } => format!("restart {target}"),
-        Verb::Rm { job } => format!("remove {}", JobDisplay(job)),
+        Verb::Stop(target) => format!("stop {target}"),
+        Verb::Restart(target) => format!("restart {target}"),
+        Verb::Rm(target) => format!("remove {target}"),
         Verb::Scale { job, .. } => format!("scale {}", JobDisplay(job)),
         Verb::Logs(args) => format!("show the logs of {}", args.target),
         Verb::Exec(args) => format!("run a command in {}", args.target),
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),
         Verb::Set(args) => format!("change {}", JobDisplay(&args.job)),
-        Verb::Whatif(_) => "show what would happen".into(),
         Verb::Why { target: None, fit: false } => "show the problems of the cell".into(),
         Verb::Why { target: None, fit: true } => "show what fits".into(),
+        Verb::Snapshot(_) => "save a snapshot".into(),
+        Verb::Whatif { .. } => "show what would happen".into(),
         Verb::Why { target: Some(target), .. } => format!("show why {target} does not run"),
         Verb::Events(_) => "list events".into(),
         Verb::Endpoints(_) => "list endpoints".into(),

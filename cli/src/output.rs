@@ -16,6 +16,7 @@ mod overcommit;
 mod packing;
 mod past_usage;
 mod problems;
+mod schedule;
 mod table;
 mod task;
 mod top;

@@ -29,6 +29,9 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
     (bare.restart_at, bare.watch_ms) = (old.restart_at, old.watch_ms);
     bare.gate.clone_from(&old.gate);
+    if old.alloc.as_ref().zip(new.alloc.as_ref()).is_some_and(|(old, new)| old.set == new.set) {
+        bare.alloc.clone_from(&old.alloc);
+    }
     if bare == *old {
         return Change::None;
     }
@@ -36,6 +39,10 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     bare.image.clone_from(&old.image);
     if bare == *old {
         return Change::Metadata;
+    }
+    // They may be devices, which a container gets at its start.
+    if old.limit.countable().ne(new.limit.countable()) {
+        return Change::Restart;
     }
     bare.limit.clone_from(&old.limit);
     (bare.grace_ms, bare.settle_ms, bare.retries) = (old.grace_ms, old.settle_ms, old.retries);

@@ -1,20 +1,24 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
+mod after;
+mod changes;
 mod indexes;
+mod system;
 
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     string::{String, ToString},
     sync::Arc,
     vec::Vec,
 };
 use serde_json::Value;
 
+use self::changes::changes;
 use crate::{
-    change::{Change, required_change},
+    change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
-    job::{Job, Template, document::with_job_settings, update::Stage},
-    ledger::{JobRecord, Ledger, Update, UpdateState, VersionRecord, level},
+    job::{Job, Kind, Template, document::with_job_settings, update::Stage},
+    ledger::{JobRecord, Ledger, Update, UpdateState, level},
     task::{Report, TaskSpec},
 };
 
@@ -46,6 +50,8 @@ pub struct DesiredJob {
     newest: Version,
     /// Whether an update can go back to the present version.
     pub passed: bool,
+    /// The first time of its schedule that has no run yet, in milliseconds since 1970. None also while it is paused.
+    pub next_run_ms: Option<u64>,
 }
 
 /// The version to which an open update can go back.
@@ -146,7 +152,9 @@ impl Intent {
 impl DesiredJob {
     pub fn read(key: &JobKey, record: &JobRecord) -> DesiredJob {
         let parse = |document: &Value| Job::from_document(document).map_err(|e| e.to_string());
-        let job = parse(&record.document);
+        // Of a schedule, only the runs have tasks.
+        let job = parse(&record.document)
+            .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
         let settled = record.open_update().and_then(|update| {
             let old = record.versions.iter().find(|old| old.version == update.from)?;
             let job = parse(&with_job_settings(&old.document, &record.document));
@@ -162,6 +170,7 @@ impl DesiredJob {
             settled,
             newest: Version::default(),
             passed: false,
+            next_run_ms: None,
         };
         unread.with(record)
     }
@@ -171,7 +180,16 @@ impl DesiredJob {
         let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
         let record = JobRecord { uid, images, ..JobRecord::default() };
         let (changes, newest) = Default::default();
-        DesiredJob { key, record, job: Ok(job), changes, settled: None, newest, passed: true }
+        DesiredJob {
+            key,
+            record,
+            job: Ok(job),
+            changes,
+            settled: None,
+            newest,
+            passed: true,
+            next_run_ms: None,
+        }
     }
 
     /// Whether the record has the same documents and earlier versions.
@@ -194,6 +212,7 @@ impl DesiredJob {
                     &record.finished,
                     &record.update,
                 )
+            && (&mine.schedule, &mine.nodes) == (&record.schedule, &record.nodes)
             && self.passed == has_passed(record)
             // An older job gets it when the whole cell knows of it.
             && mine.service_address == record.service_address
@@ -202,12 +221,13 @@ impl DesiredJob {
     /// Keeps the parsed documents and replaces the record.
     fn with(&self, record: &JobRecord) -> DesiredJob {
         let newest = record.versions.iter().map(|known| known.version).max().unwrap_or_default();
-        DesiredJob {
+        let new = DesiredJob {
             record: bare(record),
             newest: newest.max(record.version),
             passed: has_passed(record),
             ..self.clone()
-        }
+        };
+        DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
     }
 
     pub fn uid(&self) -> Uid {
@@ -228,6 +248,7 @@ impl DesiredJob {
         }
         match &self.job {
             Err(_) => Verdict::Unmanaged("its job's document cannot be read"),
+            Ok(job) if job.kind == Kind::System => self.verdict_on_node(index),
             Ok(job) if index >= job.count => Verdict::Unwanted("its job was scaled down"),
             Ok(_) if record.stopped_indexes.contains(&index) => Verdict::Unwanted("it was stopped by a user"),
             Ok(_) => Verdict::Wanted,
@@ -266,9 +287,7 @@ impl DesiredJob {
 
     /// The templates of all versions that tasks may have now.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        let jobs = self.settled.iter().map(|settled| &settled.job).chain([&self.job]);
-        jobs.filter_map(|job| job.as_ref().ok())
-            .flat_map(|job| job.overrides.values().map(|task| &**task).chain([&job.task]))
+        self.versions().flat_map(|job| job.overrides.values().map(|task| &**task).chain([&job.task]))
     }
 
     /// The specification that a node is offered for this index.
@@ -278,8 +297,9 @@ impl DesiredJob {
     pub fn spec(&self, index: u32) -> Result<TaskSpec, String> {
         let images = self.settled(index).map_or(&self.record.images, |settled| &settled.images);
         let job = self.job_of(index).map_err(Clone::clone)?;
-        let spec =
+        let mut spec =
             job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
+        spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));
         Ok(TaskSpec { gate, ..spec })
     }
@@ -392,36 +412,6 @@ impl ChangeOf for Changes {
         let changed = self.get(&version);
         changed.map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
     }
-}
-
-/// What copies of all other versions need to get to the version `to`.
-fn changes(
-    key: &JobKey,
-    record: &JobRecord,
-    to: Version,
-    (job, images): (&Result<Job, String>, &BTreeMap<String, String>),
-) -> Changes {
-    let Ok(new) = job else { return Changes::new() };
-    let changed_since = |before: &VersionRecord| {
-        let old = Job::from_document(&before.document).ok()?;
-        let differs = |index: u32| {
-            let old = old.task_spec(index, key, &before.images, 0);
-            let new = new.task_spec(index, key, images, 0);
-            match (old, new) {
-                (Ok(old), Ok(new)) => required_change(&old, &new),
-                _ => Change::Restart,
-            }
-        };
-        let named: BTreeSet<u32> = new.overrides.keys().chain(old.overrides.keys()).copied().collect();
-        // All indexes without an override are equal, so one of them stands for all.
-        let plain = (0..=u32::MAX).find(|i| !named.contains(i))?;
-        Some(Changed {
-            default: differs(plain),
-            indexes: named.into_iter().map(|i| (i, differs(i))).collect(),
-        })
-    };
-    let others = record.versions.iter().filter(|known| known.version != to);
-    others.filter_map(|before| Some((before.version, changed_since(before)?))).collect()
 }
 
 fn has_passed(record: &JobRecord) -> bool {

@@ -2,6 +2,7 @@
 
 pub mod constraint;
 pub mod container;
+pub mod cron;
 pub mod document;
 pub mod expand;
 mod field;
@@ -11,6 +12,7 @@ pub mod name;
 pub mod quantity;
 pub mod selector;
 pub mod signal;
+pub mod timing;
 pub mod update;
 
 use alloc::{
@@ -106,6 +108,17 @@ pub enum Kind {
     Service,
     /// Each task runs until it succeeds once.
     Batch,
+    /// Each task is an alloc: it has no process, and holds resources for tasks of other jobs.
+    Alloc,
+    /// A service with one task on each node that fits. To their nodes, its tasks are those of a service.
+    System,
+}
+
+impl Kind {
+    /// Whether it is a service or a system job.
+    pub fn is_service(self) -> bool {
+        matches!(self, Kind::Service | Kind::System)
+    }
 }
 
 impl fmt::Display for Kind {
@@ -113,6 +126,8 @@ impl fmt::Display for Kind {
         f.pad(match self {
             Kind::Service => "service",
             Kind::Batch => "batch",
+            Kind::System => "system",
+            Kind::Alloc => "alloc",
         })
     }
 }
@@ -175,11 +190,20 @@ pub struct Job {
     pub kind: Kind,
     pub band: Band,
     pub priority: u32,
+    /// Of a system job: 0 in its document, and the number of its active nodes in a `DesiredJob`.
     pub count: u32,
     /// How often an index is restarted after a failure before it counts as failed. Of batch jobs.
     pub retries: u32,
+    pub timing: timing::Timing,
     pub require: Vec<Constraint>,
-    pub prefer: Vec<Constraint>,
+    /// With their weights, whose sum is at most 1,000.
+    pub prefer: Vec<(Constraint, u32)>,
+    /// The taints of nodes that it accepts. `*`: all.
+    pub tolerate: Vec<String>,
+    /// By label: the most tasks on the nodes that have one value of it.
+    pub max_per: BTreeMap<String, u32>,
+    /// For selectors. They have no effect on tasks.
+    pub labels: BTreeMap<String, String>,
     /// Labels over whose values the tasks are spread, those with the fewest values first. `node` is the node itself.
     /// Empty: `node`, and `zone` and `rack` if the nodes have these labels.
     pub spread: Vec<String>,
@@ -191,6 +215,10 @@ pub struct Job {
     pub after: Vec<String>,
     /// Complete templates of the indexes with an `[[override]]`. Indexes beyond the count apply when the job grows.
     pub overrides: BTreeMap<u32, Arc<Template>>,
+    /// The name of an alloc set of the same owner: each task runs in the alloc with its index.
+    pub alloc: Option<String>,
+    /// Whether its tasks may be moved to restore its spread.
+    pub rebalance: bool,
 }
 
 /// No digest was recorded for an image of the job.
@@ -238,14 +266,20 @@ impl Job {
             priority: band.default_priority(),
             count: 1,
             retries: 0,
+            timing: timing::Timing::default(),
             require: Vec::new(),
             prefer: Vec::new(),
+            tolerate: Vec::new(),
+            max_per: BTreeMap::new(),
+            labels: BTreeMap::new(),
             spread: Vec::new(),
             task: Template { limit, ..Template::new(String::new()) },
             max_unavailable: None,
             update: UpdatePolicy::default(),
             after: Vec::new(),
             overrides: BTreeMap::new(),
+            alloc: None,
+            rebalance: true,
         }
     }
 
@@ -262,6 +296,6 @@ impl Job {
     /// The images of all indexes, including overrides beyond the count.
     pub fn images(&self) -> BTreeSet<&str> {
         let overrides = self.overrides.values().map(|task| task.image.as_str());
-        overrides.chain([self.task.image.as_str()]).collect()
+        overrides.chain([self.task.image.as_str()]).filter(|_| self.kind != Kind::Alloc).collect()
     }
 }

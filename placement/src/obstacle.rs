@@ -65,6 +65,13 @@ pub enum Infeasible {
     OtherValues {
         constraint: String,
     },
+    /// The node has this taint, which the job does not tolerate.
+    Taint(String),
+    /// The nodes with the same value of this label have as many tasks of the job as `max_per` allows.
+    MaxPer {
+        label: String,
+        most: u32,
+    },
     /// Prod tasks of a lower priority hold room that it needs, and prod is never evicted for prod.
     ProdIsNotEvicted,
     Gone,
@@ -94,6 +101,21 @@ pub enum Infeasible {
     After {
         job: String,
     },
+    /// It starts after a job that will not become ready: `prep failed`.
+    AfterFailed {
+        why: String,
+    },
+    /// Its alloc cannot take it, or a task in this alloc may not be disrupted. A sentence.
+    Alloc(String),
+    /// Its alloc, `SET/INDEX`, is being placed or moved.
+    AllocNotReady(String),
+    /// The node's version of covey does not know allocs.
+    NoAllocs,
+    /// So many nodes were lost at once, and so many tasks a second are replaced.
+    Brake {
+        nodes: u32,
+        rate: u32,
+    },
     /// The node is being drained.
     Draining,
     /// The same index of an older job of this name has not ended yet.
@@ -118,7 +140,9 @@ impl Infeasible {
     pub fn is_permanent(&self) -> bool {
         match self {
             Infeasible::Job(_)
+            | Infeasible::AfterFailed { .. }
             | Infeasible::NoMatchingNode { .. }
+            | Infeasible::Taint(_)
             | Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. } => true,
             Infeasible::InsufficientResource { wanted, capacity, .. } => wanted > capacity,
@@ -132,6 +156,8 @@ impl Infeasible {
             self,
             Infeasible::Offered
                 | Infeasible::StoppingCopy { .. }
+                | Infeasible::AllocNotReady(_)
+                | Infeasible::Brake { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
                 | Infeasible::DisruptionLimit { .. }
@@ -171,7 +197,13 @@ impl fmt::Display for Obstacle {
         let many = self.nodes.len() > 1;
         let (is, has) = if many { ("are", "have") } else { ("is", "has") };
         match &self.reason {
-            Infeasible::Job(text) => f.write_str(text),
+            Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
+            Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
+            Infeasible::NoAllocs => write!(f, "{nodes} {has} a version of covey without allocs"),
+            Infeasible::Brake { nodes, rate } => write!(
+                f,
+                "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
+            ),
             Infeasible::NoNode => f.write_str("the cell has no node"),
             Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
                 let amounts = Amounts { resource, wanted: *wanted, free: *free, capacity: *capacity };
@@ -208,9 +240,16 @@ impl fmt::Display for Obstacle {
             Infeasible::ProdIsNotEvicted => {
                 f.write_str("it would need to evict prod tasks, which covey never does")
             }
+            Infeasible::Taint(taint) => {
+                write!(f, "{nodes} {has} the taint {taint}, which is not in `tolerate`")
+            }
+            Infeasible::MaxPer { label, most } => {
+                write!(f, "`max_per` {label} = {most} is reached on {nodes}")
+            }
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
             Infeasible::After { job } => write!(f, "it starts after {job}, which is not ready yet"),
+            Infeasible::AfterFailed { why } => write!(f, "{why}, and this job starts after it"),
             Infeasible::Untried => {
                 f.write_str("its copy was lost before the new version had passed: it gets the old one")
             }

@@ -29,6 +29,7 @@ use crate::{
     feasible::{CandidateNode, MAX_PORTS_PER_NODE},
     ids::NodeId,
     job::Band,
+    node::TAINT,
     obstacle::Infeasible,
     resources::Resources,
     task::Report,
@@ -96,6 +97,8 @@ pub(crate) struct Row {
     pub(crate) unavailable: [Option<Infeasible>; 2],
     /// The labels of operators, and those that the node has reported.
     labels: [BTreeMap<String, String>; 2],
+    /// The value of the label `taint`.
+    pub(crate) taints: Option<String>,
     capacity: Resources,
     images: BTreeSet<String>,
     is_predicted: bool,
@@ -149,7 +152,15 @@ impl Row {
     fn new(id: NodeId, node: &NodeView) -> Row {
         let reported = node.info.as_ref().map(|info| (info.labels.clone(), info.capacity.clone()));
         let (labels, capacity) = reported.unwrap_or_default();
-        Row { id, name: node.name.clone(), labels: [node.labels.clone(), labels], capacity, ..Row::default() }
+        let taints = node.label(TAINT).map(String::from);
+        Row {
+            id,
+            name: node.name.clone(),
+            taints,
+            labels: [node.labels.clone(), labels],
+            capacity,
+            ..Row::default()
+        }
     }
 
     /// Whether the node still has the name, labels and capacity from which the table was made.
@@ -192,6 +203,9 @@ impl Column {
 
     /// What the end of a copy frees, by side, as in `FreeCapacity::release`.
     fn held_by(&self, at: usize, copy: &Report, is_predicted: bool) -> [i64; 2] {
+        if at != PORTS && copy.alloc.is_some() {
+            return [0; 2];
+        }
         let limit = if at == PORTS { copy.ports.len() as u64 } else { copy.limit.get(&self.name) };
         let needed =
             if is_predicted && self.is_reclaimable { copy.reservation.get(&self.name) } else { limit };

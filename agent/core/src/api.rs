@@ -183,6 +183,7 @@ pub fn task(row: &TaskRow) -> Task {
         pid: copy.and_then(|c| c.pid),
         ports: copy.map(|c| c.ports.clone()).unwrap_or_default(),
         address: copy.and_then(|c| c.address.clone()),
+        alloc: copy.and_then(|c| c.alloc.as_ref()).map(|alloc| alloc.set.clone()),
         restarts: copy.map_or(0, |c| c.restarts),
         version: row.version.number,
         image: image(&row.image, &row.digest),
@@ -245,6 +246,8 @@ pub fn job(row: &JobRow) -> JobSummary {
         version: row.version.number,
         state: row.state.into(),
         reason: row.reason.clone(),
+        labels: row.labels.clone(),
+        excluded: row.excluded.clone(),
         created: rfc3339(row.created_ms),
         changed: rfc3339(row.changed_ms),
     }
@@ -278,6 +281,7 @@ pub fn whole_job(
         settled: settled_document(settled),
         update: update.map(job_update),
         preempted_by,
+        schedule: None,
         succeeded: (row.kind == Kind::Batch).then(succeeded),
     }
 }

@@ -17,7 +17,10 @@ use placement::{
 };
 use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
 
-use crate::record::{CopyId, TaskRecord};
+use crate::{
+    device::Device,
+    record::{CopyId, TaskRecord},
+};
 
 /// One start of a container. It names the bundle and the cgroup: `KEY-GENERATION-RUN`, for instance `1.7.0-1.2.5-0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -105,6 +108,8 @@ pub enum Event {
     FindingsChanged(Vec<NodeFinding>),
     /// The node's capacity changed.
     CapacityChanged(Resources),
+    /// All devices that the node has now.
+    DevicesChanged(Vec<Device>),
     /// Evict a batch or free run because production needs the resource. `immediate`: without its grace period; this may follow
     /// an eviction with grace. `resource`: memory or disk, of which the run used `used_bytes`.
     Evict {
@@ -256,7 +261,7 @@ pub enum Action {
         run: RunId,
         signal: Signal,
     },
-    /// Change the limits of a running container; answered by `Updated`. Idempotent.
+    /// Change the limits of a running container, or of an alloc; answered by `Updated`. Idempotent.
     Update(Box<UpdateRun>),
     /// Kill the processes left in the run's cgroup (a lost shim may leave some), wait until it is empty, remove cgroup and
     /// bundle, retry until that is done, then send `Removed`. A run without a bundle is `Removed` at once. After that, a scan
@@ -342,6 +347,9 @@ pub struct StartRun {
     /// The runner tests before the start that they can be bound.
     pub ports: BTreeMap<String, u16>,
     pub container: Container,
+    pub devices: Vec<Device>,
+    /// The alloc in which it runs, and its CPU limit in thousandths of a core.
+    pub alloc: Option<(CopyId, u64)>,
 }
 
 /// New limits for a running container.

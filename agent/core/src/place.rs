@@ -7,6 +7,7 @@
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
 
 pub(crate) mod census;
+mod brake;
 mod drain_status;
 mod instruct;
 mod jobs;
@@ -15,8 +16,10 @@ pub mod lease;
 pub mod node_liveness;
 mod preview;
 mod profiles;
+mod rebalance;
 mod rollout_status;
 mod rows;
+mod schedules;
 mod services;
 mod session;
 mod timeouts;
@@ -151,11 +154,14 @@ struct Active {
     /// Usage profiles of jobs, merged from the nodes' reports. Not stored, like all of the above.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
     services: services::Sharing,
+    timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
     completing: BTreeMap<TaskKey, Completing>,
     /// Stops that were sent in the open session. The next session repeats them (PROTOCOL 16).
     sent_stops: BTreeSet<(NodeId, TaskKey)>,
     wake: Option<u64>,
+    losses: brake::Losses,
+    returns: rebalance::Returns,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -246,6 +252,8 @@ impl PlacerCore {
                 active.replan(now, &mut actions);
                 active.services_may_have_changed();
             }
+            active.propose_timed(now, &mut actions);
+            active.mark_rebalancing(now, &mut actions);
             active.share_services(now, &mut actions);
             if effect != Effect::Nothing {
                 actions.push(PlacerAction::ViewChanged);
@@ -273,9 +281,12 @@ impl Active {
             last: BTreeMap::new(),
             profiles: BTreeMap::new(),
             services: services::Sharing::default(),
+            timers: schedules::Timers::default(),
             completing: BTreeMap::new(),
             sent_stops: BTreeSet::new(),
             wake: None,
+            losses: brake::Losses::default(),
+            returns: rebalance::Returns::new(&ledger, now),
             ledger: ledger.clone(),
         };
         active.apply_ledger(ledger, now);
@@ -330,6 +341,7 @@ impl Active {
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
             match wanted.record.open_update() {
+                _ if sent.update == 0 && sent.seq > 0 => sent.seq > wanted.record.nodes.seq,
                 Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
                 None => {
                     // The begin of a new job has the same numbers as the step by which its version passes.
@@ -343,12 +355,14 @@ impl Active {
             self.planner.node_changed(*id);
         }
         self.forget_profiles();
+        self.timers.wake_ms = Some(0);
         self.ledger = ledger;
     }
 
     fn apply_roster(&mut self, ledger: &Ledger, now: Now) {
         for (id, _) in self.view.nodes.extract_if(.., |id, _| !ledger.roster.contains_key(id)) {
             self.links.remove(&id);
+            self.returns.forget(id);
             self.planner.node_changed(id);
         }
         for (id, member) in &ledger.roster {

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     audit, certificates,
     config::Config,
+    devices,
     dir::reserve,
     discovery::{self, Discovery},
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
@@ -78,6 +79,7 @@ impl Agent {
         supervisor.spawn("usage samples", recording::sample(node.clone(), journal.history().clone()));
         supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
+        supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));
         supervisor.spawn("fork server", containers.clone().keep_server());
         supervisor.spawn("self-check", server::self_check::run(services.clone()));
         supervisor.spawn("own memory", memory::keep());

@@ -38,7 +38,7 @@ pub(super) fn of(
     let privileges = &start.container.privileges;
     let names = privileges.capabilities.iter();
     let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
-    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
+    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() }.base();
     let (mut tmpfs, mut binds) = (Vec::new(), Vec::new());
     for volume in &start.container.volumes {
         let target = PathBuf::from(&volume.path);
@@ -48,11 +48,15 @@ pub(super) fn of(
                 continue;
             }
             Source::Name(name) => (volumes.path(&job, start.run.key.index, name), BindKind::Volume),
+            Source::Shared(name) => {
+                let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
+                (containers.storage.anonymous.shared(alloc, name), BindKind::Volume)
+            }
             Source::Host(path) => (host_path(&containers.cell.state(), &start.owner, path)?, BindKind::Host),
         };
         binds.push(Bind { source, target, kind });
     }
-    if binds.iter().any(|bind| bind.kind == BindKind::Volume) {
+    if start.container.volumes.iter().any(|volume| matches!(volume.source, Source::Name(_))) {
         volumes.mark_used(&job, start.run.key.index, start.run.generation).map_err(|e| {
             transient(format!("cannot write down who uses the volumes of {job}/{}: {e}", start.run.key.index))
         })?;
@@ -66,6 +70,15 @@ pub(super) fn of(
     for path in &privileges.devices {
         let path = PathBuf::from(path);
         binds.push(Bind { source: path.clone(), target: path, kind: BindKind::Device });
+    }
+    for device in &start.devices {
+        for (paths, kind) in [(&device.files, BindKind::Device), (&device.mounts, BindKind::Host)] {
+            for (target, source) in paths {
+                if binds.iter().all(|bind| bind.target != Path::new(target)) {
+                    binds.push(Bind { source: source.into(), target: target.into(), kind });
+                }
+            }
+        }
     }
     Ok(Surroundings { capabilities, tmpfs, binds })
 }

@@ -123,6 +123,7 @@ pub(super) async fn examine_with(
         core.view().map(|(_, view)| view.nodes.iter().filter_map(quiet).collect::<Vec<_>>())
     });
     let silent = silent.await.flatten();
+    let brake = services.placer.read(|core| core.brake()).await.flatten();
     let orphans = orphans::list(services.containers.tree.clone()).await;
     let mut peers: Vec<Reachability> = Vec::new();
     while let Some(reached) = reaching.join_next().await {
@@ -150,6 +151,7 @@ pub(super) async fn examine_with(
         certificate_begins_ms: certificate.map(|(from, _)| from),
         certificate_ends_ms: certificate.map(|(_, until)| until),
         not_reporting: silent.unwrap_or_default(),
+        brake,
         warnings: services.journal.warnings(),
         oom_killed,
         peers,

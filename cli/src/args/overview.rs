@@ -12,8 +12,9 @@ Change jobs
   diff FILE, set JOB K=V     what `run` would change; change single values
   render, schema             jobs from a program (Starlark); keys of job files
   stop, restart, scale, rm   of a job or task; remove a job that has ended
-  pause, resume, promote     hold an update, go on, pass its stage
-  abort, rollback, history   undo it; earlier versions
+  pause, resume, trigger     hold an update or a schedule; start a run now
+  promote, abort             pass the stage of an update; undo it
+  rollback, history          earlier versions
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
   ui, endpoints              the cell in a browser; where ready tasks listen
@@ -25,7 +26,7 @@ Images and data
   image, volume              load, pull, list and remove them
 Resources
   usage, top, advise         what tasks use; live; better limits
-  simulate                   try policies on recorded usage, offline
+  snapshot, simulate         save the cell's state; try policies offline
 Nodes and the cell
   nodes, doctor              list nodes; find problems and their solution
   token, agent               create a join token; run the agent of a node

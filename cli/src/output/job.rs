@@ -74,17 +74,27 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     let is_said = |reason: &&String| update.is_some_and(|update| update.text.contains(reason.as_str()));
     let reason = job.reason.as_ref().filter(|reason| !is_said(reason));
     let reason = reason.map_or(String::new(), |reason| format!(" ({})", printable(reason)));
+    let running = if details.schedule.is_some() {
+        String::new()
+    } else {
+        format!(", {} of {} running", job.running, job.count)
+    };
     let mut text = format!(
-        "{}  {}{reason}, {} of {} running, {}\n{}, band {}, priority {}\n",
+        "{}  {}{reason}{running}, {}\n{}, band {}, priority {}\n",
         full_name(&job.owner, &job.name, None),
         text(&job.state),
-        job.running,
-        job.count,
         version(job.version),
         text(&job.kind),
         text(&job.band),
         job.priority,
     );
+    if !job.labels.is_empty() {
+        let labels: Vec<String> = job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        text.push_str(&paragraph(&format!("labels: {}", printable(&labels.join(" ")))));
+    }
+    for why in job.excluded.iter().filter(|_| job.count > 0) {
+        text.push_str(&paragraph(&format!("not on all nodes: {}", printable(why))));
+    }
     if let Some(origin) = details.versions.last().and_then(|version| version.origin.as_ref()) {
         text.push_str(&paragraph(&from(origin)));
     }
@@ -108,7 +118,10 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         let by = details.preempted_by.iter().map(|(by, tasks)| format!("{tasks} by {}", printable(by)));
         text.push_str(&paragraph(&format!("preempted tasks: {}", by.collect::<Vec<_>>().join(", "))));
     }
-    text.push_str(&format!("\n{}", task_table(&details.tasks, false, now).render("no tasks")));
+    text += &match &details.schedule {
+        Some(schedule) => super::schedule::schedule(&job.owner, schedule),
+        None => format!("\n{}", task_table(&details.tasks, false, now).render("no tasks")),
+    };
     if details.versions.len() > 1 {
         let name = full_name(&job.owner, &job.name, None);
         text.push_str(&format!("\n{} versions: `covey history {name}`\n", details.versions.len()));

@@ -49,6 +49,7 @@ const CALLS: &str = r#"
 {"change": {"update": {JOB, "verb": "abort"}}}
 {"change": {"update": {JOB, "verb": {"rollback": {}}}}}
 {"change": {"stop": {JOB}}}
+{"change": {"trigger": {JOB}}}
 {"change": {"delete": {JOB}}}
 {"change": {"restart": {JOB}}}
 {"change": {"scale": {JOB, "count": 1}}}
@@ -75,6 +76,7 @@ const CALLS: &str = r#"
 "doctor"
 {"new_http_key": {"for_page": true, "read_only": false, "ttl_ms": 1}}
 "end_http_keys"
+"snapshot"
 {"advise": {"risk": 0.1, "enough_ms": 1}}
 {"events": {"follow": false}}
 {"audit": {"filter": {"limit": 1}, "follow": false}}

@@ -9,6 +9,7 @@ mod attach;
 mod bad_input;
 mod cell;
 mod dev;
+mod devices;
 mod disk;
 mod eviction;
 mod gate;
@@ -18,6 +19,8 @@ mod once;
 mod orphans;
 mod power;
 mod problems;
+mod schedule;
+mod selectors;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;

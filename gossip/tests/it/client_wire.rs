@@ -86,6 +86,7 @@ pub(crate) fn requests() -> Vec<Request> {
         })),
         Call::Change(ChangeCall::Restart { job: name(), index: Some(0) }),
         Call::Change(ChangeCall::Delete { job: name() }),
+        Call::Change(ChangeCall::Trigger { job: name() }),
         Call::Change(ChangeCall::Scale { job: name(), count: 3, read: None }),
         Call::Watch { job: name() },
         Call::Endpoints { job: Some(name()), follow: true },
@@ -141,8 +142,13 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Doctor,
         Call::NewHttpKey(wire::http::NewKey { for_page: true, read_only: false, ttl_ms: 1000 }),
         Call::EndHttpKeys,
+        Call::Snapshot,
         Call::Read(ReadCall::Cell),
-        Call::Change(ChangeCall::CellSet { lost_after_ms: Some(1000), host_network: None }),
+        Call::Change(ChangeCall::CellSet {
+            lost_after_ms: Some(1000),
+            node_loss: Default::default(),
+            host_network: None,
+        }),
         Call::Change(ChangeCall::Token {
             hash: "ab".repeat(32),
             role: Role::User,

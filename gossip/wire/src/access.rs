@@ -91,6 +91,7 @@ verbs! {
     Restart: "restart", Change, AtEnd;
     Scale: "scale", Change, AtEnd;
     Rm: "rm", Change, AtEnd;
+    Trigger: "trigger", Change, AtEnd;
     Pause: "pause", Change, AtEnd;
     Resume: "resume", Change, AtEnd;
     Promote: "promote", Change, AtEnd;
@@ -101,6 +102,7 @@ verbs! {
     PortForward: "port-forward", Change, AtStart;
     VolumeRm: "volume rm", Change, AtEnd;
     Audit: "audit", Admin, IfDenied;
+    SnapshotSave: "snapshot save", Admin, AtStart;
     TokenLs: "token ls", Admin, IfDenied;
     Token: "token", Admin, AtEnd;
     TokenRm: "token rm", Admin, AtEnd;

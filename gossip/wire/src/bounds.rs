@@ -99,8 +99,9 @@ impl Call {
             | Call::Doctor
             | Call::NewHttpKey(_)
             | Call::EndHttpKeys
+            | Call::Snapshot
             | Call::Read(ReadCall::Cell)
-            | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _ })
+            | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _ })
             | Call::Read(ReadCall::Principals)
             | Call::Read(ReadCall::Quotas)
             | Call::Read(ReadCall::Tokens)
@@ -114,6 +115,7 @@ impl Call {
             | Call::Read(ReadCall::Why { job, index: _ })
             | Call::Change(ChangeCall::Stop { job, index: _ })
             | Call::Change(ChangeCall::Delete { job })
+            | Call::Change(ChangeCall::Trigger { job })
             | Call::Change(ChangeCall::Restart { job, index: _ })
             | Call::Change(ChangeCall::Scale { job, count: _, read: _ })
             | Call::Change(ChangeCall::Update { job, verb: _ })

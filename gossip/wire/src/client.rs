@@ -132,6 +132,8 @@ pub enum Call {
     NewHttpKey(crate::http::NewKey),
     /// Ends the user's keys on that node: an `http::KeysEnded`.
     EndHttpKeys,
+    /// The ledger and the reports of all nodes: `Item`s with the `snapshot::SnapshotPart`s of a file.
+    Snapshot,
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// Stops orphaned containers on a node's host. None: on that of the node that takes the request. Answered by a
@@ -237,6 +239,10 @@ pub enum ChangeCall {
         job: JobName,
         verb: UpdateVerb,
     },
+    /// Starts a run of a job with a schedule. Answered by a `documents::change::Changed` with the name of the run.
+    Trigger {
+        job: JobName,
+    },
     /// `Stop`, `Restart` and `Scale` are answered by a `documents::change::Changed`.
     Stop {
         job: JobName,
@@ -262,6 +268,8 @@ pub enum ChangeCall {
         lost_after_ms: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host_network: Option<placement::ledger::HostNetwork>,
+        #[serde(default, skip_serializing_if = "placement::ledger::NodeLossSettings::is_empty")]
+        node_loss: placement::ledger::NodeLossSettings,
     },
     /// Creates a token for nodes, or for a user or admin called `name`. The client generates the secret and sends only
     /// its hash, so that a repeated request creates one token. Answered by a

@@ -23,6 +23,7 @@ pub mod series;
 pub mod service;
 mod session;
 pub mod summary;
+pub mod snapshot;
 pub mod usage;
 mod whatif;
 

@@ -61,8 +61,8 @@ pub static JOB: Keys = Keys {
         ),
         key(
             "kind",
-            Form::Choice(&["service", "batch"]),
-            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. Default `service`.",
+            Form::Choice(&["service", "batch", "system", "alloc"]),
+            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. `alloc`: each holds resources for tasks of other jobs. Default `service`.",
         ),
         key(
             "band",
@@ -81,11 +81,57 @@ pub static JOB: Keys = Keys {
             "Of batch jobs: how often a task is restarted until it has failed. Default 3.",
         ),
         key(
+            "deadline",
+            Form::Time,
+            "Of batch jobs: the job fails if it has not ended so long after it could start. Default: none.",
+        ),
+        key(
+            "schedule",
+            Form::Text,
+            "Of batch jobs: when runs start. `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
+        ),
+        key("timezone", Form::Text, "Of the schedule: `\"Europe/Berlin\"`. Default `UTC`."),
+        key(
+            "overlap",
+            Form::Choice(&["wait", "skip", "replace", "allow"]),
+            "What a scheduled run does if an earlier one has not ended. Default `wait`.",
+        ),
+        key(
+            "missed",
+            Form::Choice(&["last", "all", "skip"]),
+            "Which times of the schedule get a run although they are more than a minute ago. Default `last`.",
+        ),
+        key("keep_runs", Form::Whole, "How many ended runs of the schedule are kept. Default 20."),
+        key(
+            "after_failure",
+            Form::Choice(&["wait", "fail", "start"]),
+            "Of batch jobs: what this one does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
+        ),
+        key(
             "require",
             TEXTS,
             "Conditions on the labels of a node: `\"arch=x86_64\"`, `\"disk in (ssd,nvme)\"`, `\"kernel>=5.19\"`, `\"rack!=r1\"`.",
         ),
-        key("prefer", TEXTS, "The same, for nodes that are better than others."),
+        key(
+            "prefer",
+            TEXTS,
+            "The same, for nodes that are better than others. `\"disk=ssd weight 3\"` counts three times.",
+        ),
+        key(
+            "tolerate",
+            TEXTS,
+            "The taints that it accepts: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
+        ),
+        key(
+            "max_per",
+            Form::Map(&Form::Whole),
+            "The most tasks for each value of a label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
+        ),
+        key(
+            "labels",
+            Form::Map(&Form::Text),
+            "For selectors, as in `covey jobs -l team=shop`. All users see them.",
+        ),
         key(
             "spread",
             TEXTS,
@@ -102,18 +148,28 @@ pub static JOB: Keys = Keys {
             TEXTS,
             "Names of jobs of the same owner: this one starts, and is updated, once they are ready.",
         ),
+        key(
+            "alloc",
+            Form::Text,
+            "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
+        ),
+        key(
+            "rebalance",
+            Form::Flag,
+            "`false`: its tasks are not moved to restore the spread after a node has returned. Default `true`.",
+        ),
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
-    planned: &["alloc", "schedule", "strict"],
+    planned: &["strict"],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
 pub static TASK: Keys = Keys {
     known: &[
-        required(
+        key(
             "image",
             Form::Text,
-            "The name of an image: `\"postgres:17\"`, `\"registry.example/app:1\"`.",
+            "Required, except in an alloc set. The name of an image: `\"postgres:17\"`, `\"registry.example/app:1\"`.",
         ),
         key(
             "command",
@@ -293,6 +349,11 @@ pub(super) static IO: Keys = of_task(&[
 pub(super) static VOLUME: Keys = of_task(&[
     required("path", Form::Text, "Where the task sees it."),
     key("name", Form::Text, "A persistent directory of the task's index, on its node."),
+    key(
+        "shared",
+        Form::Text,
+        "A directory that the tasks of an alloc share. It is deleted when the alloc moves or ends.",
+    ),
     key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task."),
     key("host", Form::Text, "A directory of the node, read-only. Needs the right `host.path:PATH`."),
 ]);

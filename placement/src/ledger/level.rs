@@ -12,16 +12,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp,
+    Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp, UpdateStep,
     apply::{CHANGED, UNCHANGED},
 };
-use crate::job::expand;
+use crate::job::{expand, timing};
 
 /// The newest level that this version knows.
 ///
 /// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
 ///
-/// 3: deadlines of drains, bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
+/// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
+/// more keys of jobs (see `has_level_3_keys`).
 pub const LEVEL: u32 = 3;
 
 /// The level of covey 0.1.0.
@@ -44,16 +45,21 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::StepTimed { .. } | Command::Trigger { .. } => 3,
+            Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
+            Command::Submit { document, .. } if has_level_3_keys(document) => 3,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_3_keys(&new.document)) => 3,
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
-            Command::DrainWithin { .. } => 3,
+            Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,
             Command::Submit { again: true, .. } | Command::Submit { force: true, .. } => 2,
             Command::Submit { expect: Expect::Version { revision: 1.., .. }, .. }
             | Command::Scale { expect: Expect::Version { revision: 1.., .. }, .. } => 2,
             Command::Set { host_network: Some(_), .. } => 3,
+            Command::Set { node_loss, .. } if !node_loss.is_empty() => 3,
             Command::CreateCell { .. }
             | Command::Admit { .. }
             | Command::Remove { .. }
@@ -77,6 +83,18 @@ impl Command {
     }
 }
 
+/// Whether a job has keys or values that voters of level 2 refuse.
+fn has_level_3_keys(document: &Value) -> bool {
+    let mut prefer = document["prefer"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    has_timing(document)
+        || document["kind"] == "system"
+        || document["kind"] == "alloc"
+        || ["tolerate", "max_per", "labels", "alloc", "rebalance"]
+            .iter()
+            .any(|key| document.get(*key).is_some())
+        || prefer.any(|text| text.contains(" weight "))
+}
+
 /// Whether a job has keys or values that voters of level 1 refuse.
 fn has_new_keys(document: &Value) -> bool {
     let tables = document.get("override").and_then(Value::as_array).into_iter().flatten();
@@ -91,6 +109,10 @@ fn has_new_keys(document: &Value) -> bool {
             ["dns", "provides", "needs"].iter().any(|key| table.get(*key).is_some()) || new_ports(table)
         })
         || has_free_names(document)
+}
+
+fn has_timing(document: &Value) -> bool {
+    timing::SCHEDULE_KEYS.iter().chain(&timing::RUN_KEYS).any(|key| document.get(key).is_some())
 }
 
 /// Whether a job has variables whose names contain other characters than letters, digits and `_`.

@@ -18,7 +18,7 @@ use super::{
     apply::{CHANGED, Context, UNCHANGED},
 };
 use crate::{
-    ids::{JobKey, Principal},
+    ids::{JobKey, Principal, base_name},
     job::{Band, Job, name},
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
@@ -95,7 +95,8 @@ pub struct NewQuota {
 impl JobRecord {
     /// The limits of all tasks that should run, by band. While an update is open, each index counts with the greater of both versions:
     /// else others could take what the new version gives back, and the job could not go back.
-    pub fn demand(&self) -> BTreeMap<Band, Resources> {
+    /// A system job counts once for each of the `members`.
+    pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
         let from = self.open_update().map(|update| update.from);
         let from = self.versions.iter().find(|known| Some(known.version) == from);
         let documents = [Some(&self.document), from.map(|known| &known.document)];
@@ -103,8 +104,14 @@ impl JobRecord {
             .into_iter()
             .flatten()
             .filter_map(|document| Job::from_document(document).ok())
+            // Its alloc set is charged instead.
+            .filter(|job| job.alloc.is_none())
             .collect();
-        let desired: BTreeSet<u32> = self.desired_indexes().collect();
+        let desired: BTreeSet<u32> = match self.schedule {
+            Some(_) if !self.stopped => (0..self.count()).collect(),
+            None if self.is_system() && !self.stopped => (0..members as u32).collect(),
+            _ => self.desired_indexes().collect(),
+        };
         let special = jobs.iter().flat_map(|job| job.overrides.keys());
         let special: BTreeSet<u32> = special.copied().filter(|index| desired.contains(index)).collect();
         let mut demand: BTreeMap<Band, Resources> = BTreeMap::new();
@@ -138,11 +145,22 @@ impl Ledger {
         self.live_jobs(owner).next().is_some()
     }
 
-    /// What an owner's tasks ask for, by band.
+    /// What an owner's tasks ask for, by band. A schedule counts as one run, or as its runs if they ask for more.
     pub fn demand(&self, owner: &str) -> BTreeMap<Band, Resources> {
         let mut sum: BTreeMap<Band, Resources> = BTreeMap::new();
-        for (band, demand) in self.live_jobs(owner).flat_map(JobRecord::demand) {
-            sum.entry(band).or_default().add(&demand);
+        // What schedules hold and their runs have not taken. A schedule comes before its runs.
+        let mut held: BTreeMap<(&str, Band), Resources> = BTreeMap::new();
+        for (key, record) in self.jobs_of(owner).filter(|(_, record)| !record.is_ended()) {
+            for (band, mut demand) in record.demand(self.roster.len()) {
+                if record.schedule.is_some() {
+                    held.insert((&key.name, band), demand.clone());
+                } else if let Some(held) = held.get_mut(&(base_name(&key.name), band)) {
+                    let before = held.clone();
+                    held.sub(&demand);
+                    demand.sub(&before);
+                }
+                sum.entry(band).or_default().add(&demand);
+            }
         }
         sum
     }
@@ -165,6 +183,7 @@ impl Ledger {
         for (owner, was, asked) in before {
             let checked = self
                 .check_bounds(owner, was)
+                .and_then(|()| self.check_allocs(&records))
                 .and_then(|()| self.check_quota(owner, &asked, &demand(self, owner), None));
             if let Err(refusal) = checked {
                 for (job, record) in records {
@@ -190,9 +209,11 @@ impl Ledger {
         let mut after = before.clone();
         let mut submitted_ms = None;
         for &(job, next) in jobs {
-            let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand());
+            let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand(self.roster.len()));
             present.for_each(|(band, demand)| after.entry(band).or_default().sub(&demand));
-            next.demand().into_iter().for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
+            next.demand(self.roster.len())
+                .into_iter()
+                .for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
             let version = next.versions.iter().find(|known| known.version == next.version);
             submitted_ms = submitted_ms.max(version.map(|known| known.at_ms));
         }

@@ -12,7 +12,10 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Completion, Ledger, Origin, Summary, UnknownFields, Update, is_zero_u64};
+use super::{
+    Completion, Ledger, Origin, ScheduleState, ScheduledRun, Summary, SystemNodes, UnknownFields, Update,
+    is_zero_u64,
+};
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{DocumentError, Job, document::MAX_COUNT},
@@ -34,6 +37,9 @@ pub struct JobRecord {
     /// It is new, and starts after other jobs (`after`).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub queued: bool,
+    /// Of a system job.
+    #[serde(default, skip_serializing_if = "SystemNodes::is_default")]
+    pub nodes: SystemNodes,
     /// All versions, oldest first. Bounded.
     pub versions: Vec<VersionRecord>,
     /// Stopped by `covey stop JOB`.
@@ -47,6 +53,18 @@ pub struct JobRecord {
     /// Indexes of batch jobs that have completed.
     #[serde(default)]
     pub finished: BTreeMap<u32, Completion>,
+    /// The job has a schedule, and no tasks of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleState>,
+    /// The job is a run of a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<ScheduledRun>,
+    /// When the tasks of a batch job could start, if that was after its creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<u64>,
+    /// Why the placer has failed the indexes that had not ended. A sentence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     pub created_ms: u64,
     pub changed_ms: u64,
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
@@ -90,7 +108,11 @@ impl JobRecord {
         Job::from_document(&self.document)
     }
 
+    /// All indexes are below it.
     pub fn count(&self) -> u32 {
+        if self.is_system() {
+            return self.nodes.list.len() as u32;
+        }
         let count = self.document.get("count").map_or(Some(1), Value::as_u64);
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
     }
@@ -115,8 +137,9 @@ impl JobRecord {
 
     /// The indexes that should run: all below the count, without stopped and completed ones. None for a stopped job.
     pub fn desired_indexes(&self) -> impl Iterator<Item = u32> + '_ {
-        let count = if self.stopped { 0 } else { self.count() };
-        (0..count).filter(|index| !self.stopped_indexes.contains(index) && !self.finished.contains_key(index))
+        let count = if self.stopped || self.schedule.is_some() { 0 } else { self.count() };
+        let active = (0..count).filter(|index| !self.nodes.is_inactive(*index));
+        active.filter(|index| !self.stopped_indexes.contains(index) && !self.finished.contains_key(index))
     }
 
     /// The ledger index of the last requested restart. 0: none.
@@ -146,12 +169,19 @@ impl JobRecord {
 
     /// The count for people: of a summary, the one that the job had.
     pub fn last_count(&self) -> u32 {
-        self.summary.as_ref().map_or_else(|| self.count(), |summary| summary.count)
+        let now = || if self.is_system() { self.nodes.active() } else { self.count() };
+        self.summary.as_ref().map_or_else(now, |summary| summary.count)
     }
 
     /// The lowest index that failed and has no retries left.
     pub fn first_failure(&self) -> Option<&Completion> {
         self.finished.range(..self.last_count()).map(|(_, done)| done).find(|done| !done.success)
+    }
+
+    /// Why a batch job has failed, or will: a sentence.
+    pub fn failure_text(&self) -> Option<String> {
+        let done = self.first_failure()?;
+        Some(self.failure.clone().unwrap_or_else(|| alloc::format!("index {}: {}", done.index, done.exit)))
     }
 
     /// Records the completion of an index. Only the first one counts. Returns false if nothing changed.

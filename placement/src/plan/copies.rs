@@ -50,6 +50,11 @@ impl Copy<'_> {
         self.node.is_leaving(self.report)
     }
 
+    /// Its node is being drained. A task in an alloc does not move by itself (PROTOCOL 104).
+    pub(super) fn is_drained(&self) -> bool {
+        self.node.draining && self.report.alloc.is_none()
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.report.state.is_final()
     }
@@ -84,7 +89,7 @@ impl<'a> Cell<'a> {
 
     /// Whether no copy of the job can be on a node that has not reported yet (PROTOCOL 11).
     pub(super) fn knows_copies(self, wanted: &DesiredJob) -> bool {
-        self.all_reported() || !self.view.older_jobs.contains(&wanted.key)
+        self.all_reported() || !self.view.older_jobs.contains(&wanted.key.base())
     }
 
     /// Everything of an index, including that of older jobs of the name. Nodes that are gone are ignored.

@@ -8,12 +8,13 @@ use alloc::{
 
 use super::{
     Planner,
+    allocs::growth_on_node,
     copies::Copy,
     replace::{Target, reserve_for_successor},
     settle::JobProgress,
 };
 use crate::{
-    change::{Change, growth},
+    change::Change,
     ids::{JobKey, NodeId},
     intent::{Intent, Verdict},
     obstacle::Obstacle,
@@ -50,6 +51,8 @@ pub struct TaskEffect {
 
 /// The effects on all tasks of a job. `next` has the job as it would be, without an update.
 pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
+    let with_nodes = super::system::with_nodes(next, view, job);
+    let next = with_nodes.as_ref().unwrap_or(next);
     let Some(wanted) = next.jobs.get(job) else { return Vec::new() };
     let mut planner = Planner::default();
     let planned = planner.plan(next, view);
@@ -73,6 +76,9 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
                     task.obstacle = planned.pending.get(&key).and_then(|pending| first(&pending.obstacles))
                 }
             },
+            (Some(_), false) if matches!(wanted.verdict(index), Verdict::Unmanaged(_)) => {
+                task.effect = Effect::None
+            }
             (Some(_), false) => task.effect = Effect::Stop,
             (Some(copy), true) => task.effect = task.changes(&copy, &mut now, nodes),
         }
@@ -101,7 +107,7 @@ impl TaskEffect {
 
     /// Finds what happens to a running copy.
     fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> Effect {
-        let more = now.wanted.template(self.index).map(|task| growth(&copy.report.limit, &task.limit));
+        let more = now.wanted.template(self.index).and_then(|task| growth_on_node(copy, &task.limit).ok());
         let more = more.map(|more| nodes.table.demand(copy.report.band, &more, 0));
         let here = nodes
             .table

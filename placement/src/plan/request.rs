@@ -9,7 +9,8 @@ use alloc::{
 
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
-    job::Job,
+    job::{Job, Kind},
+    ledger::ALLOC_LEVEL,
     obstacle::{Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{RowSet, Table},
@@ -20,6 +21,10 @@ use crate::{
 /// For one index, and all that are alike (`missing::add`).
 pub(super) struct Request<'a> {
     job: &'a Job,
+    /// The index that gets the next place.
+    index: u32,
+    /// For each entry of `max_per`: the rows on which it is reached.
+    full: Vec<RowSet>,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its newest data.
@@ -36,22 +41,35 @@ impl<'a> Request<'a> {
     /// # Errors
     /// The index has no specification.
     pub(super) fn new(
-        now: &JobProgress<'a>,
+        now: &mut JobProgress<'a>,
         index: u32,
         failed_on: Option<usize>,
-        nodes: &Nodes,
+        nodes: &mut Nodes,
     ) -> Result<Request<'a>, Arc<Vec<Obstacle>>> {
+        now.occupancy.read(now.wanted, now.locations, nodes);
         let (cell, wanted, table) = (now.cell, now.wanted, &nodes.table);
         let unusable = |why| Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
         let spec = Arc::new(wanted.spec(index).map_err(unusable)?);
         let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
         let (key, task) = (wanted.task(index), job.template(index));
         let search = nodes.search(job, task, &spec.digest);
-        let mut request = Request { job, spec, search, data_loss: None, scope: None, obstacles: Vec::new() };
+        let mut request = Request {
+            job,
+            index,
+            full: Vec::new(),
+            spec,
+            search,
+            data_loss: None,
+            scope: None,
+            obstacles: Vec::new(),
+        };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
-        if !task.container.volumes.is_empty() {
-            let holders = cell.directory.volumes.get((wanted.key.to_string(), index)).filter_map(located);
+        if let Some(id) = wanted.node_of(index) {
+            request.scope = Some(RowSet::of(table, table.row_of(id)));
+        } else if !task.container.volumes.is_empty() {
+            let holders =
+                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
             let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
             if let Some(row) = volumes.node {
                 request.scope = Some(RowSet::of(table, [row]));
@@ -60,7 +78,7 @@ impl<'a> Request<'a> {
             request.data_loss = volumes.data_loss;
             if volumes.node.is_none()
                 && request.data_loss.is_none()
-                && cell.view.older_jobs.contains(&wanted.key)
+                && cell.view.older_jobs.contains(&wanted.key.base())
             {
                 let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
                 request.data_loss = VolumeAffinity::possible_loss(gone, task);
@@ -75,6 +93,11 @@ impl<'a> Request<'a> {
         if !wanted.may_start_on(index, |_| None) {
             let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
+        }
+        if job.kind == Kind::Alloc {
+            let info = |row: usize| cell.view.nodes.get(&table.rows[row].id)?.info.as_ref();
+            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < ALLOC_LEVEL);
+            request.exclude(table, RowSet::matching(table, is_old), Infeasible::NoAllocs);
         }
         for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
             if let Some(refusal) =
@@ -92,7 +115,18 @@ impl<'a> Request<'a> {
                 None => {}
             }
         }
+        request.exclude_full(now, table);
         Ok(request)
+    }
+
+    fn exclude_full(&mut self, now: &JobProgress<'_>, table: &Table) {
+        self.full.clear();
+        for (label, most) in &self.job.max_per {
+            let full = now.occupancy.full(table, (label, *most), self.index);
+            let only = self.search.only(table);
+            *only = core::mem::take(only).and(|block| !full.0[block]);
+            self.full.push(full);
+        }
     }
 
     fn exclude(&mut self, table: &Table, rows: RowSet, reason: Infeasible) {
@@ -133,10 +167,13 @@ impl<'a> Request<'a> {
     }
 
     /// Takes the place for the rest of this plan.
-    pub(super) fn take(&self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
+    pub(super) fn take(&mut self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
         nodes.table.claim(place.row, &place.victims);
         nodes.table.allocate(place.row, self.search.demand());
         now.placed.push(place.row);
+        now.occupancy.add(self.index, place.row);
+        self.index += 1;
+        self.exclude_full(now, &nodes.table);
         if let Some((_, spread)) = &mut now.spread {
             spread.add(place.row);
         }
@@ -144,6 +181,11 @@ impl<'a> Request<'a> {
 
     /// Why there is no place.
     pub(super) fn into_obstacles(mut self, nodes: &mut Nodes) -> Arc<Vec<Obstacle>> {
+        for ((label, most), rows) in self.job.max_per.iter().zip(self.full) {
+            let rows = rows.and(|block| self.scope.as_ref().map_or(u64::MAX, |scope| scope.0[block]));
+            let reason = Infeasible::MaxPer { label: label.clone(), most: *most };
+            self.obstacles.extend(nodes.table.obstacle(reason, &rows));
+        }
         if self.scope.is_none() && self.obstacles.is_empty() {
             return nodes.obstacles(&mut self.search);
         }

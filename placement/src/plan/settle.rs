@@ -8,6 +8,7 @@ use super::{
     copies::{Cell, Copy, KeyCopies, Offered},
     directory::Locations,
     disruption::{self, Disruptions, DownCause},
+    max_per::Occupancy,
     missing, node_avoidance,
     planner::OpenJob,
     start_first,
@@ -47,6 +48,7 @@ pub(super) struct JobProgress<'a> {
     pub(super) ended: Vec<u32>,
     /// Wait on their node for victims to end.
     pub(super) preempting: Vec<Copy<'a>>,
+    pub(super) occupancy: Occupancy<'a>,
     /// The rows that this plan has chosen for the job.
     pub(super) placed: Vec<usize>,
     /// Counts those and its copies, by the labels of this version. None until it is needed.
@@ -68,6 +70,7 @@ impl<'a> JobProgress<'a> {
             stopping: Vec::new(),
             ended: Vec::new(),
             preempting: Vec::new(),
+            occupancy: Occupancy::default(),
             placed: Vec::new(),
             spread: None,
         }
@@ -123,7 +126,10 @@ fn end_unwanted(
     match wanted.map_or_else(|| cell.intent.verdict(key), |wanted| wanted.verdict(key.index)) {
         Verdict::Wanted | Verdict::Unmanaged(_) => {}
         Verdict::Unwanted(why) => end(key, here, why, plan),
-        Verdict::Finished => end(key, here, "its completion is recorded", plan),
+        Verdict::Finished => {
+            let failure = wanted.and_then(|wanted| wanted.record.failure.as_deref());
+            end(key, here, failure.unwrap_or("its completion is recorded"), plan);
+        }
     }
     for copy in here.copies.iter().filter(|copy| copy.is_connected() && copy.report.gate.is_some()) {
         if !wanted.is_some_and(|wanted| wanted.is_judged(copy.report.version)) {
@@ -347,7 +353,7 @@ fn settle_staying<'a>(
     let restarting = copy.report.restart_at < restart_at
         && copy.node.sent_restarts.get(&key).is_some_and(|at| *at >= restart_at);
     // A copy that will be replaced need not settle first. But while it serves, the other ones must be settled.
-    let replaced = outdated || copy.node.draining;
+    let replaced = outdated || copy.is_drained();
     let settled = if replaced || is_kept { copy.serves() } else { copy.is_settled(checked) };
     if !settled || restarting {
         now.down.add(key.index, disruption::cause(copy, replaced, now.wanted, now.cell.view));

@@ -8,10 +8,10 @@ use alloc::{
 };
 use serde_json::{Value, json};
 
-use super::{Fix, obstacles_of, search::search, waiting_update};
+use super::{Fix, largest, obstacles_of, search::search, short_name, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
-    ids::{Principal, TaskKey},
+    ids::{JobKey, Principal, TaskKey},
     intent::{DesiredJob, Verdict},
     ledger::{Command, Expect, UpdateState},
     obstacle::{Infeasible, format_amount},
@@ -54,6 +54,8 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
             all.extend(question.load_image(index));
             all.extend(question.more_memory(index));
             all.extend(question.scale_down(index));
+            all.extend(question.raise_max_per(index));
+            all.extend(question.more_allocs(index));
             all.extend(search(question, index));
         }
     }
@@ -122,9 +124,15 @@ impl Question<'_> {
     }
 
     fn run_again(&self) -> Option<Fix> {
-        let count = self.wanted.record.count();
-        (self.wanted.record.stopped && self.wanted.record.summary.is_none()).then(|| Fix {
-            command: format!("covey set {} count={count} --again", self.name),
+        let value = match self.wanted.is_system() {
+            true => "kind=system".into(),
+            false => format!("count={}", self.wanted.record.count()),
+        };
+        (self.wanted.record.stopped
+            && self.wanted.record.summary.is_none()
+            && self.wanted.record.run.is_none())
+        .then(|| Fix {
+            command: format!("covey set {} {value} --again", self.name),
             text: "creates the job again".to_string(),
             cost: 1,
         })
@@ -182,7 +190,8 @@ impl Question<'_> {
 
     fn load_image(&self, index: u32) -> Option<Fix> {
         let image = &self.wanted.template(index)?.image;
-        (!self.wanted.record.images.contains_key(image)).then(|| Fix {
+        // An alloc has no image.
+        (!image.is_empty() && !self.wanted.record.images.contains_key(image)).then(|| Fix {
             command: self.set(&[(self.key_of("image"), json!(image))]).1,
             text: format!(
                 "looks the image up again; `covey image load FILE --name {image}` adds it to the cell"
@@ -201,6 +210,45 @@ impl Question<'_> {
         let old = format_amount(MEMORY, copy.limit.get(MEMORY));
         let how = if new.generation == copy.generation { ", without a restart" } else { "" };
         Some(Fix { command, text: format!("each task may use {memory} instead of {old}{how}"), cost: 5 })
+    }
+
+    /// Raises the limits of `max_per` that are reached, by the least number with which no task waits.
+    fn raise_max_per(&self, index: u32) -> Option<Fix> {
+        let raised = |by: u64| -> Vec<(String, Value)> {
+            let reached =
+                obstacles_of(self.rest, self.wanted.task(index)).iter().filter_map(|why| match &why.reason {
+                    Infeasible::MaxPer { label, most } => {
+                        Some((format!("max_per.{label}"), json!(u64::from(*most) + by)))
+                    }
+                    _ => None,
+                });
+            reached.collect()
+        };
+        let works = |by: u64| {
+            self.after([self.set(&raised(by)).0]).is_some_and(|after| {
+                self.wanted
+                    .indexes()
+                    .all(|index| obstacles_of(&after.rest, self.wanted.task(index)).is_empty())
+            })
+        };
+        let count = self.wanted.record.count().into();
+        (!raised(0).is_empty() && works(count)).then(|| Fix {
+            command: self.set(&raised(largest(0..=count, |by| !works(by)) + 1)).1,
+            text: "more of its tasks can fail together".to_string(),
+            cost: 25,
+        })
+    }
+
+    /// For a job with more tasks than its alloc set has allocs.
+    fn more_allocs(&self, index: u32) -> Option<Fix> {
+        let job = self.wanted.job.as_ref().ok()?;
+        let set = JobKey { owner: self.wanted.key.owner.clone(), name: job.alloc.clone()? };
+        self.cell.ledger.jobs.get(&set).filter(|set| set.count() <= index)?;
+        let command = format!("covey scale {} {}", short_name(&set, self.asker), job.count);
+        let after = self.after([Command::Scale { job: set, count: job.count, expect: Expect::Any }])?;
+        let cost = if after.evicted.is_empty() { 5 } else { 100 };
+        let all_run = after.rest.pending.ranges_of(self.wanted.uid()).next().is_none();
+        all_run.then(|| Fix { command, text: "then each task has an alloc".to_string(), cost })
     }
 
     /// Only for the whole job: reduces the count to the tasks that can run now.

@@ -1,8 +1,11 @@
 //! Integration tests. One program, since each further one would compile and link the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod allocs;
 mod change;
+mod constraints;
 mod contention;
+mod cron;
 mod document;
 mod forecast;
 mod formats;
@@ -22,7 +25,9 @@ mod plan;
 mod plan_copies;
 mod plan_properties;
 mod quota;
+mod schedules;
 mod start_first;
+mod system;
 mod updates;
 mod updates_protection;
 mod updates_several;

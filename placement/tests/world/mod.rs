@@ -7,7 +7,7 @@ use placement::{
     forecast::Forecast,
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Version},
     intent::Intent,
-    ledger::{Command, Entry, Expect, Ledger},
+    ledger::{Command, Entry, Expect, Ledger, level::LEVEL},
     node::{Allocations, FailureRecord, NodeInfo},
     plan::{Plan, PlannedStep, plan},
     resources::Resources,
@@ -87,6 +87,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         replaces: None,
         waits_for: Vec::new(),
         preempted_by: None,
+        alloc: None,
         gate: None,
     }
 }
@@ -227,6 +228,7 @@ impl World {
             ports: 0,
             beside: None,
             victims: Vec::new(),
+            alloc: None,
         };
         self.node(node).offers.insert(key, offer);
     }
@@ -318,6 +320,20 @@ impl World {
             self.obey(&plan);
         }
         panic!("it does not settle: {:#?}", self.plan());
+    }
+
+    /// Lets the cell come to rest as in a forecast: new tasks pass their watch. Returns all plans.
+    pub(crate) fn rest(&mut self) -> Vec<Plan> {
+        let (mut cell, mut plans) = (self.forecast(), Vec::new());
+        cell.settle(&|| true, |plan| plans.push(plan.clone())).unwrap();
+        (self.ledger, self.view) = (cell.ledger, cell.view);
+        plans
+    }
+
+    pub(crate) fn at_newest_level(mut self) -> World {
+        self.entry(Command::RaiseLevel { level: LEVEL });
+        self.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = LEVEL);
+        self
     }
 
     /// Applies the steps of updates, and nothing else.

@@ -1,10 +1,13 @@
 //! Benchmarks of a cell on the five hosts of a lab.
 
+pub(crate) mod allocs;
+pub(crate) mod batch;
 pub(crate) mod crash;
 pub(crate) mod kills;
 pub(crate) mod placer;
 pub(crate) mod reclaimed;
 pub(crate) mod submit;
+pub(crate) mod system;
 pub(crate) mod up;
 pub(crate) mod whatif;
 

@@ -5,6 +5,7 @@ mod fixture;
 
 mod agent_killed;
 mod all_off_and_on;
+mod allocs;
 mod antagonists;
 mod bad_token;
 mod cell_forms;
@@ -23,6 +24,7 @@ mod preemption;
 mod private_network;
 mod remote_access;
 mod split;
+mod system_job;
 mod updates;
 mod virtual_machines;
 mod volume;

@@ -51,6 +51,7 @@ impl NodeCore {
             generation,
             version,
             ports,
+            devices: Vec::new(),
             run: 0,
             restarts: 0,
             restart_at: spec.restart_at,
@@ -156,7 +157,7 @@ impl NodeCore {
         if let Some(task) = namesake {
             return Err(OfferRefusal::Busy { generation: task.record.generation });
         }
-        Ok(())
+        self.admit_to_alloc(key, spec)
     }
 
     pub(crate) fn accept(&mut self, copy: CopyId) {

@@ -218,7 +218,7 @@ impl NodeCore {
     /// allocations are read.
     pub(crate) fn update_task_list(&mut self) {
         let Some(own) = self.estimation.active.as_ref() else { return };
-        let held = self.tasks.values().filter(|task| task.holds_resources());
+        let held = self.tasks.values().filter(|task| task.is_allocated());
         let (mut listed, mut same) = (0, true);
         for task in held {
             listed += 1;
@@ -239,7 +239,7 @@ impl NodeCore {
         let Some(own) = self.estimation.active.as_mut() else { return };
         let (mut present, mut listed) = (Vec::new(), 0);
         for task in self.tasks.values_mut() {
-            if !task.holds_resources() {
+            if !task.is_allocated() {
                 task.need.listed = None;
                 continue;
             }
@@ -247,8 +247,10 @@ impl NodeCore {
             let limit = amounts(&task.held());
             let is_new = task.need.listed.replace(limit).is_none();
             if task.is_estimated() {
-                let (measured, limit) =
-                    (self.history.jobs().get(&task.record.spec.job), limit.map(|amount| amount as f64));
+                let (measured, limit) = (
+                    self.history.jobs().get(&task.record.spec.job.base()),
+                    limit.map(|amount| amount as f64),
+                );
                 let usual = is_new.then(|| profiles::usual(measured, task.need.profile.as_deref(), limit));
                 present.push(PresentTask { task: task.id.clone(), limit, usual: usual.flatten() });
             }
@@ -266,7 +268,7 @@ impl NodeCore {
         let mut used = 0;
         let mut changed: Vec<TaskKey> = Vec::new();
         for (copy, task) in &mut self.tasks {
-            if !task.holds_resources() {
+            if !task.is_allocated() {
                 continue;
             }
             let limit = amounts(&task.held());

@@ -39,7 +39,7 @@ impl NodeCore {
     /// The copy of a job's index, by the job's name. If there are several, that of the newest job uid.
     pub fn find_task(&self, job: &JobKey, index: u32) -> Option<Report> {
         let mut here =
-            self.tasks.values().filter(|t| t.record.spec.job == *job && t.record.key.index == index);
+            self.tasks.values().filter(|t| t.record.spec.job.base() == *job && t.record.key.index == index);
         here.next_back().and_then(|task| self.report(task.record.key))
     }
 
@@ -116,7 +116,7 @@ impl NodeCore {
     /// Sums of limits and reservations of all tasks that still hold resources (PROTOCOL 20).
     pub fn allocations(&self) -> Allocations {
         let mut books = Allocations::default();
-        for task in self.tasks.values().filter(|t| t.holds_resources()) {
+        for task in self.tasks.values().filter(|t| t.is_allocated()) {
             books.add(task.record.spec.band, &task.held(), &task.reservation());
         }
         books.predicted = self.predicted();
@@ -127,7 +127,7 @@ impl NodeCore {
     /// Current usage of all tasks.
     pub fn usage(&self) -> Resources {
         let mut usage = Resources::default();
-        self.tasks.values().for_each(|t| usage.add(&t.usage));
+        self.tasks.values().filter(|t| !t.is_alloc()).for_each(|t| usage.add(&t.usage));
         usage
     }
 
@@ -135,7 +135,7 @@ impl NodeCore {
     pub fn job_profiles(&self, only: Option<&JobKey>) -> BTreeMap<JobKey, JobProfile> {
         let jobs = self.history.jobs().keys().filter(|job| only.is_none_or(|only| *job == only));
         let profile = |job: &JobKey| {
-            let tasks = self.tasks.values().filter(|task| task.record.spec.job == *job);
+            let tasks = self.tasks.values().filter(|task| task.record.spec.job.base() == *job);
             let runs = tasks.filter_map(|task| Some(task.run_id(task.run.as_ref()?.number)));
             Some((job.clone(), self.history.profile_now(job, runs, self.now.wall_ms)?))
         };
@@ -251,6 +251,7 @@ impl Task {
             waits_for: self.victims().to_vec(),
             preempted_by: self.preempted_by().cloned(),
             gate: self.gate_report(),
+            alloc: record.spec.alloc.clone(),
         }
     }
 }

@@ -190,7 +190,7 @@ impl NodeCore {
             }
             _ => exit.to_string(),
         };
-        self.history.record_exit(run, &job, RunExit { band, cause, notified }, &limit, now.wall_ms);
+        self.history.record_exit(run, &job.base(), RunExit { band, cause, notified }, &limit, now.wall_ms);
         let detail = vec![
             ("cause", json!(cause)),
             ("code", json!(exit.code)),

@@ -31,11 +31,19 @@ impl NodeCore {
                 if usage_changed(&task.reported_usage, &usage, &task.record.spec.limit) {
                     self.dirty.insert(id.key);
                 }
-                self.history.record_usage(id, &task.record.spec.job, &usage, self.now.wall_ms);
+                self.history.record_usage(id, &task.record.spec.job.base(), &usage, self.now.wall_ms);
                 task.need.add_measurement(&usage);
                 task.usage = usage;
                 self.enforce_disk_limit(id.copy());
             }
+        }
+        for (copy, usage) in self.usage_of_allocs() {
+            let Some(alloc) = self.tasks.get_mut(&copy) else { continue };
+            if usage_changed(&alloc.reported_usage, &usage, &alloc.record.spec.limit) {
+                self.dirty.insert(copy.key);
+            }
+            alloc.need.add_measurement(&usage);
+            alloc.usage = usage;
         }
         self.sample_usage();
     }
@@ -49,7 +57,7 @@ impl NodeCore {
                     self.dirty.insert(id.key);
                 }
                 let held_back = strain.throttled_permille.unwrap_or(0);
-                self.history.record_throttling(id, &task.record.spec.job, held_back, self.now.wall_ms);
+                self.history.record_throttling(id, &task.record.spec.job.base(), held_back, self.now.wall_ms);
             }
         }
     }

@@ -10,7 +10,7 @@ use placement::{
     node::{FailureRecord, NodeInfo, PredictedUsage},
     plan::is_current,
     resources::Resources,
-    task::{Exit, Report, State},
+    task::{Cause, Exit, Report, State},
     view::NodeStatus,
 };
 
@@ -22,7 +22,7 @@ use crate::usage_summary::Allocatable;
 const MAX_PENDING_ROWS: u32 = 10_000;
 /// Bounds of the reason of each, so that they fit in one answer. `covey why` has all obstacles.
 const MAX_REASON_OBSTACLES: usize = 6;
-const MAX_REASON_BYTES: usize = 240;
+pub(super) const MAX_REASON_BYTES: usize = 240;
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]
@@ -158,7 +158,11 @@ impl Active {
         }
         let mut pending_rows = MAX_PENDING_ROWS;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
-            let listed = if wanted.record.stopped { 0 } else { wanted.record.count() };
+            let listed = if wanted.record.stopped || wanted.record.schedule.is_some() {
+                0
+            } else {
+                wanted.record.count()
+            };
             let ended = wanted.record.finished.keys().copied().filter(|i| *i >= listed);
             // Ranges of indexes, and how many tasks after each are left out.
             let (mut parts, mut start) = (Vec::new(), 0);
@@ -174,6 +178,9 @@ impl Active {
             for index in
                 parts.iter().flat_map(|(indexes, _)| indexes.clone()).chain(start..listed).chain(ended)
             {
+                if wanted.record.nodes.is_inactive(index) {
+                    continue;
+                }
                 let copy = newest.get(&(&wanted.key, index)).filter(|s| s.report.key.uid == wanted.uid());
                 let row = self.row_of_index(wanted, index, copy.copied());
                 rows.insert((wanted.key.clone(), index), row);
@@ -257,6 +264,8 @@ impl Active {
             row.state = if done.success { State::Succeeded } else { State::Failed };
             if done.success {
                 row.reason = None;
+            } else if done.exit.cause == Cause::Stopped {
+                row.reason.clone_from(&wanted.record.failure);
             }
             return TaskRow { exit, ..row };
         }

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 92;
+const SCRIPTS: usize = 93;
 
 #[test]
 fn scripts() {
@@ -101,6 +101,7 @@ pub(crate) fn config() -> NodeConfig {
         first_port: 20000,
         restored_from_backup: false,
         after_boot: false,
+        devices: Vec::new(),
         estimator: None,
         services: Default::default(),
     }

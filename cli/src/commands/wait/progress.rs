@@ -37,10 +37,14 @@ impl Target {
         Target {
             job: name,
             version,
-            kind: job.kind,
+            kind: if job.kind.is_service() { Kind::Service } else { job.kind },
             checked: job.task.is_checked(),
             overrides: job.overrides.iter().map(|(index, task)| (*index, task.is_checked())).collect(),
         }
+    }
+
+    pub(in crate::commands) fn batch(job: JobName, version: u64) -> Self {
+        Target { job, version, kind: Kind::Batch, checked: false, overrides: BTreeMap::new() }
     }
 
     fn any_checked(&self) -> bool {
@@ -51,7 +55,7 @@ impl Target {
     fn is_reached_by(&self, task: &Task) -> bool {
         match self.kind {
             Kind::Batch => task.state.is(State::Succeeded),
-            Kind::Service => {
+            Kind::Service | Kind::System | Kind::Alloc => {
                 let checked = self.overrides.get(&task.index).copied().unwrap_or(self.checked);
                 let healthy = task.healthy.unwrap_or(!checked);
                 let settled = task.settling_ms.is_none();
@@ -108,8 +112,8 @@ impl Progress {
         }
         let reached = match (target.kind, target.any_checked()) {
             (Kind::Batch, _) => "succeeded",
-            (Kind::Service, true) => "running and healthy",
-            (Kind::Service, false) => "running",
+            (_, true) => "running and healthy",
+            (_, false) => "running",
         };
         let reason = || settled.reason.as_ref().map(|reason| printable(reason).into_owned());
         // The version that is waited for was given up: the job has an earlier one again.
@@ -123,6 +127,9 @@ impl Progress {
                 "version {} was replaced by version {}, which somebody else has submitted",
                 target.version, job.version
             ))),
+            Some(SettledState::Yes) if details.schedule.is_some() && target.is_current(job.version) => {
+                Verdict::Settled(printable(job.reason.as_deref().unwrap_or_default()).into_owned())
+            }
             _ if let Some(update) = gone => Verdict::Never(Some(printable(&update.text).into_owned())),
             Some(SettledState::Yes) if target.is_current(job.version) => {
                 let plural = if count == 1 { "" } else { "s" };

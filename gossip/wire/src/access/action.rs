@@ -47,6 +47,7 @@ impl Action {
             }
             Call::NewHttpKey(options) => by.asks(Verb::UiKey).fields(options),
             Call::EndHttpKeys => by.asks(Verb::UiEnd),
+            Call::Snapshot => by.asks(Verb::SnapshotSave),
             Call::Doctor => by.asks(Verb::Doctor),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::Leave { .. } => by.asks(Verb::Leave),
@@ -152,6 +153,7 @@ impl Asker<'_> {
                 UpdateVerb::Rollback { to } => self.on(Verb::Rollback, job, None).each("", to),
             },
             ChangeCall::Stop { job, index } => self.on(Verb::Stop, job, *index),
+            ChangeCall::Trigger { job } => self.on(Verb::Trigger, job, None),
             ChangeCall::Delete { job } => self.on(Verb::Rm, job, None),
             ChangeCall::Restart { job, index } => self.on(Verb::Restart, job, *index),
             ChangeCall::Scale { job, count, .. } => self.on(Verb::Scale, job, None).with(count),

@@ -33,6 +33,11 @@ pub struct JobSummary {
     pub state: OpenEnum<JobState>,
     /// Why it is not simply running: a sentence.
     pub reason: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Of a system job: why some nodes have no task. Sentences.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
     /// RFC 3339.
     pub created: String,
     /// When its newest version was committed, RFC 3339.
@@ -79,6 +84,9 @@ pub struct JobDetails {
     /// How many indexes have succeeded. Of batch jobs only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<usize>,
+    /// Of a job with a schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<super::schedule::JobSchedule>,
     /// The job has ended, and this is kept instead of its document and versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<placement::ledger::Summary>,

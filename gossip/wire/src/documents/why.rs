@@ -15,6 +15,9 @@ pub struct WhyJob {
     /// What keeps others from reaching the job by its name.
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<NameProblem>,
+    /// Of a system job: why some nodes have no task. Sentences.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
