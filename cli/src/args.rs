@@ -21,13 +21,14 @@ pub(crate) mod whatif;
 use std::{path::PathBuf, str::FromStr};
 
 use clap::{Args, Parser, Subcommand};
-use wire::JobName;
+use wire::{JobName, selector::Selector};
 
-pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, select::Targets, ui::Ui, volume::Volume};
+pub(crate) use self::{
+    agent::Agent, image::Image, render::Render, run::Run, select::Targets, ui::Ui, volume::Volume,
+};
 use crate::{
     address::HostPort,
     names::{Target, TaskName},
-    selector::Selector,
     times::{DurationArg, TimeArg},
 };
 

@@ -22,7 +22,6 @@ pub mod jobfile;
 mod names;
 mod output;
 mod printable;
-mod selector;
 mod session;
 mod snapshot_file;
 mod times;

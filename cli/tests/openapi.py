@@ -90,6 +90,22 @@ def streams():
     assert any(event["data"]["items"][0]["labels"].get("rack") == "r1" for _, event in stream)
 
 
+def kinds():
+    nightly = HUGE | {"name": "nightly", "kind": "batch", "schedule": "0 0 29 2 *", "labels": {"team": "shop"}}
+    system = HUGE | {"name": "system", "kind": "system"}
+    slots = {"name": "slots", "kind": "alloc", "task": {"cpu": 0.1}}
+    call("POST", "/jobs/apply", {"documents": [nightly, system, slots]})
+    call("POST", JOB + "/trigger", name="nightly")
+    for path in [JOB, "/summary" + JOB]:
+        assert call("GET", path, name="nightly")["schedule"]["runs"][0]["job"] == "nightly.1"
+        assert call("GET", path, name="system")["excluded"]
+    shop = {"selector": "team=shop"}
+    assert [job["name"] for job in call("GET", "/jobs", query=shop)["items"]] == ["nightly", "nightly.1"]
+    assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]
+    call("GET", "/jobs", query={"selector": "=="}, status=400)
+    assert json.loads("".join(part["text"] for _, part in events("/snapshot", "")))["reports"]
+
+
 def reads():
     for path in ["/whatif/crash", "/whatif/drain"]:
         assert call("GET", path, query={"nodes": "rack=r1"})["tasks"]
@@ -133,7 +149,7 @@ def changes():
     call("POST", "/nodes/{node}/drain", query={"dry_run": ""})
     call("POST", "/nodes/{node}/drain")
     call("POST", "/nodes/{node}/undrain")
-    call("POST", "/cell", {"lost_after_ms": 2000})
+    assert call("POST", "/cell", {"lost_after_ms": 2000, "brake_rate": 7})["settings"]["brake_rate"] == 7
     call("POST", "/images/prune", {"unused_ms": 10**9})
     call("DELETE", "/quotas/{owner}/{band}", owner="ann")
     call("DELETE", "/tokens/{id}", id=call("GET", "/tokens")["items"][0]["id"])
@@ -167,11 +183,11 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|snapshot|watch|session|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, reads, changes, refusals, generated]:
+for step in [submit, users, streams, kinds, reads, changes, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

@@ -387,10 +387,12 @@ async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Resu
     let time = RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
     let (done, changed) = propose(services, stamp, Command::Trigger { job: job.clone(), time }).await?;
     let run = done.and_then(|(uid, _)| Some(services.cell.state().job_by_uid(uid)?.0.clone()));
-    let JobKey { owner, name } = run.unwrap_or(job);
-    services.journal.job("triggered", &owner, &name, format!("{} started it", stamp.principal.0));
+    let run = run.unwrap_or(job);
+    services
+        .journal
+        .by(&stamp.principal, of_job("triggered", &run, format!("{} started it", stamp.principal.0)));
     let version = done.map(|(_, version)| version.number);
-    Ok(json!(Changed { name, owner, version, scheduled: false, changed }))
+    Ok(json!(Changed { name: run.name, owner: run.owner, version, scheduled: false, changed }))
 }
 
 pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);

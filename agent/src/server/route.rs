@@ -11,8 +11,8 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
-    gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, registries, snapshot, usage,
-    volume, watch,
+    gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, registries,
+    snapshot, usage, volume, watch,
 };
 use crate::removed;
 

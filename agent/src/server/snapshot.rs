@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use agent_core::place::PlacerCore;
+use agent_core::{api::Seen, place::PlacerCore};
 use host::clock;
 use placement::{
     ids::{Principal, RequestId},
@@ -24,7 +24,7 @@ use super::{
     Out, Services, Stopped,
     compute::{self, Question, Topic},
     gather, invalid,
-    read::{Seen, one},
+    read::one,
 };
 
 /// For the nodes' reports, and for the newest ledger. Longer than for lists: a file should be complete.

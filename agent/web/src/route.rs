@@ -96,9 +96,14 @@ impl Route {
         }
     }
 
-    /// The page's keys may use it. They may use each GET.
+    /// The page's keys may use it. That is the default for a GET.
     pub(crate) fn for_page(self) -> Route {
         Route { is_for_page: true, ..self }
+    }
+
+    /// Its answer contains the values of environment variables.
+    pub(crate) fn not_for_page(self) -> Route {
+        Route { is_for_page: false, ..self }
     }
 
     pub(crate) fn with_code(mut self) -> Route {

@@ -3,8 +3,9 @@
 use std::fmt;
 
 use clap::Args;
+use wire::selector::Selector;
 
-use crate::{names::Target, selector::Selector};
+use crate::names::Target;
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]

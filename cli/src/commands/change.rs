@@ -5,6 +5,7 @@ use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
     documents::{change::Changed, job::JobState},
+    selector::Selector,
 };
 
 use crate::{
@@ -12,7 +13,6 @@ use crate::{
     failure::Failure,
     names::{JobDisplay, Target},
     output::{Output, current_user, printable},
-    selector::Selector,
     session::Session,
 };
 

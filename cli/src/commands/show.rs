@@ -7,6 +7,7 @@ use serde_json::Value;
 use wire::{
     Call, EventsCall, JobName, ReadCall,
     documents::{List, job::JobSummary, why::Why},
+    selector::Selector,
 };
 
 use super::context;
@@ -15,7 +16,6 @@ use crate::{
     failure::Failure,
     names::{Target, TaskName},
     output::{self, Output},
-    selector::Selector,
     session::Session,
 };
 

@@ -19,11 +19,12 @@ mod keys;
 pub mod peer_request;
 pub mod problems;
 pub mod profile;
+pub mod selector;
 pub mod series;
 pub mod service;
 mod session;
-pub mod summary;
 pub mod snapshot;
+pub mod summary;
 pub mod usage;
 mod whatif;
 

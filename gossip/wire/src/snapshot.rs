@@ -1,6 +1,7 @@
 //! The file of `covey snapshot save`: one JSON document with the ledger and the nodes' reports.
 
 use placement::ledger::Ledger;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::peer_request::NodeSnapshot;
@@ -41,7 +42,7 @@ impl CellSnapshot {
 }
 
 /// A piece of the file, which may be larger than a frame.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotPart {
     /// Of its first byte.
     pub offset: usize,

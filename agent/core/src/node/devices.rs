@@ -32,7 +32,7 @@ impl NodeCore {
         {
             for device in some.iter().filter(|device| others.iter().all(|other| other.path != device.path)) {
                 let text = format!("the {} {} {what}", device.resource, device.path);
-                self.out.push(Action::RecordEvent(TaskEvent { kind, task: None, text, duration_ms: None }));
+                self.out.push(Action::RecordEvent(TaskEvent { kind, text, ..TaskEvent::default() }));
             }
         }
         self.publish_devices(&before);

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use placement::{job::Band, ledger::HostNetwork, resources::Resources};
+use placement::{
+    job::Band,
+    ledger::{HostNetwork, NodeLossSettings},
+    resources::Resources,
+};
 use serde_json::Value;
 use wire::{
     Call, ChangeCall, EventRecord, EventsCall, ReadCall, Secret, WhatIfCall,
@@ -17,6 +21,7 @@ use wire::{
         why::Fit,
     },
     series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
+    snapshot::SnapshotPart,
     usage::UsageBy,
 };
 
@@ -30,6 +35,10 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| ReadCall::Cell),
         route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| ReadCall::Nodes),
         route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| Call::Doctor),
+        route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", () -> SnapshotPart,
+            |_| Call::Snapshot)
+        .streams()
+        .not_for_page(),
         route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| Call::Top),
         route!(GET "/v1/usage", "Shows limits, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
             |_| Call::Usage { by }),
@@ -94,9 +103,13 @@ pub(super) fn whatif() -> Vec<Route> {
 
 pub(super) fn changes() -> Vec<Route> {
     vec![
-        route!(POST "/v1/cell", "Changes settings of the cell",
-            (lost_after_ms: Option<u64>, host_network: Option<HostNetwork>) -> Cell,
-            |_| ChangeCall::CellSet { lost_after_ms, host_network }),
+        route!(POST "/v1/cell", "Changes settings of the cell", (
+            lost_after_ms: Option<u64>, host_network: Option<HostNetwork>,
+            brake_nodes: Option<u32>, brake_rate: Option<u32>, rebalance_after_ms: Option<u64>,
+        ) -> Cell, |_| {
+            let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms };
+            ChangeCall::CellSet { lost_after_ms, host_network, node_loss }
+        }),
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,

@@ -1,6 +1,9 @@
 //! Jobs and tasks.
 
-use placement::ledger::UpdateVerb;
+use std::collections::BTreeSet;
+
+use placement::ledger::{Refusal, UpdateVerb};
+use serde_json::Value;
 use wire::{
     Call, ChangeCall, ReadCall,
     documents::{
@@ -13,17 +16,47 @@ use wire::{
         volume::{self, Volumes, VolumesRemoved},
         why::{Why, WhyJob},
     },
+    selector::Selector,
 };
 
 use crate::{
     answer::{Log, LogPart},
+    error::invalid,
     input::JobText,
-    route::{Route, route},
+    route::{Context, Route, route},
 };
+
+fn retain(mut list: Value, keeps: impl FnMut(&Value) -> bool) -> Value {
+    if let Some(Value::Array(items)) = list.get_mut("items") {
+        items.retain(keeps);
+    }
+    list
+}
+
+async fn jobs(context: &Context, selector: Option<String>) -> Result<Value, Refusal> {
+    let selector = selector.map(|text| text.parse::<Selector>()).transpose();
+    let selector = selector.map_err(|error| invalid(format_args!("`selector`: {error}")))?;
+    let jobs = context.ask(Call::Read(ReadCall::Jobs)).await?;
+    Ok(retain(jobs, |job| selector.as_ref().is_none_or(|selector| selector.matches(job))))
+}
+
+async fn tasks(context: &Context, job: Option<JobText>, selector: Option<String>) -> Result<Value, Refusal> {
+    let tasks = context.ask(Call::Read(ReadCall::Tasks { job: job.map(Into::into) })).await?;
+    if selector.is_none() {
+        return Ok(tasks);
+    }
+    let jobs = jobs(context, selector).await?;
+    let jobs = jobs["items"].as_array().into_iter().flatten();
+    let names: BTreeSet<_> = jobs.map(|job| (job["owner"].as_str(), job["name"].as_str())).collect();
+    Ok(retain(tasks, |task| names.contains(&(task["owner"].as_str(), task["job"].as_str()))))
+}
 
 pub(super) fn reads() -> Vec<Route> {
     vec![
-        route!(GET "/v1/jobs", "Lists jobs", () -> List<JobSummary>, |_| ReadCall::Jobs),
+        route!(GET "/v1/jobs", "Lists jobs", (
+            /// Only those with these labels: `team=shop,tier!=db`.
+            selector: Option<String>,
+        ) -> List<JobSummary>, |c| jobs(c, selector).await?),
         route!(GET "/v1/jobs/{owner}/{name}", "Describes a job; the owner `-` is who asks", () -> JobDetails,
             |c| ReadCall::Job { job: c.job()? }).hides_env(),
         route!(GET "/v1/jobs/{owner}/{name}/versions", "Lists the versions of a job", () -> List<HistoryItem>,
@@ -32,8 +65,11 @@ pub(super) fn reads() -> Vec<Route> {
             |c| Call::Watch { job: c.job()? }).hides_env().streams(),
         route!(GET "/v1/jobs/{owner}/{name}/why", "Explains why tasks of a job do not run", () -> WhyJob,
             |c| ReadCall::Why { job: c.job()?, index: None }),
-        route!(GET "/v1/tasks", "Lists tasks", (job: Option<JobText>) -> List<Task>,
-            |_| ReadCall::Tasks { job: job.map(Into::into) }),
+        route!(GET "/v1/tasks", "Lists tasks", (
+            job: Option<JobText>,
+            /// Only of the jobs with these labels.
+            selector: Option<String>,
+        ) -> List<Task>, |c| tasks(c, job, selector).await?),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}", "Describes a task", () -> Single<Task>,
             |c| ReadCall::Task { job: c.job()?, index: c.path("index")? }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/why", "Explains why a task does not run",
@@ -76,10 +112,13 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| ChangeCall::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .for_page(),
-        route!(POST "/v1/jobs/{owner}/{name}/pause", "Pauses an update", () -> Changed,
+        route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
+            |c| ChangeCall::Trigger { job: c.job()? })
+        .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/pause", "Pauses an update or a schedule", () -> Changed,
             |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Pause })
         .for_page(),
-        route!(POST "/v1/jobs/{owner}/{name}/resume", "Resumes an update", () -> Changed,
+        route!(POST "/v1/jobs/{owner}/{name}/resume", "Resumes an update or a schedule", () -> Changed,
             |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Resume })
         .for_page(),
         route!(POST "/v1/jobs/{owner}/{name}/promote", "Approves the stage of an update", () -> Changed,

@@ -212,8 +212,13 @@ impl JobDetails {
     /// Checks that `user` can change single values of the document. `again`: also if the job has ended.
     ///
     /// # Errors
-    /// `conflict`: it has ended. `denied`: the answer lacks the document.
+    /// `conflict`: it has ended, or is a scheduled run. `denied`: the answer lacks the document.
     pub fn check_settable(&self, name: &str, user: &str, again: bool) -> Result<(), Refusal> {
+        let base = placement::ids::base_name(name);
+        if base != name {
+            let hint = format!("`covey set {base}` changes later runs, `covey stop {name}` ends this one");
+            return Err(Refusal::new("conflict", format_args!("{name} is a run of a schedule"), Some(&hint)));
+        }
         if self.summary.is_some() {
             let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
             return Err(Refusal::new("conflict", message, Some("`covey run FILE` creates it again")));

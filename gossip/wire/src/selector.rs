@@ -10,11 +10,11 @@ use serde_json::Value;
 
 /// Conditions as in `require`, all of which must hold.
 #[derive(Debug, Clone)]
-pub(crate) struct Selector(Vec<Constraint>);
+pub struct Selector(Vec<Constraint>);
 
 impl Selector {
     /// `job`: an item of `covey jobs`.
-    pub(crate) fn matches(&self, job: &Value) -> bool {
+    pub fn matches(&self, job: &Value) -> bool {
         self.0.iter().all(|condition| {
             let value = match condition.label.as_str() {
                 field @ ("owner" | "kind" | "band" | "state") => &job[field],
@@ -24,7 +24,8 @@ impl Selector {
         })
     }
 
-    pub(crate) fn names_owner(&self) -> bool {
+    /// Whether a condition is about the owner.
+    pub fn names_owner(&self) -> bool {
         self.0.iter().any(|condition| condition.label == "owner")
     }
 }
