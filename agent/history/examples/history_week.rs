@@ -90,7 +90,7 @@ fn measure(task: u32, now_s: u64) -> (Subject, Measured) {
     };
     let (owner, job) = ("ann".to_string(), format!("service-{}", task / 5));
     (
-        Subject { owner, job, index: task, band: Band::Production },
+        Subject { owner, job, index: task, band: Band::Production, in_alloc: false },
         Measured { slots: 1, cpu: figures(4_000), memory: figures(8 << 30) },
     )
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use host::clock::{parse_rfc3339, rfc3339};
-use placement::ledger::truncate;
+use placement::{ids::base_name, ledger::truncate};
 use rusqlite::{Connection, Result, Row, params};
 use serde_json::json;
 use wire::{EventRecord, EventsCall};
@@ -40,7 +40,9 @@ pub fn bounded(mut event: EventRecord) -> EventRecord {
 /// selects whole files.
 pub fn selects(call: &EventsCall, owners: Option<&BTreeSet<String>>, event: &EventRecord) -> bool {
     let time = parse_rfc3339(&event.time).unwrap_or(0);
-    call.job.as_ref().is_none_or(|job| event.job.as_ref() == Some(&job.name) && event.owner == job.owner)
+    // The events of a job include those of its scheduled runs.
+    let is_of = |name: &str| event.job.as_deref().is_some_and(|job| job == name || base_name(job) == name);
+    call.job.as_ref().is_none_or(|job| is_of(&job.name) && event.owner == job.owner)
         && call.index.zip(event.index).is_none_or(|(wanted, index)| wanted == index)
         && call.about.as_ref().is_none_or(|node| *node == event.node || event.about == call.about)
         && call.kind.as_ref().is_none_or(|kind| *kind == event.kind)
@@ -93,7 +95,14 @@ pub(crate) fn latest(
     owners: Option<&BTreeSet<String>>,
 ) -> Result<Vec<EventRecord>> {
     let job = call.job.as_ref().map(|job| &job.name);
-    let of_job = if job.is_some() { "job = ?3" } else { "?3 IS NULL" };
+    // For the runs of a schedule (`NAME.NUMBER`; `/` follows `.`), `+` selects the index by time, so that nothing is sorted.
+    let has_runs =
+        db.prepare("SELECT 1 FROM events WHERE job > ?1 || '.' AND job < ?1 || '/'")?.exists([job])?;
+    let of_job = match job {
+        Some(_) if has_runs => "+job BETWEEN ?3 AND ?3 || '/'",
+        Some(_) => "job = ?3",
+        None => "?3 IS NULL",
+    };
     let mut select = db.prepare(&format!(
         "SELECT * FROM events WHERE time_ms BETWEEN ?1 AND ?2 AND {of_job} AND (?4 IS NULL OR about = ?4)
             AND (?5 IS NULL OR kind = ?5) ORDER BY time_ms DESC, seq DESC"

@@ -38,10 +38,11 @@ impl Sampler {
         });
         self.time_s = time_s;
         // Bands without tasks have rows too: no usage is not the same as no measurement.
-        let of_band = |band| Subject { owner: String::new(), job: String::new(), index: 0, band };
+        let of_band =
+            |band| Subject { owner: String::new(), job: String::new(), index: 0, band, in_alloc: false };
         let mut now = BTreeMap::from(Band::ALL.map(|band| (of_band(band), Measured::default())));
         for (task, measured) in tasks {
-            for subject in [of_band(task.band), task] {
+            for subject in (!task.in_alloc).then(|| of_band(task.band)).into_iter().chain([task]) {
                 add(now.entry(subject).or_default(), &measured, 1, Peaks::Sum);
             }
         }

@@ -55,7 +55,7 @@ fn task(index: u32, usage: u64) -> (Subject, Measured) {
     let cpu = Figures { usage, peak: usage, reservation: 500, limit: 1000 };
     let memory = Figures { usage: 1 << 30, peak: 1 << 30, reservation: 2 << 30, limit: 4 << 30 };
     (
-        Subject { owner: "ann".into(), job: "web".into(), index, band: Band::Batch },
+        Subject { owner: "ann".into(), job: "web".into(), index, band: Band::Batch, in_alloc: false },
         Measured { slots: 1, cpu, memory },
     )
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::job::Band;
+use placement::{ids::base_name, job::Band};
 use rusqlite::{Connection, OptionalExtension, Result, Row, params, params_from_iter};
 use wire::{
     history::{Figures, Measured, Minute, Subject},
@@ -33,7 +33,7 @@ fn tables() -> impl Iterator<Item = &'static str> {
 pub(crate) fn create(db: &Connection) -> Result<()> {
     db.execute_batch(
         "CREATE TABLE subjects (id INTEGER PRIMARY KEY, owner TEXT, job TEXT, task_index INTEGER, band TEXT,
-            UNIQUE (owner, job, task_index, band));
+            in_alloc INTEGER, UNIQUE (owner, job, task_index, band, in_alloc));
         CREATE TABLE minutes (seq INTEGER PRIMARY KEY, time_s INTEGER UNIQUE);",
     )?;
     tables().try_for_each(|table| {
@@ -52,16 +52,16 @@ fn insert<'a>(
     periods: impl Iterator<Item = (u64, &'a Vec<(Subject, Measured)>)>,
 ) -> Result<()> {
     let mut find =
-        db.prepare("SELECT id FROM subjects WHERE owner = ? AND job = ? AND task_index = ? AND band = ?")?;
+        db.prepare("SELECT id FROM subjects WHERE owner = ? AND job = ? AND task_index = ? AND band = ? AND in_alloc = ?")?;
     let into = |table| db.prepare(&format!("REPLACE INTO {table} VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"));
     let (mut tasks, mut bands) = (into(tables[0])?, into(tables[1])?);
     for (time_s, rows) in periods {
-        for (Subject { owner, job, index, band }, Measured { slots, cpu, memory }) in rows {
-            let subject = params![owner, job, index, band.as_str()];
+        for (Subject { owner, job, index, band, in_alloc }, Measured { slots, cpu, memory }) in rows {
+            let subject = params![owner, job, index, band.as_str(), in_alloc];
             let id = match find.query_row(subject, |row| uint(row, 0)).optional()? {
                 Some(id) => id,
                 None => db
-                    .prepare("INSERT INTO subjects VALUES (NULL, ?, ?, ?, ?)")?
+                    .prepare("INSERT INTO subjects VALUES (NULL, ?, ?, ?, ?, ?)")?
                     .insert(subject)?
                     .cast_unsigned(),
             };
@@ -136,7 +136,13 @@ fn measured(row: &Row<'_>) -> Result<Measured> {
 fn subject(row: &Row<'_>, first: usize) -> Result<Subject> {
     let band: String = row.get(first + 3)?;
     let band = Band::ALL.into_iter().find(|known| known.as_str() == band).unwrap_or(Band::Free);
-    Ok(Subject { owner: row.get(first)?, job: row.get(first + 1)?, index: row.get(first + 2)?, band })
+    Ok(Subject {
+        owner: row.get(first)?,
+        job: row.get(first + 1)?,
+        index: row.get(first + 2)?,
+        band,
+        in_alloc: row.get(first + 4)?,
+    })
 }
 
 /// The minutes that follow a sequence number, as long as they have at most `max_rows` together.
@@ -167,7 +173,9 @@ fn scan(
     (start_s, end_s): (u64, u64),
     mut each: impl FnMut(u64, Measured),
 ) -> Result<()> {
-    const SUBJECTS: &str = "SELECT id FROM subjects WHERE owner = ?1 AND job = ?2
+    // The job, and the runs of its schedule: `NAME.NUMBER`. `/` follows `.`.
+    const SUBJECTS: &str = "SELECT id FROM subjects WHERE owner = ?1
+        AND job >= ?2 AND job < ?2 || '/' AND (job = ?2 OR job > ?2 || '.')
         AND (?3 IS NULL OR task_index = ?3) AND (?4 IS NULL OR band = ?4)";
     let (table, owner, job) = match &call.job {
         Some(job) => (tables[0], job.owner.as_deref().unwrap_or_default(), job.name.as_str()),
@@ -241,11 +249,12 @@ pub(crate) fn totals(
     let mut find = db.prepare("SELECT * FROM subjects WHERE id = ?")?;
     let mut totals = BTreeMap::new();
     for (id, (sum, slots)) in sums {
-        let Subject { owner, job, index, band } = find.query_row([id], |row| subject(row, 1))?;
+        let Subject { owner, job, index, band, in_alloc } = find.query_row([id], |row| subject(row, 1))?;
         let name = match call.by {
+            UsageBy::Band | UsageBy::Owner | UsageBy::Node if in_alloc => continue,
             UsageBy::Band => band.to_string(),
             UsageBy::Owner => owner,
-            UsageBy::Job => format!("{owner}/{job}"),
+            UsageBy::Job => format!("{owner}/{}", base_name(&job)),
             UsageBy::Node => node.to_owned(),
             UsageBy::Task => format!("{owner}/{job}/{index}"),
         };

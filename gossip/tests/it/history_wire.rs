@@ -13,7 +13,8 @@ use crate::golden::{frozen, lines};
 fn the_wire_is_as_it_was() {
     let (file, position) = (FileId { node: NodeId(7), number: 3 }, Position { minute: 1, event: 2 });
     let events = vec![EventRecord { about: Some("n1".into()), by: Some("ann".into()), ..Default::default() }];
-    let subject = Subject { owner: "ann".into(), job: "web".into(), index: 1, band: Band::Batch };
+    let subject =
+        Subject { owner: "ann".into(), job: "web".into(), index: 1, band: Band::Batch, in_alloc: false };
     let minutes = vec![Minute { seq: 2, time_s: 60, rows: vec![(subject, Measured::default())] }];
     let (about, kind) = (Some("n1".into()), Some("moved".into()));
     let call =

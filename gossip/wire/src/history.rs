@@ -50,6 +50,9 @@ pub struct Subject {
     pub job: String,
     pub index: u32,
     pub band: Band,
+    /// The row of its alloc includes it, so sums over several jobs leave it out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_alloc: bool,
 }
 
 /// The usage in a period.

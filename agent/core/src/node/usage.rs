@@ -62,7 +62,7 @@ impl NodeCore {
         }
     }
 
-    /// The last measurement of each running task that has one, with its reservation and limit.
+    /// The last measurement of each alloc and each running task that has one, with its reservation and limit.
     pub fn measured_tasks(&self) -> Vec<(Subject, Measured)> {
         let row = |task: &Task| {
             let spec = &task.record.spec;
@@ -78,11 +78,19 @@ impl NodeCore {
             });
             let (owner, job) = (spec.job.owner.clone(), spec.job.name.clone());
             (
-                Subject { owner, job, index: task.record.key.index, band: spec.band },
+                Subject {
+                    owner,
+                    job,
+                    index: task.record.key.index,
+                    band: spec.band,
+                    in_alloc: spec.alloc.is_some(),
+                },
                 Measured { slots: 1, cpu, memory },
             )
         };
-        let is_measured = |task: &&Task| task.running_container().is_some() && !task.usage.0.is_empty();
+        let is_measured = |task: &&Task| {
+            (task.is_alloc() || task.running_container().is_some()) && !task.usage.0.is_empty()
+        };
         self.tasks.values().filter(is_measured).map(row).collect()
     }
 

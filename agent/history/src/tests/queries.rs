@@ -151,3 +151,39 @@ async fn no_node_of_2000_merges_more_than_a_few_answers() {
     assert_eq!((all.nodes.len(), all.steps[&0].cpu.usage), (1_921, 1_921));
     assert_eq!(merged.lock().unwrap().values().max(), Some(&FAN_OUT));
 }
+
+#[test]
+fn sums_count_an_alloc_and_not_its_tasks() {
+    let temp = tempfile::tempdir().unwrap();
+    let [mut node, mut keeper] = [1, 2].map(|node| open(temp.path(), node));
+    let [mut alloc, mut inside] = [task(0, 100), task(0, 100)];
+    (alloc.0.job, inside.0.in_alloc) = ("slots".into(), true);
+    node.record(&[], &slots(0, 10, |_| vec![alloc.clone(), inside.clone()]));
+    copy(&mut node, 1, &mut keeper);
+    let nodes = &mut [&mut keeper];
+    for job in [None, web()] {
+        assert_eq!(cpu(nodes, SeriesCall { job, ..SeriesCall::default() }, 1).usage, [Some(100)]);
+    }
+    let totals = ask(nodes, &Query::Totals(UsageSinceCall { by: UsageBy::Owner, since_ms: 0 })).totals;
+    assert_eq!((totals["ann"].task_seconds, task_seconds(nodes)), (10, 20));
+}
+
+#[test]
+fn a_job_includes_its_scheduled_runs() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = open(temp.path(), 1);
+    let names = ["web", "web.1", "web.10", "web-b", "web2"].map(String::from);
+    let all = (1..).zip(names.clone()).map(|(seq, job)| EventRecord { job: Some(job), ..event(seq) });
+    let (subject, measured) = task(0, 1);
+    let tasks = names.map(|job| (Subject { job, ..subject.clone() }, measured));
+    node.record(&all.collect::<Vec<_>>(), &slots(0, 10, |_| tasks.to_vec()));
+    for (name, count) in [("web", 3), ("web.1", 1)] {
+        let job = web().map(|job| JobName { name: name.into(), ..job });
+        let call = EventsCall { job: job.clone(), ..EventsCall::default() };
+        assert_eq!(node.read(&Query::Events { call, owners: None }, None).events.len() as u64, count);
+        assert_eq!(
+            cpu(&mut [&mut node], SeriesCall { job, ..SeriesCall::default() }, 1).usage,
+            [Some(count)]
+        );
+    }
+}
