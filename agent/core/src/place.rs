@@ -6,8 +6,8 @@
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
 
-pub(crate) mod census;
 mod brake;
+pub(crate) mod census;
 mod drain_status;
 mod instruct;
 mod jobs;
@@ -159,6 +159,8 @@ struct Active {
     completing: BTreeMap<TaskKey, Completing>,
     /// Stops that were sent in the open session. The next session repeats them (PROTOCOL 16).
     sent_stops: BTreeSet<(NodeId, TaskKey)>,
+    /// Why the tasks in `View::destinations` move. One that ends at once does not report it.
+    move_reasons: BTreeMap<TaskKey, String>,
     wake: Option<u64>,
     losses: brake::Losses,
     returns: rebalance::Returns,
@@ -284,6 +286,7 @@ impl Active {
             timers: schedules::Timers::default(),
             completing: BTreeMap::new(),
             sent_stops: BTreeSet::new(),
+            move_reasons: BTreeMap::new(),
             wake: None,
             losses: brake::Losses::default(),
             returns: rebalance::Returns::new(&ledger, now),
@@ -337,6 +340,7 @@ impl Active {
         self.last.retain(|key, _| counts(key));
         self.view.moving.retain(|key, _| intent.verdict(*key) == Verdict::Wanted);
         self.view.destinations.retain(|key, _| self.view.moving.contains_key(key));
+        self.move_reasons.retain(|key, _| self.view.moving.contains_key(key));
         self.view.preempted.retain(|key| self.view.moving.contains_key(key));
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };

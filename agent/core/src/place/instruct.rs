@@ -36,6 +36,7 @@ impl Active {
     }
 
     fn send_plan(&mut self, plan: Plan, now: Now, actions: &mut Vec<PlacerAction>) {
+        self.view.destinations.extend(plan.destinations);
         // Stops first, so that a node releases resources before it gets offers.
         for stop in plan.stops {
             self.update_view(stop.node, |node| {
@@ -49,10 +50,12 @@ impl Active {
             if self.intent.verdict(stop.key) == Verdict::Wanted {
                 self.view.moving.insert(stop.key, stop.node);
             }
+            if self.view.destinations.contains_key(&stop.key) {
+                self.move_reasons.insert(stop.key, stop.reason.clone());
+            }
             let PlannedStop { node, key, generation, reason, if_down } = stop;
             self.send(node, PlacerCommand::Stop { key, generation, reason, if_down }, actions);
         }
-        self.view.destinations.extend(plan.destinations);
         for (id, key) in plan.forgets {
             self.update_view(id, |node| {
                 node.sent_forgets.insert(key);
@@ -133,14 +136,15 @@ impl Active {
     }
 
     /// From where a task moves to this node, and why. None if it was nowhere else before.
-    fn moved(&self, key: TaskKey, to: NodeId) -> Option<String> {
+    fn moved(&mut self, key: TaskKey, to: NodeId) -> Option<String> {
+        let planned = self.move_reasons.remove(&key);
         let (from, report) = self.last.get(&key).filter(|(from, _)| *from != to)?;
         let Some(node) = self.view.nodes.get(from) else {
             return Some(format!("from {from}, which was removed from the cell"));
         };
         let name = &node.name;
         let ended = || report.reason.clone().or_else(|| report.exit.as_ref().map(ToString::to_string));
-        Some(match (node.status, ended()) {
+        Some(match (node.status, planned.or_else(ended)) {
             (NodeStatus::Gone, _) => format!("from {name}, which is gone"),
             _ if node.draining => format!("from {name}, which is being drained"),
             (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches("stopping: ")),
