@@ -17,6 +17,7 @@ use placement::{ids::NodeId, resources::Resources};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
+pub(crate) use self::brake::brake_text;
 pub use self::own::own_findings;
 pub(crate) use self::quota::unmet_promise;
 

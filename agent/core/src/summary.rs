@@ -67,7 +67,7 @@ impl Survey {
         for job in &census {
             let (row, update) = job.status();
             let (worst, line) = jobs::line(job, &row);
-            jobs::add(&mut summary, &line, job.wanted.record.is_ended());
+            jobs::add(&mut summary, &line, job);
             lines.push((row.uid, worst, line));
             found.extend(problems::of_job(job, update.as_ref(), view, seen.now));
             updates.extend(update.map(|update| (job, update)));
@@ -157,8 +157,8 @@ impl Survey {
         }
     }
 
-    /// The answer to `ReadCall::JobOverview`, from the present state. Only problems of nodes come from the survey. None: the core or
-    /// the ledger has no such job.
+    /// The answer to `ReadCall::JobOverview`, from the present state. Only problems of nodes and runs come from the survey. None: the
+    /// core or the ledger has no such job.
     pub fn job(
         &self,
         core: &PlacerCore,
@@ -170,9 +170,11 @@ impl Survey {
         let ((_, view), census, record) = (core.view()?, core.job_census(job)?, ledger.jobs.get(job)?);
         let (row, update) = census.status();
         let mut found = with_documents(problems::of_job(&census, update.as_ref(), view, now), view);
-        let of_nodes =
-            self.problems.iter().filter(|(found, _)| !found.is_about_jobs() && found.jobs.contains(&row.uid));
-        found.extend(of_nodes.cloned());
+        let others = self.problems.iter().filter(|(found, problem)| {
+            let is_of_run = record.schedule.is_some() && problem.job.as_ref() != Some(&job.name);
+            (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&row.uid)
+        });
+        found.extend(others.cloned());
         found.sort_by_key(|(found, _)| found.rank());
         let mut overview = JobOverview {
             as_of: rfc3339(now.wall_ms),
@@ -187,8 +189,12 @@ impl Survey {
             problems: self.shown(found.iter(), may_read),
             update: update.and_then(|update| updates::progress(&census, &update, ledger)),
             tasks: jobs::worst_tasks(&census, index, MAX_TASKS),
+            schedule: core.schedule(job),
             ..JobOverview::default()
         };
+        if let Some(schedule) = &mut overview.schedule {
+            schedule.runs.drain(..schedule.runs.len().saturating_sub(MAX_TASKS));
+        }
         if may_read(&job.owner) {
             overview.versions = jobs::versions(record, ledger);
             let task = census.wanted.template(index.unwrap_or(0));

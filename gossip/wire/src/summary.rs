@@ -287,6 +287,8 @@ pub struct JobOverview {
     /// Those that affect the job, worst first.
     pub problems: Vec<Problem>,
     pub update: Option<UpdateProgress>,
+    /// Of a job with a schedule, with at most its last 100 runs.
+    pub schedule: Option<crate::documents::schedule::JobSchedule>,
     /// Worst first, then by index, at most 100. `conditions` counts all.
     pub tasks: Vec<TaskLine>,
     /// Newest first. Only for users who may read the job.

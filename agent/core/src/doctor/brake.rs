@@ -4,12 +4,13 @@ use wire::diagnosis::BrakeState;
 
 use super::{CellFacts, Finding, finding};
 
+pub(crate) fn brake_text(BrakeState { lost_nodes, waiting_tasks, .. }: BrakeState) -> String {
+    format!("the brake is on: {lost_nodes} nodes were lost at once; tasks that wait for it: {waiting_tasks}")
+}
+
 pub(super) fn brake(facts: &CellFacts, found: &mut Vec<Finding>) {
     let Some(brake) = facts.examined.values().find_map(|node| node.brake) else { return };
-    let BrakeState { lost_nodes, rate, waiting_tasks } = brake;
-    let text = format!(
-        "the brake is on: {lost_nodes} nodes were lost at once; tasks that wait for it: {waiting_tasks}"
-    );
+    let (text, rate) = (brake_text(brake), brake.rate);
     let means = format!(
         "lost tasks are replaced at {rate} a second, since they may still run behind a network failure"
     );

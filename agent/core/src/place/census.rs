@@ -11,7 +11,7 @@ use placement::{
     task::{Report, State},
     view::{NodeStatus, NodeView},
 };
-use wire::summary::Condition;
+use wire::{documents::job::JobState, summary::Condition};
 
 use super::{Active, JobRow, PlacerCore, TaskRow, UpdateStatus, rows::Seen};
 
@@ -93,7 +93,7 @@ impl Active {
             .sort_unstable_by_key(|copy| (copy.report.key.index, std::cmp::Reverse(copy.report.generation)));
         copies.dedup_by_key(|copy| copy.report.key.index);
         let (record, failures) = (&wanted.record, self.failures(wanted));
-        let listed = if record.stopped { 0 } else { record.count() };
+        let listed = if record.stopped || record.schedule.is_some() { 0 } else { record.count() };
         let mut tasks = Vec::with_capacity(copies.len());
         let mut copies = copies.into_iter().peekable();
         let mut ranges = self.plan.pending.ranges_of(wanted.uid()).peekable();
@@ -103,6 +103,10 @@ impl Active {
             let range = ranges.peek().filter(|(indexes, _)| indexes.start <= index);
             let (pending, failure) = (range.map(|(_, pending)| *pending), failures.get(&index).copied());
             let copy = copies.next_if(|copy| copy.report.key.index == index);
+            if record.nodes.is_inactive(index) && !copy.is_some_and(Located::holds_resources) {
+                index += 1;
+                continue;
+            }
             let condition = match (record.finished.get(&index), copy) {
                 (Some(done), _) if done.success => Condition::Succeeded,
                 (Some(_), _) => Condition::Failed,
@@ -182,6 +186,26 @@ impl Located<'_> {
 }
 
 impl<'a> Census<'a> {
+    /// Of a scheduled run: the job with the schedule.
+    pub(crate) fn parent(&self) -> Option<Uid> {
+        self.wanted.record.run.as_ref()?;
+        Some(self.active.intent.jobs.get(&self.wanted.key.base())?.uid())
+    }
+
+    /// Whether it is a scheduled run, and a later one has succeeded or failed.
+    pub(crate) fn is_superseded(&self) -> bool {
+        let is_later = |run: &DesiredJob| run.uid() > self.wanted.uid() && run.record.is_finished();
+        self.wanted.record.run.is_some() && self.active.intent.runs(&self.wanted.key.base()).any(is_later)
+    }
+
+    /// Why a system job or a schedule gets no tasks.
+    pub(crate) fn blocked(&self) -> Option<String> {
+        match self.active.schedule_state(self.wanted) {
+            Some((state, why)) => (state == JobState::Blocked).then_some(why),
+            None => self.active.lacks_nodes(self.wanted),
+        }
+    }
+
     /// The row of one of the indexes that `task` stands for.
     pub(crate) fn row(&self, task: &Counted<'_>, index: u32) -> TaskRow {
         let copy = task.copy.map(|copy| Seen { node: copy.id, report: copy.report });

@@ -66,6 +66,7 @@ pub(crate) fn of_job(
     }
     let update = update.and_then(|update| job.update(update));
     [
+        job.blocked(),
         job.failing(),
         job.failed(),
         job.pending(),
@@ -83,10 +84,14 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
     let lasting = task.pending?.obstacles.iter().filter(|obstacle| !obstacle.reason.is_passing());
     lasting.min_by_key(|obstacle| {
         let order = match &obstacle.reason {
-            Infeasible::Job(_) | Infeasible::NoMatchingNode { .. } | Infeasible::Volume { .. } => 0,
+            Infeasible::Job(_)
+            | Infeasible::AfterFailed { .. }
+            | Infeasible::Alloc(_)
+            | Infeasible::NoMatchingNode { .. }
+            | Infeasible::Volume { .. } => 0,
             Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
             Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
-            Infeasible::UnmetConstraint { .. } | Infeasible::OtherValues { .. } => 4,
+            Infeasible::UnmetConstraint { .. } | Infeasible::OtherValues { .. } | Infeasible::Taint(_) => 4,
             _ => 3,
         };
         (order, std::cmp::Reverse(obstacle.nodes.len() + obstacle.more))
@@ -101,6 +106,7 @@ impl<'a> Job<'a> {
             (Some(self.key.name.clone()), Some(self.key.owner.clone()));
         found.band = Some(wanted.job.as_ref().map_or(Band::Batch, |job| job.band));
         found.jobs.insert(wanted.uid());
+        found.jobs.extend(self.census.parent());
         found
     }
 
@@ -114,7 +120,7 @@ impl<'a> Job<'a> {
         let tasks = || self.census.tasks.iter().filter(|task| selects(task));
         let first = tasks().next()?;
         let count = tasks().map(|task| task.count).sum();
-        let cause = match (count, self.census.wanted.record.count()) {
+        let cause = match (count, self.census.wanted.record.last_count()) {
             (1, ..=1) => format!("its task {one}"),
             (1, all) => format!("1 of {all} tasks {one}"),
             (some, all) if some < all => format!("{some} of {all} tasks {several}"),
@@ -131,6 +137,12 @@ impl<'a> Job<'a> {
             found.severity = Broken;
         }
         Some((found, first))
+    }
+
+    fn blocked(&self) -> Option<Found> {
+        let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
+        found.fix(format!("covey job {}", self.key), "shows the job, and why it has no tasks");
+        Some(Found { severity: Broken, ..found })
     }
 
     fn failing(&self) -> Option<Found> {
@@ -155,8 +167,14 @@ impl<'a> Job<'a> {
             task.condition == Condition::Failed
         })?;
         let age_ms = self.now.wall_ms.saturating_sub(found.since_ms.unwrap_or(0).max(record.changed_ms));
-        if record.is_finished() && age_ms > MAX_FAILED_AGE_MS {
+        if record.is_finished() && (age_ms > MAX_FAILED_AGE_MS || self.census.is_superseded()) {
             return None;
+        }
+        if let Some(why) = &record.failure {
+            found.problem.cause += &format!(": {why}");
+            found.fix(format!("covey events {}", self.key), "shows how far its tasks got");
+            found.fix(format!("covey restart {}", self.key), "starts the failed tasks again");
+            return Some(Found { severity: Broken, since_ms: Some(record.changed_ms), ..found });
         }
         let row = self.census.row(task, task.index);
         let why = row.reason.or(row.exit.map(|exit| exit.to_string()));
@@ -207,8 +225,14 @@ impl<'a> Job<'a> {
         found.failed = Some(FailedRun { node, run });
     }
 
+    /// Of a scheduled run it changes the later runs.
     fn set_limit(&self, resource: &str, amount: u64) -> String {
-        format!("covey set {} task.{}={}", self.key, resource_name(resource), exact_amount(resource, amount))
+        format!(
+            "covey set {} task.{}={}",
+            self.key.base(),
+            resource_name(resource),
+            exact_amount(resource, amount)
+        )
     }
 
     fn unhealthy(&self) -> Option<Found> {
@@ -292,11 +316,16 @@ impl<'a> Job<'a> {
                 })
             }
             Infeasible::InsufficientResource { .. }
-                if first > 0 && first + waiting == record.count() && !record.is_batch() =>
+                if first > 0
+                    && first + waiting == record.count()
+                    && !record.is_batch()
+                    && !record.is_system() =>
             {
                 Some((format!("covey scale {} {first}", self.key), "keeps only the tasks that have a node"))
             }
-            Infeasible::InsufficientResource { resource, wanted, free, .. } => {
+            Infeasible::InsufficientResource { resource, wanted, free, .. }
+                if record.run.is_none() && !record.is_system() =>
+            {
                 let each = free / u64::from(waiting.max(1));
                 ([CPU, MEMORY, DISK].contains(&resource.as_str()) && each > wanted / MAX_CUT_DIVISOR)
                     .then(|| (self.set_limit(resource, each), "asks for no more than is free"))
@@ -336,7 +365,7 @@ impl<'a> Job<'a> {
                 let state = format!(
                     "waits for approval after {} of {} tasks",
                     status.released,
-                    self.census.wanted.record.count()
+                    self.census.wanted.record.last_count()
                 );
                 (ProblemKind::UpdateWaits, state, format!("promote {key}"), "begins the next stage")
             }

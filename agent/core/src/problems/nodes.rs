@@ -36,7 +36,11 @@ struct Cell<'a> {
 
 pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> Vec<Found> {
     let Some((_, view)) = core.view() else { return Vec::new() };
-    let tasks = jobs.iter().flat_map(|job| job.tasks.iter().map(move |task| (job, task)));
+    // The tasks of system jobs do not move, so they need no other node.
+    let tasks = jobs
+        .iter()
+        .filter(|job| !job.wanted.is_system())
+        .flat_map(|job| job.tasks.iter().map(move |task| (job, task)));
     let mut missing: Vec<_> =
         tasks.filter(|(_, task)| matches!(task.condition, Condition::Lost | Condition::Unknown)).collect();
     missing.sort_by_key(|(job, _)| std::cmp::Reverse(job.wanted.job.as_ref().map_or(0, |job| job.priority)));
@@ -54,6 +58,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.groups(suspect).into_iter().map(|(subject, nodes)| cell.suspect(subject, nodes)));
     found.extend(cell.drains());
     found.extend(cell.promised());
+    found.extend(cell.brake());
     found
 }
 
@@ -236,6 +241,14 @@ impl Cell<'_> {
             Found { nodes, since_ms: Some(finding.since_ms), ..found }
         };
         kinds.into_values().map(problem).collect()
+    }
+
+    fn brake(&self) -> Option<Found> {
+        let brake = self.core.brake().filter(|brake| brake.waiting_tasks > 0)?;
+        let mut found = Found::new(Waiting, ProblemKind::Finding, "brake".into(), doctor::brake_text(brake));
+        found.problem.tasks = brake.waiting_tasks as u32;
+        found.fix("covey cell set brake-rate=1000", "only if the nodes are really down, not just cut off");
+        Some(found)
     }
 
     fn promised(&self) -> Option<Found> {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use placement::ledger::{JobRecord, Ledger};
+use placement::{
+    ledger::{JobRecord, Ledger},
+    task::Report,
+};
 use wire::{
     documents::{OpenEnum, job::HistoryItem},
     summary::{CellSummary, Condition, Conditions, JobLine, Sums, TaskLine, VersionLine},
@@ -29,34 +32,42 @@ pub(super) fn count(tasks: impl Iterator<Item = (Condition, u32)>) -> (Condition
     )
 }
 
-/// Also returns the condition of its worst task.
-pub(super) fn line(census: &Census<'_>, row: &JobRow) -> (Condition, JobLine) {
-    let mut sums = Sums::default();
-    for copy in census.tasks.iter().filter_map(|task| task.copy).filter(|copy| copy.holds_resources()) {
+fn add_tasks(sums: &mut Sums, census: &Census<'_>, selects: impl Fn(&Report) -> bool) {
+    let copies = census.tasks.iter().filter_map(|task| task.copy);
+    for copy in copies.filter(|copy| copy.holds_resources() && selects(copy.report)) {
         sums.usage += (&copy.report.usage).into();
         sums.reservation += (&copy.report.reservation).into();
         sums.limit += (&copy.report.limit).into();
     }
+}
+
+/// Also returns the condition of its worst task.
+pub(super) fn line(census: &Census<'_>, row: &JobRow) -> (Condition, JobLine) {
+    let mut sums = Sums::default();
+    add_tasks(&mut sums, census, |_| true);
     // The census does not list the tasks of a job that is stopped, or of which only a summary is kept.
     let (succeeded, failed) =
         census.wanted.record.summary.as_ref().map_or((0, 0), |ended| (ended.succeeded, ended.failed));
     let listed: u32 = census.tasks.iter().map(|task| task.count).sum();
-    let stopped = row.count.saturating_sub(listed + succeeded + failed);
+    let own = if census.wanted.record.schedule.is_some() { 0 } else { row.count };
+    let stopped = own.saturating_sub(listed + succeeded + failed);
     let ended =
         [(Condition::Succeeded, succeeded), (Condition::Failed, failed), (Condition::Stopped, stopped)];
     let (worst, conditions) =
         count(census.tasks.iter().map(|task| (task.condition, task.count)).chain(ended));
+    // A schedule is listed before the jobs that have ended.
+    let worst =
+        if own == 0 && !census.wanted.record.is_ended() { worst.min(Condition::Running) } else { worst };
     (worst, JobLine { job: api::job(row), conditions, sums, troubled: false })
 }
 
 /// Adds a job to the totals of the cell.
-pub(super) fn add(cell: &mut CellSummary, line: &JobLine, has_ended: bool) {
+pub(super) fn add(cell: &mut CellSummary, line: &JobLine, census: &Census<'_>) {
     cell.job_counts.all += 1;
     *cell.job_counts.bands.entry(line.job.band.to_string()).or_default() += 1;
-    cell.sums.usage += line.sums.usage;
-    cell.sums.reservation += line.sums.reservation;
-    cell.sums.limit += line.sums.limit;
-    for (condition, count) in line.conditions.iter().filter(|_| !has_ended) {
+    // The report of an alloc includes its tasks.
+    add_tasks(&mut cell.sums, census, |report| report.alloc.is_none());
+    for (condition, count) in line.conditions.iter().filter(|_| !census.wanted.record.is_ended()) {
         *cell.tasks.entry(condition.clone()).or_default() += count;
     }
 }

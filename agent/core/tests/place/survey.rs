@@ -1,6 +1,7 @@
 //! Problems and summaries of a real placer core, whose nodes start every task that they are offered.
 
 mod cell;
+mod kinds;
 
 use placement::{
     ids::NodeId,

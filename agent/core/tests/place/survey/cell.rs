@@ -72,6 +72,11 @@ impl Cell {
         for (key, value) in [("image", "hello:1"), ("cpu", cpu), ("memory", "64MiB")] {
             document["task"][key] = value.into();
         }
+        match document["kind"].as_str() {
+            Some("system") => drop(document.as_object_mut().unwrap().remove("count")),
+            Some("alloc") => drop(document["task"].as_object_mut().unwrap().remove("image")),
+            _ => {}
+        }
         let images = [("hello:1".into(), "sha256:00".into())].into();
         self.entry(Command::Submit {
             job: key(name),
