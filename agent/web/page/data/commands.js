@@ -36,7 +36,11 @@ function labels(args) {
   return found && { labels: found };
 }
 
-const affected = (job, { index }) => (index == null ? plural(job.count, 'task') : `Task ${index}`);
+function affected(job, { index }) {
+  if (job.schedule) return 'The schedule and its runs';
+  const some = index == null ? plural(job.count, job.kind === 'alloc' ? 'alloc' : 'task') : `Task ${index}`;
+  return job.kind === 'alloc' ? `${some}, with the tasks inside,` : some;
+}
 
 function rollbackEffect({ update, versions, version }, { body }) {
   if (update?.verbs.includes('abort') && !body.to) return VERBS.abort.effect({ update });
@@ -62,8 +66,16 @@ export const VERBS = {
     effect: (job, command) => `${affected(job, command)} will start again, within the job's max_unavailable.`,
   },
   stop: { of: 'task', effect: (job, command) => `${affected(job, command)} will end, and stay stopped.` },
-  pause: { effect: () => 'The update changes no further task until somebody resumes it.' },
-  resume: { effect: () => 'The update continues with its present stage.' },
+  trigger: { effect: () => 'One more run starts now. The schedule stays as it is.' },
+  pause: {
+    effect: ({ schedule }) => `The ${schedule ? 'schedule starts no run' : 'update changes no further task'} `
+      + 'until somebody resumes it.',
+  },
+  resume: {
+    effect: ({ schedule }) => (schedule
+      ? 'The schedule continues with its next time.'
+      : 'The update continues with its present stage.'),
+  },
   promote: {
     effect: ({ update, count }) => update && `The present stage counts as complete, and the next one begins. `
       + `${plural(count - update.released, 'task')} still to go from v${update.from} to v${update.to}.`,
@@ -73,7 +85,10 @@ export const VERBS = {
   },
   rollback: { body: args => nothing(args) ?? number('to')(args), effect: rollbackEffect },
   drain: { of: 'node' },
-  undrain: { of: 'node', effect: ({ node }) => `${node.name} takes new tasks again. No running task moves back.` },
+  undrain: {
+    of: 'node',
+    effect: ({ node }) => `${node.name} takes new tasks again. Tasks may move to it to restore their spread.`,
+  },
   label: {
     of: 'node',
     route: 'labels',

@@ -15,14 +15,15 @@ const TOGETHER_MS = 5000;
 /** The kinds that matter, by the state whose glyph they get. All others are steps. */
 const KINDS = {
   failing: 'failed start_failed successor_failed gate_failed oom_kill volume_lost store_failed disk_full agent_failed '
-    + 'placer_failed duplicate_node',
+    + 'placer_failed duplicate_node device_lost',
   gone: 'node_gone',
   unhealthy: 'unhealthy over_disk log_lost warning',
-  pending: 'evicted preempted update_paused',
-  updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain',
+  pending: 'evicted preempted update_paused schedule_paused',
+  updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain triggered '
+    + 'schedule_resumed',
   stopped: 'stopped deleted node_removed agent_stopped',
   succeeded: 'succeeded',
-  info: 'labelled undrain cell_set quota_set placer',
+  info: 'labelled undrain cell_set quota_set placer device_found',
   running: 'node_alive',
 };
 const STATES = new Map(Object.entries(KINDS).flatMap(([state, kinds]) => kinds.split(' ').map(kind => [kind, state])));

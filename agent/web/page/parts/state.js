@@ -9,7 +9,7 @@ const DASH = html`<path d="M2.5 6h7"/>`;
 const LOOKS = [
   ['running alive', 'calm', html`<circle class="m" cx="6" cy="6" r="4.5"/>`],
   ['succeeded done', 'done', html`<path d="M2 6.5 5 9.5 10 3"/>`],
-  ['stopped todo', 'done', DASH],
+  ['stopped todo scheduled', 'done', DASH],
   ['starting stopping', 'busy', html`${RING}<path class="m" d="M6 6V1.8A4.2 4.2 0 0 1 10.2 6z"/>`],
   ['updating draining drained', 'busy', html`${RING}<path class="m" d="M6 1.8a4.2 4.2 0 0 1 0 8.4z"/>`],
   ['pending waiting paused', 'wait', html`<circle cx="6" cy="6" r="4.2" stroke-dasharray="2.6 1.8"/>`],
@@ -37,8 +37,12 @@ const CONDITIONS = 'failing failed lost unknown unhealthy pending starting stopp
 export const hasEnded = state => ['succeeded', 'failed', 'stopped'].includes(state);
 export const nodeState = node => (node.state === 'alive' && node.admin !== 'active' ? node.admin : node.state);
 
+/** A job with a schedule is the only one that has a count and no tasks. */
+export const isScheduled = job => job.kind === 'batch' && job.count > 0 && Object.keys(job.conditions).length === 0;
+
 export function jobState(job) {
   if (hasEnded(job.state) || job.state === 'blocked' || job.state === 'halted') return job.state;
+  if (isScheduled(job) && job.state === 'waiting') return job.troubled ? 'failing' : 'scheduled';
   const worst = CONDITIONS.find(condition => job.conditions[condition]) ?? job.state;
   if (worst !== 'running') return worst;
   if (job.state === 'running') return job.troubled ? 'unhealthy' : 'running';

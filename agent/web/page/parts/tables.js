@@ -4,7 +4,7 @@ import { RESOURCES, ago, amountText, grouped, percent, shortAmount, sum } from '
 import { html } from '../lib/html.js';
 import { nameLink, nodeLink, note, section } from './layout.js';
 import { steady } from './rows.js';
-import { glyph, hasEnded, jobState, nodeState, strip, toneOf } from './state.js';
+import { glyph, hasEnded, isScheduled, jobState, nodeState, strip, toneOf } from './state.js';
 
 /** Usage, reservation and limit on one scale. */
 export function meter(resource, { usage, reservation, limit }, scale = limit[resource.key]) {
@@ -35,8 +35,8 @@ const USAGE_HEADS = html`<th class="opt">CPU</th><th class="opt">Memory</th>`;
 const jobRow = job => html`<tr data-row data-key="${nameOf(job)}" class="${hasEnded(job.state) && 'old'}">
   <td class="name">${glyph(jobState(job))}${nameLink(job)}</td>
   <td>${strip(job.conditions)}</td>
-  <td class="num">${hasEnded(job.state)
-    ? job.state
+  <td class="num">${hasEnded(job.state) || isScheduled(job)
+    ? jobState(job)
     : html`${grouped(job.conditions.running ?? 0)}<span class="faint">/${grouped(job.count)}</span>`}</td>
   ${usageCells(job, job.limit.memory_bytes > 0)}
   <td class="soft opt2">${job.band}</td><td class="num soft opt2">v${job.version}</td>

@@ -3,21 +3,26 @@ import { jobOverviewPath } from '../data/api.js';
 import { covey, nameOf } from '../data/commands.js';
 import { events } from '../data/events.js';
 import { live } from '../data/store.js';
-import { ago } from '../lib/format.js';
+import { ago, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { eventSection } from '../parts/events.js';
 import { usageSection } from '../parts/history.js';
-import { button, columns, errorText, placeholder, section, title } from '../parts/layout.js';
+import { button, columns, errorText, note, placeholder, section, tags, title } from '../parts/layout.js';
 import { obstacles, problemList } from '../parts/problems.js';
+import { scheduleSection } from '../parts/schedule.js';
 import { hasEnded } from '../parts/state.js';
 import { taskSection } from '../parts/tables.js';
 import { isOpen, updateSection } from '../parts/update.js';
 
 function buttons(job) {
   const name = nameOf(job);
+  const isRun = job.name.includes('.');
+  const toggle = job.schedule?.paused ? 'Resume' : 'Pause';
   return job.state !== 'stopped' && job.state !== 'succeeded' && html`<div class="buttons">
-    ${button('Scale', covey('scale', name, job.count + 1))}${button('Limits', covey('set', name))}
-    ${button('Restart', covey('restart', name))}
+    ${job.schedule && [button('Run now', covey('trigger', name)), button(toggle, covey(toggle.toLowerCase(), name))]}
+    ${!isRun && job.kind !== 'system' && button('Scale', covey('scale', name, job.count + 1))}
+    ${!isRun && button('Limits', covey('set', name))}
+    ${!job.schedule && job.kind !== 'alloc' && button('Restart', covey('restart', name))}
     ${job.versions.length > 1 && button('Roll back', covey('rollback', name))}
     ${button('Stop', covey('stop', name), 'button grave')}</div>`;
 }
@@ -47,13 +52,16 @@ export function jobView([owner, name]) {
   const why = waiting && obstacles(waiting);
   // The update and the obstacles have sections of their own.
   const problems = job.problems.filter(({ kind }) => kind !== 'update_waits' && !(why && kind === 'pending'));
+  const labels = tags(Object.entries(job.labels ?? {}).map(pair => pair.join('=')));
   return [
     title(heading, lead(job), buttons(job)),
     problems.length > 0 && html`<section>${problemList(problems)}</section>`,
     why,
     job.update && isOpen(job.update) && updateSection(job.update),
-    columns([taskSection(job), eventSection(history, filter)], [
+    columns([job.schedule ? scheduleSection(job) : taskSection(job), eventSection(history, filter)], [
       usage,
+      job.excluded && section('Nodes without a task', job.excluded.map(text => note(sentence(text)))),
+      labels && section('Labels', labels),
       job.versions.length > 0 && section('Versions', html`<ul class="versions">${job.versions.map(versionItem)}</ul>`),
     ]),
   ];

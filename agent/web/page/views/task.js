@@ -51,8 +51,10 @@ function taskFacts(task, job) {
   const share = name => percent(task.pressure[`${name}_permille`], 1000);
   return facts([
     ...Object.entries(task.ports).map(([name, port]) => [`port ${name}`, html`<code>${host}:${port}</code>`]),
-    ['image', html`<code title="${task.image}">${task.image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`],
+    ['image', task.image
+      && html`<code title="${task.image}">${task.image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`],
     ['version', `v${task.version}`],
+    ['alloc', task.alloc && nameLink({ owner: task.owner, job: task.alloc, index: task.index })],
     ['pid', task.pid],
     ['last exit', task.exit && exitText(task.exit)],
     ['waited for', task.pressure
@@ -75,9 +77,9 @@ export function taskView([owner, name, index]) {
   return [
     title(heading, lead(task), buttons(task, job)),
     task.state === 'pending' && obstacles(task),
-    columns([task.node && logSection(task), past], [
+    columns([task.node && job.kind !== 'alloc' && logSection(task), past], [
       usage,
-      task.state === 'running' && lookInside(task),
+      task.state === 'running' && job.kind !== 'alloc' && lookInside(task),
       section('Facts', taskFacts(task, job)),
     ]),
   ];
