@@ -19,6 +19,7 @@ use serde_json::Value;
 use super::{
     Answer, JobRecord, Ledger, NodeUse, Refusal, UnknownFields, VersionRecord,
     apply::{CHANGED, Context, UNCHANGED},
+    is_zero_u64,
     several::first_state,
 };
 use crate::{
@@ -88,10 +89,6 @@ pub struct Update {
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
-}
-
-fn is_zero_u64(number: &u64) -> bool {
-    *number == 0
 }
 
 fn is_zero(number: &u32) -> bool {

@@ -13,7 +13,8 @@
 //! versions JOB | wanted | reload | skip N      show; through a snapshot; leave out N indexes
 //! Tokens and keys are written as a short word of hex digits. The clock is 1 s for each index.
 //! ```
-//! EXPECT: any (default), new, vN (of the present uid), vN@UID. `unresolved` before the keys leaves the images out.
+//! EXPECT: any (default), new, vN (of the present uid), vN@UID, read (as at the last `read JOB`). `unresolved` before the keys
+//! leaves the images out.
 
 use std::{fmt::Write as _, fs, sync::Arc};
 
@@ -46,6 +47,7 @@ pub(crate) struct Run {
     /// As the placer reads the ledger, entry by entry.
     intent: Intent,
     index: u64,
+    read: Option<Expect>,
 }
 
 impl Run {
@@ -66,6 +68,11 @@ impl Run {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
             ["versions", job] => return self.versions(&key(job)),
+            ["read", job] => {
+                let JobRecord { uid, version, revision, .. } = *self.ledger.jobs[&key(job)];
+                self.read = Some(Expect::Version { uid, version, revision });
+                return String::new();
+            }
             ["addresses"] => {
                 let number =
                     |(key, job): (&JobKey, &Arc<JobRecord>)| format!(" {key}={:?}", job.service_address);
@@ -227,6 +234,7 @@ impl Run {
         let (word, uid) = word.split_once('@').map_or((word, None), |(word, uid)| (word, Some(uid)));
         match word {
             "any" => Some(Expect::Any),
+            "read" => self.read,
             "new" => Some(Expect::Absent),
             _ => {
                 let number = word.strip_prefix('v')?.parse().ok()?;
