@@ -18,6 +18,8 @@ const RESERVE_BYTES: u64 = 8 << 20;
 const BYTES_PER_START: u64 = 2 << 20;
 /// The reserve only takes this part of the free space, so that it does not fill a small disk itself.
 const MAX_SHARE: u64 = 4;
+/// ext4 counts up to so many blocks as free that not even root can write.
+const EXT4_OWN_BLOCKS: u64 = 4096;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 fn path(dir: &Path) -> PathBuf {
@@ -68,7 +70,8 @@ fn refill(dir: &Path) -> io::Result<()> {
 /// What root may still write, in bytes.
 fn free_bytes(dir: &Path) -> Option<u64> {
     let disk = statvfs(dir).ok()?;
-    Some(disk.blocks_free().saturating_mul(disk.fragment_size()))
+    let blocks = disk.blocks_free().saturating_sub(EXT4_OWN_BLOCKS).max(disk.blocks_available());
+    Some(blocks.saturating_mul(disk.fragment_size()))
 }
 
 #[cfg(test)]
