@@ -254,7 +254,7 @@ impl Nodes {
 struct Reader {
     due_ms: u64,
     refresh_ms: u64,
-    /// The elapsed time of each read. It is at least the CPU time.
+    /// The CPU time of each read.
     took: Vec<Duration>,
     text: String,
 }
@@ -263,7 +263,7 @@ impl Reader {
     /// Does what the agent does for a read: the survey, the answer, its frame, and the event of the HTTP stream.
     fn read(&mut self, core: &PlacerCore, ledger: &Ledger, now: Now) {
         // The agent has its ledger in an `Arc` already.
-        let (ledger, start) = (Arc::new(ledger.clone()), Instant::now());
+        let (ledger, start) = (Arc::new(ledger.clone()), thread_cpu());
         let nodes = core.view().unwrap().1.nodes.iter();
         let seen = || Seen {
             ledger: ledger.clone(),
@@ -288,7 +288,7 @@ impl Reader {
         self.text = serde_json::from_slice::<serde_json::Value>(&frame).unwrap().to_string();
         (self.refresh_ms, self.due_ms) = (summary.refresh_ms, now.mono_ms + summary.refresh_ms);
         drop(summary);
-        self.took.push(start.elapsed());
+        self.took.push(thread_cpu() - start);
     }
 
     fn end(&self, file: Option<String>) {
@@ -296,6 +296,13 @@ impl Reader {
         eprintln!("read_ms {read_ms}\nrefresh_ms {}\nsummary_bytes {}", self.refresh_ms, self.text.len());
         file.into_iter().for_each(|file| std::fs::write(file, &self.text).unwrap());
     }
+}
+
+fn thread_cpu() -> Duration {
+    // The kernel updates the figure when it switches threads.
+    std::thread::sleep(Duration::from_micros(100));
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+    Duration::from_nanos(text.split(' ').next().unwrap().parse().unwrap())
 }
 
 /// The placer's process. It ends with its input.

@@ -65,7 +65,7 @@ const BENCHES: &[Bench] = &[
         Ok(estimate::run(count)?)
     }),
     ("idle", "CPU and memory with N idle tasks, compared with docker", 50, |count| Ok(idle::run(count)?)),
-    ("page", "CPU of the agent for one reader of the page, three times N seconds", 50, |count| {
+    ("page", "CPU of the agent for one reader of the page, three times N seconds", 45, |count| {
         Ok(page::run(count)?)
     }),
     ("logs", "a task that logs N GiB, far more than its log limit", 4, |count| Ok(logs::run(count)?)),

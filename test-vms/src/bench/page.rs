@@ -20,7 +20,8 @@ const MAX_READER_PERCENT: f64 = 0.2;
 /// The goal without a reader is 0. The kernel counts CPU time in steps of 10 ms, so two equal agents differ by up to this.
 const NOISE_PERCENT: f64 = 0.05;
 const TASKS: usize = 50;
-const SETTLE_TIME: Duration = Duration::from_secs(10);
+/// By then the work that follows the start of an agent and of its tasks is done.
+const SETTLE_TIME: Duration = Duration::from_secs(35);
 const REQUEST: &str = "GET /v1/stream?of=/v1/summary HTTP/1.1\r\nHost: localhost\r\n\r\n";
 
 /// `seconds`: the duration of each of the three measurements.
@@ -42,7 +43,8 @@ pub(crate) fn run(seconds: usize) -> Result<bool> {
     );
 
     let nodes = [Node::start()?, Node::start()?];
-    nodes.iter().try_for_each(|node| node.run("many", &idle_job(TASKS)))?;
+    // The node that is read starts its tasks last, so that any work left over counts against the goal.
+    nodes.iter().rev().try_for_each(|node| node.run("many", &idle_job(TASKS)))?;
     sleep(SETTLE_TIME);
     let failed = |why| Error::Missing(format!("cannot read the stream of the agent: {why}"));
     let mut stream = UnixStream::connect(nodes[0].socket()).map_err(failed)?;
@@ -58,6 +60,7 @@ pub(crate) fn run(seconds: usize) -> Result<bool> {
     );
     Ok(met
         & show_check("the stream stayed open", was_open && summaries > 0, &format!("{summaries} summaries"))
+        & show_check("the agents are comparable", with_reader > -NOISE_PERCENT, "")
         & show_at_most("one reader", with_reader, MAX_READER_PERCENT, "%")
         & show_at_most("after it has left: 0 + noise", extra_percent(&nodes, seconds)?, NOISE_PERCENT, "%"))
 }
