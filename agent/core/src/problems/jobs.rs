@@ -167,18 +167,23 @@ impl<'a> Job<'a> {
     }
 
     fn restarting(&self) -> Option<Found> {
+        // A copy counts from 0 after a move. The record on its earlier node still has the failures there.
+        let failures = |task: &Counted<'_>| {
+            let earlier = task.failure.filter(|record| !record.external).map(|record| record.count);
+            earlier.max(task.copy.map(|copy| copy.report.failures)).unwrap_or(0)
+        };
         let (mut found, task) =
             self.select(ProblemKind::Restarting, ["keeps restarting", "keep restarting"], |task| {
-                let report =
-                    task.copy.map(|copy| copy.report).filter(|report| report.failures >= MIN_FAILURES);
+                let report = task.copy.map(|copy| copy.report).filter(|_| failures(task) >= MIN_FAILURES);
                 matches!(task.condition, Condition::Running | Condition::Starting)
                     && report.is_some_and(|report| {
                         self.now.wall_ms.saturating_sub(report.since_ms) < MIN_STABLE_MS
                     })
             })?;
-        let report = task.copy?.report;
-        found.problem.cause += &format!(" after {} failures", report.failures);
-        found.problem.cause.extend(report.exit.as_ref().map(|exit| format!("; the last run: {exit}")));
+        let exit = task.copy?.report.exit.as_ref().map(ToString::to_string);
+        let last = exit.or(task.failure.map(|record| record.reason.clone()));
+        found.problem.cause += &format!(" after {} failures", failures(task));
+        found.problem.cause.extend(last.map(|last| format!("; the last run: {last}")));
         self.explain_failure(&mut found, task);
         Some(found)
     }

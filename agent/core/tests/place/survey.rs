@@ -204,3 +204,14 @@ fn a_start_becomes_a_problem_when_it_takes_too_long() {
             .starts_with("broken web, 1 tasks: its task does not become ready: fetching the image")
     );
 }
+
+#[test]
+fn a_task_that_moves_after_its_failures_stays_a_problem() {
+    let mut cell = Cell::new(2);
+    cell.submit("web", 1, "1", json!({}));
+    let first = cell.change("web", 0, |node, task| node.fails(task));
+    assert_ne!(cell.change("web", 0, |_, _| ()), first);
+    assert!(
+        cell.only_problem().contains("keeps restarting after 3 failures; the last run: exited with code 1")
+    );
+}
