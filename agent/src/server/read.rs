@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use wire::{
     ReadCall,
-    documents::{Coverage, Single, cell::Quotas, schedule::JobSchedule},
+    documents::{Coverage, Single, cell::Quotas, job::JobDetails, schedule::JobSchedule},
 };
 
 use super::{

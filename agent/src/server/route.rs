@@ -82,6 +82,7 @@ pub(super) async fn route(
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
+        Call::Snapshot => snapshot::save(services, &stamp, out).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) => Err(invalid("this request opens a stream".to_string()).into()),
