@@ -8,8 +8,8 @@ export const MAX_EVENTS = 10_000;
 /** Following takes a connection to each node, so larger cells are polled. */
 const MAX_FOLLOWED_NODES = 50;
 const POLL_INTERVAL_MS = 60_000;
-/** Equal failures of this many jobs within this time are shown as one. */
-const MIN_JOBS_TOGETHER = 3;
+/** Equal failures of this many jobs or nodes within this time are shown as one. */
+const MIN_TOGETHER = 3;
 const TOGETHER_MS = 5000;
 
 /** The kinds that matter, by the state whose glyph they get. All others are steps. */
@@ -17,11 +17,10 @@ const KINDS = {
   failing: 'failed start_failed successor_failed gate_failed oom_kill volume_lost store_failed disk_full agent_failed '
     + 'placer_failed duplicate_node',
   gone: 'node_gone',
-  unhealthy: 'unhealthy over_disk log_lost warning',
+  unhealthy: 'unhealthy over_disk log_lost disk_short warning',
   pending: 'evicted preempted update_paused',
   updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain',
   stopped: 'stopped deleted node_removed agent_stopped',
-  succeeded: 'succeeded',
   info: 'labelled undrain cell_set quota_set placer',
   running: 'node_alive',
 };
@@ -37,12 +36,12 @@ class EventList {
   }
 }
 
-/** The latest events, oldest first. `filter` has the parameters of `/v1/events`. */
+/** `{items, error}` with the latest events, oldest first. `filter` has the parameters of `/v1/events`. */
 export function events(filter, last = 500) {
-  const { data } = summary().map.name.length > MAX_FOLLOWED_NODES
+  const { data, error } = summary().map.name.length > MAX_FOLLOWED_NODES
     ? polled(api(['events'], { ...filter, last }), POLL_INTERVAL_MS)
     : followed(api(['events'], { ...filter, last, follow: true }), EventList);
-  return data?.items ?? [];
+  return { items: data?.items ?? [], error };
 }
 
 /** Whether an event `exited` is a failure. Evictions and preemptions have events of their own. */
@@ -51,7 +50,12 @@ export function isFailure({ detail: { cause, code } }) {
 }
 
 /** Undefined for a step. */
-export const stateOf = event => (event.kind === 'exited' && isFailure(event) ? 'failing' : STATES.get(event.kind));
+export function stateOf(event) {
+  if (event.kind !== 'exited') return STATES.get(event.kind);
+  if (isFailure(event)) return 'failing';
+  return event.detail.cause === 'exited' ? 'succeeded' : undefined;
+}
+
 export const isTrouble = event => ['failing', 'gone', 'unhealthy', 'pending'].includes(stateOf(event));
 export const nodeOf = event => event.about ?? event.node;
 
@@ -66,7 +70,7 @@ export function important(list) {
   });
 }
 
-/** Newest first. Equal events are one with `times` and `since`; if they hit several jobs at once, with `jobs`. */
+/** Newest first. Equal events are one with `times` and `since`; of several subjects, with their number. */
 export function merged(list) {
   const subject = event => (event.job ? `${event.owner}/${event.job}` : nodeOf(event));
   const equal = Map.groupBy(list.toReversed(), event => `${subject(event)} ${event.kind} ${event.text}`);
@@ -76,9 +80,10 @@ export function merged(list) {
     times: group.length,
     since: group.at(-1).time,
   }));
-  const moment = line => `${Math.floor(Date.parse(line.time) / TOGETHER_MS)} ${line.text}`;
-  const together = Map.groupBy(lines, line => (line.job && isTrouble(line) ? moment(line) : line));
-  return [...together.values()].flatMap(group => (group.length < MIN_JOBS_TOGETHER
+  const textOf = line => (line.kind === 'node_gone' ? 'are gone' : line.text);
+  const moment = line => `${Math.floor(Date.parse(line.time) / TOGETHER_MS)} ${textOf(line)}`;
+  const together = Map.groupBy(lines, line => (isTrouble(line) ? moment(line) : line));
+  return [...together.values()].flatMap(group => (group.length < MIN_TOGETHER
     ? group
-    : { ...group[0], jobs: group.length, times: sum(group, line => line.times) }));
+    : { ...group[0], text: textOf(group[0]), subjects: group.length, times: sum(group, line => line.times) }));
 }

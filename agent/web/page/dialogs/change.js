@@ -6,7 +6,8 @@ import { capital, sentence } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
 import { redraw } from '../lib/render.js';
 import { forecast, ifItFailed } from '../parts/forecast.js';
-import { errorText, placeholder } from '../parts/layout.js';
+import { errorText, note, placeholder } from '../parts/layout.js';
+import { isOpen } from '../parts/update.js';
 import { CLOSE_BUTTON, openDialog, toast } from './dialog.js';
 
 const TYPING_DELAY_MS = 250;
@@ -38,9 +39,10 @@ class Change {
     const present = await get(overview);
     // If somebody changes the job after this preview, the agent refuses the request.
     this.body = verb.checksVersion ? { ...body, read: present.read } : body;
+    const ofUpdate = present.update && isOpen(present.update) && note('This includes the rest of the open update.');
     this.preview = verb.effect
       ? html`<p class="note">${verb.effect(present, this.command) ?? 'The job has no update.'}</p>`
-      : forecast(await post(`${path}?dry_run`, this.body));
+      : [forecast(await post(`${path}?dry_run`, this.body)), ofUpdate];
   }
 
   async send(dialog) {

@@ -15,10 +15,13 @@ export function percent(part, whole) {
   return `${share.toFixed(share >= 0.05 && share < 0.95 ? 1 : 0)}${THIN_SPACE}%`;
 }
 
+/** A message of the agent, with what it has in backticks as code. */
+export const withCode = text => text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
+
 /** Adds the capital letter and the full stop. A name such as `web/0` or `h2` keeps its spelling. */
 export function sentence(text) {
   if (!text) return '';
-  return (/^[a-z]+[ ,:]/.test(text) ? capital(text) : text) + (/[.!?]$/.test(text) ? '' : '.');
+  return withCode((/^(?!covey )[a-z]+[ ,:]/.test(text) ? capital(text) : text) + (/[.!?]$/.test(text) ? '' : '.'));
 }
 
 /** Up to three names of nodes, or their number. */
@@ -100,4 +103,4 @@ const TERMINAL_CODES = new RegExp([
 ].map(pattern => pattern.source).join('|'), 'g');
 
 /** What a task wrote, without terminal codes. */
-export const withoutCodes = text => text.replace(TERMINAL_CODES, '');
+export const printable = text => text.replace(TERMINAL_CODES, '');

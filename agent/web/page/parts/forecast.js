@@ -23,18 +23,22 @@ const CHANGES = {
 };
 const lookOf = change => CHANGES[change] ?? ['info', change];
 
-export const effect = (state, text) => html`<li>${glyph(state)}<span>${text}</span></li>`;
+const effect = (state, text) => html`<li>${glyph(state)}<span>${text}</span></li>`;
 
-function taskEffect(task) {
+function describe(task) {
   const details = [
-    task.to && task.to !== task.node && `${task.node ? 'to' : 'on'} ${task.to}`,
-    task.evicted_by && `evicted by ${task.evicted_by}`,
-    task.evicts?.length > 0 && `evicts ${task.evicts.join(', ')}`,
-    task.text,
+    task.to && task.to !== task.node && ` ${task.node ? 'to' : 'on'} ${task.to}`,
+    task.evicted_by && `, evicted by ${task.evicted_by}`,
+    task.evicts?.length > 0 && ` and evict ${task.evicts.join(', ')}`,
+    task.text && `: ${task.text}`,
   ];
-  const [state, verb] = lookOf(task.change);
-  const text = details.filter(Boolean).join(', ') || `would ${verb}`;
-  return effect(state, html`${nameLink(task)} <span class="soft">${text}</span>`);
+  return `would ${lookOf(task.change)[1]}${details.filter(Boolean).join('')}`;
+}
+
+/** One line for the tasks of a job that would do the same. */
+function groupEffect([task, ...others]) {
+  return effect(lookOf(task.change)[0], html`${nameLink(task)}
+    ${others.length > 0 && `and ${grouped(others.length)} more`} <span class="soft">${describe(task)}</span>`);
 }
 
 /** The changed tasks of a document of `covey diff`, in the form of `covey whatif`. */
@@ -53,10 +57,12 @@ export function forecast(answer) {
   const counts = [...Map.groupBy(tasks, task => task.change)]
     .map(([change, group]) => `${plural(group.length, 'task')} would ${lookOf(change)[1]}`);
   if (answer.omitted > 0) counts.push(`${grouped(answer.omitted)} more would be affected`);
+  const groups = [...Map.groupBy(tasks, task => `${task.owner}/${task.job} ${describe(task)}`).values()];
+  const unlisted = groups.slice(MAX_LISTED).flat().length;
   return html`<p class="note">${counts.join(', ') || 'No task would change'}.</p><ul class="effects">
     ${answer.loses_quorum && effect('broken', 'The cell would lose its majority of voters, and place nothing.')}
-    ${tasks.slice(0, MAX_LISTED).map(taskEffect)}
-    ${tasks.length > MAX_LISTED && effect('info', `and ${grouped(tasks.length - MAX_LISTED)} more`)}</ul>`;
+    ${groups.slice(0, MAX_LISTED).map(groupEffect)}
+    ${unlisted > 0 && effect('info', `and ${grouped(unlisted)} more`)}</ul>`;
 }
 
 /** What a failure of `nodes` would do: a name, or `LABEL=VALUE`. */

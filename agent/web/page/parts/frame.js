@@ -26,7 +26,7 @@ function badge(view, cell) {
 
 /** The nodes that are gone or do not answer. */
 function silentNodes({ map, missing }) {
-  return [...new Set([...missing, ...map.name.filter((_, i) => 'gs'.includes(map.state[i]))])];
+  return [...new Set([...missing, ...map.name.filter((_, i) => 'gs'.includes(map.state[i]))])].sort();
 }
 
 function freshness(cell, error) {

@@ -1,7 +1,7 @@
 // Usage over time: reads a series, and shows its graphs for the chosen range.
 import { api } from '../data/api.js';
 import { nameOf } from '../data/commands.js';
-import { important, isTrouble } from '../data/events.js';
+import { important, isTrouble, stateOf } from '../data/events.js';
 import { polled } from '../data/store.js';
 import { CPU, RESOURCES, amount, amountText, percent, someNodes } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
@@ -28,7 +28,7 @@ on('click', '[data-range]', chip => {
 });
 
 const series = (of, range) => polled(api(['series'], { span: RANGES[range].span, ...of }), MIN_INTERVAL_MS);
-export const hasHistory = (of, range) => series(of, range).data?.cpu_milli.usage.some(value => value != null);
+export const hasHistory = (of, range) => series(of, range).data?.memory_bytes.limit.some(value => value > 0);
 
 /** Without a choice: the hour, unless all of its data are in the last ten minutes. */
 export function rangeFor(of) {
@@ -55,7 +55,7 @@ export function usageGraphs(of, range, { events = [], machines, height = 130 }) 
   const { data, error } = series(of, range);
   const skipped = Math.max(0, (data?.cpu_milli.usage.length ?? 0) - RANGES[range].steps);
   const cut = lines => Object.fromEntries(Object.entries(lines).map(([name, values]) => [name, values.slice(skipped)]));
-  const marks = important(events).filter(event => event.kind !== 'succeeded').map(event => (
+  const marks = important(events).filter(event => stateOf(event) !== 'succeeded').map(event => (
     { time: Date.parse(event.time), text: `${nameOf(event)} ${event.text}`, bad: isTrouble(event) }));
   const graphs = RESOURCES.map(resource => {
     const capacity = machines?.capacity?.[resource.key];

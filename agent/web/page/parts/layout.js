@@ -58,7 +58,7 @@ export const command = (text, remark) => html`<span class="command"><code>${text
   <button class="copy" data-copy="${text}" title="Copy (c)" aria-label="Copy: ${text}">${icon('copy')}</button>
   ${parseCommand(text)?.body && button('Do it', text, 'do', remark)}</span>`;
 
-export const errorText = error => `${sentence(error.message)} ${sentence(error.hint)}`;
+export const errorText = error => html`${sentence(error.message)} ${sentence(error.hint)}`;
 
 /** The error, or empty rows while the document loads. */
 export function placeholder(error, rows = 8) {

@@ -2,7 +2,7 @@
 import { api } from '../data/api.js';
 import { covey, nameOf } from '../data/commands.js';
 import { followed, polled } from '../data/store.js';
-import { grouped, timeOfDay, withoutCodes } from '../lib/format.js';
+import { grouped, printable, timeOfDay } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
 import { afterRender, redraw } from '../lib/render.js';
 import { route } from '../lib/route.js';
@@ -51,9 +51,9 @@ let latest = [];
 /** The lines at the moment when the user scrolled up. Null while the log is followed. */
 let held = null;
 
-function readLines({ owner, job, index, state }, previous) {
+function readLines({ owner, job, index, node, state }, previous) {
   const path = parameters => api(['jobs', owner, job, 'tasks', index, 'logs'], { tail: MAX_KEPT_LINES, ...parameters });
-  if (!previous && !hasEnded(state)) return followed(path({ follow: true }), Lines);
+  if (!previous && node && !hasEnded(state)) return followed(path({ follow: true }), Lines);
   const { data, error } = polled(path({ previous }), ENDED_INTERVAL_MS);
   const lines = new Lines();
   data?.items.forEach(piece => lines.add(piece));
@@ -65,7 +65,7 @@ const LINE = /^(?:(\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)) +)?(DEBUG|INFO|WA
 const TONES = { WARN: 'wait', WARNING: 'wait', ERROR: 'bad', FATAL: 'bad', PANIC: 'bad' };
 
 function lineRow({ number, stream, text }) {
-  const [, time, level, rest] = LINE.exec(withoutCodes(text));
+  const [, time, level, rest] = LINE.exec(printable(text));
   return html`<div data-key="${number}" class="${stream} ${TONES[level]}"
     ${time && html`data-time="${timeOfDay(time)}"`}
     >${level && html`<b>${level}</b>`}${rest}${text.length === MAX_LINE_LENGTH && '…'}</div>`;
@@ -77,7 +77,7 @@ export function logSection(task) {
   latest = data?.items ?? [];
   const lines = (held ?? latest)
     .filter(line => choice !== 'stderr' || line.stream === 'stderr')
-    .filter(line => !filter || withoutCodes(line.text).toLowerCase().includes(filter.toLowerCase()));
+    .filter(line => !filter || printable(line.text).toLowerCase().includes(filter.toLowerCase()));
   const empty = latest.length > 0 ? 'No line matches.' : error ? errorText(error) : 'It has written nothing.';
   return section('Log', html`
     <div class="log" tabindex="0" role="log" aria-live="off" aria-label="Output of ${nameOf(task)}">

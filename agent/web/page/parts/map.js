@@ -15,8 +15,8 @@ const SHADES = [0, 1, 2, 3, 4, 5];
 const GAP = 9;
 const LABEL_HEIGHT = 18;
 const CHARACTER_WIDTH = 5.6;
-const [MIN_PITCH, MAX_PITCH] = [7, 18];
-const [MIN_COLUMNS, MAX_ROWS] = [5, 10];
+const [MIN_PITCH, MAX_PITCH] = [7, 16];
+const [NARROW_COLUMNS, WIDE_COLUMNS, MAX_ROWS] = [5, 10, 10];
 
 const square = (x, y, side) => `M${x} ${y}h${side}v${side}h${-side}z`;
 const cross = (x, y, side) => `M${x + 2} ${y + 2}l${side - 4} ${side - 4}m0 ${4 - side}l${4 - side} ${side - 4}`;
@@ -36,14 +36,17 @@ export const countNodes = (states, letter) => states.split(letter).length - 1;
 function layOut(racks, width) {
   const zones = Map.groupBy(racks, rack => rack.zone);
   const mostRacks = Math.max(...[...zones.values()].map(members => members.length));
-  const pitch = Math.max(MIN_PITCH, Math.min(MAX_PITCH, Math.floor((width / mostRacks - GAP) / MIN_COLUMNS)));
+  const pitchFor = columns => Math.floor(((width + GAP) / mostRacks - GAP) / columns);
+  // Wide racks make the map lower, if their squares stay large enough.
+  const minColumns = pitchFor(WIDE_COLUMNS) > MIN_PITCH ? WIDE_COLUMNS : NARROW_COLUMNS;
+  const pitch = Math.max(MIN_PITCH, Math.min(MAX_PITCH, pitchFor(minColumns)));
   const [blocks, headings] = [[], []];
   let [first, height] = [0, 0];
   for (const [zone, members] of zones) {
     if (zone) headings.push(html`<text class="zone" y="${height + 12}">zone ${zone}</text>`);
     let [x, y] = [0, height + (zone ? LABEL_HEIGHT : 0)];
     for (const { rack, nodes } of members) {
-      const columns = Math.min(Math.max(MIN_COLUMNS, Math.ceil(nodes / MAX_ROWS)), Math.floor(width / pitch) || 1);
+      const columns = Math.min(Math.max(minColumns, Math.ceil(nodes / MAX_ROWS)), Math.floor(width / pitch) || 1);
       const rows = Math.ceil(nodes / columns);
       if (x + columns * pitch > width) [x, y] = [0, height];
       blocks.push({ rack, nodes, first, x, y, columns, rows });

@@ -21,13 +21,13 @@ function nodeMeter(resource, { usage, reserved, limits, capacity }) {
   return meter(resource, { usage, reservation: reserved, limit: limits }, capacity?.[resource.key]);
 }
 
-const gauge = (bar, figure) => html`<td class="opt"><div class="gauge">${bar}<span class="num">${figure}</span></div>
-  </td>`;
+const gauge = (bar, figure) => html`<td class="opt usage-cell">
+  <div class="gauge">${bar}<span class="num">${figure}</span></div></td>`;
 
 function usageCells(item, holdsResources) {
   return RESOURCES.map(resource => (holdsResources
     ? gauge(meter(resource, item), shortAmount(resource, item.usage[resource.key] ?? 0))
-    : html`<td class="opt num faint">–</td>`));
+    : html`<td class="opt usage-cell num faint">–</td>`));
 }
 
 const USAGE_HEADS = html`<th class="opt">CPU</th><th class="opt">Memory</th>`;

@@ -1,6 +1,6 @@
 // An open update: its stages with a square for each task, and what can be decided.
 import { covey, nameOf } from '../data/commands.js';
-import { ago, capital, grouped, until } from '../lib/format.js';
+import { ago, capital, grouped, plural, until, withCode } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { link } from '../lib/route.js';
 import { button, nameLink } from './layout.js';
@@ -12,10 +12,11 @@ const TASK_WORDS = { new: 'new version', old: 'old version' };
 export const isOpen = update => update.state !== 'done' && update.state !== 'back';
 
 function stageItem(update, { name, state, count, new: updated, tasks }) {
+  const heading = /^\d+$/.test(name) ? plural(Number(name), 'task') : name;
   const squares = tasks.map(task => html`<a class="sq ${task.state}" href="${link.task({ ...update, ...task })}"
     title="task ${task.index}: ${TASK_WORDS[task.state] ?? task.state}">${task.index}</a>`);
   return html`<li class="${state === 'waiting' && 'gate'} n${Math.min(5, Math.ceil(count / 2))}">
-    <div class="stagename">${glyph(state === 'running' ? 'updating' : state)}<b>${name}</b>
+    <div class="stagename">${glyph(state === 'running' ? 'updating' : state)}<b>${heading}</b>
       <span class="faint">${count > 0 && `${grouped(updated)} of ${grouped(count)}`}</span></div>
     <div class="squares">${squares}${count > tasks.length && tasks.length > 0 && '…'}</div>
     <p class="soft">${STAGE_WORDS[state] ?? state}</p></li>`;
@@ -28,7 +29,7 @@ export function updateSection(update) {
   const kindOf = (verb, i) => (verb === 'abort' ? 'button grave' : waits && i === 0 ? 'button main' : 'button');
   return html`<section data-key="update ${nameOf(update)}">
     <div class="head"><h2>${nameLink(update)} v${update.from} → v${update.to}</h2>
-      <span class="${tone}">${update.text}</span>
+      <span class="${tone}">${withCode(update.text)}</span>
       <span class="more faint">${update.by && `${update.by}, `}${ago(update.started)} ago</span></div>
     <ol class="stages">${update.progress.map(stage => stageItem(update, stage))}</ol>
     <div class="rollfoot">

@@ -60,6 +60,6 @@ export function cellView(_, query) {
     usageSection({}, { machines: cell, height: 96 }),
     cell.map.name.length <= MAX_LISTED_NODES
       && section('Nodes', shortNodeTable(cell.nodes), html`<span class="more faint">CPU, memory, tasks</span>`),
-    section('What changed', eventFeed(events({})), html`<a class="more" href="#/events">all events</a>`),
+    section('What changed', eventFeed(events({}).items), html`<a class="more" href="#/events">all events</a>`),
   ], '');
 }

@@ -28,14 +28,14 @@ function histogram(list, from) {
 
 const linkNote = (parameters, text) => note(html`<a class="quiet" href="${link.with(parameters)}">${text}</a>`);
 
-export function eventsView(_, { job, index, node, until, more, show = 'important' }) {
-  const all = events({ job, index, node }, more ? MAX_EVENTS : FIRST_EVENTS);
+export function eventsView(_, { job, index, about: node, until, more, show = 'important' }) {
+  const { items: all, error } = events({ job, index, about: node }, more ? MAX_EVENTS : FIRST_EVENTS);
   const chosen = show === 'all' ? all : important(all).filter(event => show !== 'trouble' || isTrouble(event));
   const earlier = chosen.filter(event => !until || event.time <= until);
   const rows = show === 'all' ? earlier.toReversed() : merged(earlier);
   const from = all.length > 0 ? Date.parse(all[0].time) : clock.now;
   const subject = node ?? [job, index].filter(Boolean).join('/');
-  const options = [job ? ['--job', job] : [], node ? ['--node', node] : []].flat();
+  const options = [job ? [subject] : [], node ? ['--node', node] : []].flat();
   return html`
     ${title(html`Events${subject && html` of <span class="mono">${subject}</span>`}`,
       `The last ${duration(clock.now - from)}.`, command(covey('events', '-f', ...options)))}
@@ -43,7 +43,7 @@ export function eventsView(_, { job, index, node, until, more, show = 'important
     <section><div class="head">${chips('show', show, CHOICES)}
       <span class="more faint">${plural(chosen.length, 'event')}</span></div>
       ${until && linkNote({ until: null }, `Until ${dayAndTime(until)}. Show the latest`)}
-      ${eventTable(rows.slice(0, MAX_ROWS))}
+      ${eventTable(rows.slice(0, MAX_ROWS), error)}
       ${rows.length > MAX_ROWS
         ? linkNote({ until: rows[MAX_ROWS].time }, 'Earlier events')
         : !more && all.length >= FIRST_EVENTS && linkNote({ more: 1 }, 'Earlier events')}</section>`;

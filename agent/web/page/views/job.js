@@ -23,9 +23,9 @@ function buttons(job) {
 }
 
 function lead(job) {
-  const by = job.versions.find(({ version }) => version === job.version)?.by;
+  const { by, time } = job.versions.find(({ version }) => version === job.version) ?? {};
   return html`${hasEnded(job.state) && `${job.state}, `}${job.kind} in the band ${job.band}, v${job.version}
-    ${by && `by ${by}`} ${ago(job.changed)} ago`;
+    ${by && html`by ${by} ${ago(time)} ago`}`;
 }
 
 const versionItem = ({ version, state, by, time, changed }) => html`<li><b>v${version}</b>
@@ -37,7 +37,7 @@ export function jobView([owner, name]) {
   const { data: job, error } = live(jobOverviewPath(owner, name));
   const filter = { job: `${owner}/${name}` };
   const history = events(filter);
-  const usage = usageSection(filter, { events: history, height: 150 });
+  const usage = usageSection(filter, { events: history.items, height: 150 });
   const heading = html`<span class="mono">${nameOf({ owner, name })}</span>`;
   if (!job) {
     const body = error ? columns(eventSection(history, filter), usage) : placeholder();

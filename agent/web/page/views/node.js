@@ -51,15 +51,16 @@ function factSections(node, query) {
   ]);
   return [
     section('Facts', list, !examines && html`<a class="more" href="${link.with({ doctor: 1 })}">run covey doctor</a>`),
-    notes.length > 0 && section('Notes', notes.map(item => note(`${sentence(item.text)} ${sentence(item.hint)}`))),
+    notes.length > 0 && section('Notes', notes.map(item => note(html`${sentence(item.text)} ${sentence(item.hint)}`))),
   ];
 }
 
 export function nodeView([name], query) {
   const { data, error } = live(nodeOverviewPath(name));
-  const filter = { node: name };
+  const filter = { about: name };
   const history = events(filter);
-  const usage = usageSection(filter, { events: history.filter(event => !event.job), machines: data?.node, height: 96 });
+  const ownEvents = history.items.filter(event => !event.job);
+  const usage = usageSection({ node: name }, { events: ownEvents, machines: data?.node, height: 96 });
   const heading = html`<span class="mono">${name}</span>`;
   if (!data) {
     const body = error ? columns(eventSection(history, filter), usage) : placeholder();

@@ -14,7 +14,7 @@ import {
 import { logSection } from '../parts/log.js';
 import { obstacles } from '../parts/problems.js';
 import { runSection } from '../parts/runs.js';
-import { glyph, stateWord } from '../parts/state.js';
+import { glyph, hasEnded, stateWord } from '../parts/state.js';
 
 const MAX_SIBLINGS = 16;
 
@@ -30,9 +30,9 @@ function buttons(task, job) {
 const lead = task => [
   stateWord(task.condition),
   task.node && html` on ${nodeLink(task.node)}`,
-  task.since && html` for ${ago(task.since)}`,
+  task.since && (hasEnded(task.condition) ? html` ${ago(task.since)} ago` : html` for ${ago(task.since)}`),
   task.restarts > 0 && `, ${plural(task.restarts, 'restart')}`,
-  task.reason && `. ${sentence(task.reason)}`,
+  task.reason && html`. ${sentence(task.reason)}`,
 ];
 
 function lookInside(task) {
@@ -67,15 +67,16 @@ export function taskView([owner, name, index]) {
   const task = job?.tasks.find(other => other.index === Number(index));
   const filter = { job: `${owner}/${name}`, index };
   const history = events(filter);
-  const usage = usageSection(filter, { events: history });
-  const past = [runSection(history, task), eventSection(history, filter)];
+  const usage = usageSection(filter, { events: history.items });
+  const past = [runSection(history.items, task), eventSection(history, filter)];
   const heading = html`<span class="mono">${nameLink({ owner, name })}/${index}</span>`;
   if (!job && !error) return [title(heading), placeholder()];
   if (!task) return [title(heading, error ? errorText(error) : 'The job has no such task now.'), columns(past, usage)];
+  const hasRun = task.node || history.items.some(event => event.kind === 'started');
   return [
     title(heading, lead(task), buttons(task, job)),
-    task.state === 'pending' && obstacles(task),
-    columns([task.node && logSection(task), past], [
+    task.condition === 'pending' && obstacles(task),
+    columns([hasRun && logSection(task), past], [
       usage,
       task.state === 'running' && lookInside(task),
       section('Facts', taskFacts(task, job)),

@@ -1,7 +1,7 @@
 // Open updates, first those that wait for a decision, and the latest that have ended.
 import { nameOf } from '../data/commands.js';
 import { summary } from '../data/store.js';
-import { ago, plural } from '../lib/format.js';
+import { ago, plural, withCode } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { nameLink, section, title } from '../parts/layout.js';
 import { steady } from '../parts/rows.js';
@@ -11,7 +11,7 @@ import { isOpen, updateSection } from '../parts/update.js';
 
 const endedRow = update => html`<tr data-row data-key="${nameOf(update)}">
   <td class="name">${glyph(update.state === 'back' ? 'failed' : 'done')}${nameLink(update)}</td>
-  <td class="name soft">v${update.from} → v${update.to}</td><td class="soft">${update.text}</td>
+  <td class="name soft">v${update.from} → v${update.to}</td><td class="soft">${withCode(update.text)}</td>
   <td class="soft opt">${update.by}</td><td class="num faint">${ago(update.since)}</td></tr>`;
 
 export function updatesView() {
