@@ -2,6 +2,7 @@
 //! crate only runs the built `covey` binary, as users do; it does not link the crates of the product.
 
 pub mod binary;
+pub mod browser;
 pub mod cgroups;
 pub mod debian;
 mod error;

@@ -18,6 +18,7 @@ mod node_crashed;
 mod node_leaves;
 mod node_removed;
 mod one_way;
+mod page;
 mod placer_crashed;
 mod preemption;
 mod private_network;

@@ -1,0 +1,286 @@
+"""The page in a real browser, against the cell of three hosts of the lab $LAB. The scenario `page` runs this file."""
+
+import json
+import os
+import re
+import shlex
+import time
+import unittest
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from harness import TIMEOUT_MS, Lab, change_summaries, chromium, expect, new_context
+
+HOSTILE = """<img src=x onerror="document.title='owned'">"""
+LAB = Lab(os.environ["LAB"])
+VIEWS = ["cell", "jobs", "job/root/talker", "task/root/talker/0", "nodes", "node/h1", "events", "usage", "updates"]
+
+# Writes terminal codes and markup, then numbered lines. It exits with 3 once the file /end exists.
+TALK = r"""
+printf '\033[1;31mred\033[0m \033]0;title\007plain\033[2J \033]8;;http://x\033\\link\n%s\n' "$MARKUP"
+echo 'ERROR on stderr' >&2
+until [ -e /end ]; do echo "line $((n += 1))"; /busybox sleep 0.2; done
+echo 'last words'; exit 3
+"""
+
+
+def service(name, task=None, **keys):
+    small = {"image": "hello:1", "cpu": "100m", "memory": "64MiB", "ports": ["http"], "settle": "0s", "grace": "1s"}
+    return {"name": name, "task": small | (task or {}), **keys}
+
+
+def setUpModule():
+    global browser
+    talker = {"image": "file:///bin/busybox", "command": ["/busybox", "sh", "-c", TALK.replace("$", "$$")]}
+    LAB.run(service("talker", talker | {"env": {"MARKUP": HOSTILE, "TOKEN": "secret-value"}}), "--wait")
+    LAB.run(service("web", count=2, update={"stages": [1, "approve"], "watch": "0s"}), "--wait")
+    LAB.run(service("picky", require=["disk=ssd"], count=2))
+    # The ledger compares revisions only after the first change of a job.
+    LAB.covey("scale", "picky", "1")
+    LAB.covey("set", "web", "task.env.NEW=yes")
+    # So that the view of h1 has the name of talker, wherever that runs.
+    LAB.covey("label", "h1", "mark=talker")
+    browser = unittest.enterModuleContext(chromium())
+
+
+def go(page, view):
+    page.evaluate("view => location.hash = `#/${view}`", view)
+    expect(page.locator("main > div")).to_have_attribute("data-key", unquote(view.split("?")[0]))
+    expect(page.locator(".skeleton")).to_have_count(0)
+
+
+def region(page, name):
+    return page.get_by_role("region", name=name, exact=True)
+
+
+def press(scope, name):
+    scope.get_by_role("button", name=name, exact=True).click()
+
+
+def search(page, text):
+    page.keyboard.press("/")
+    page.get_by_role("combobox").fill(text)
+    page.keyboard.press("Enter")
+
+
+def line_numbers(page):
+    return [int(number) for number in re.findall(r"^line (\d+)$", page.get_by_role("log").inner_text(), re.M)]
+
+
+def expect_more_lines(page):
+    expect(page.get_by_role("log")).to_contain_text("line")
+    expect(page.get_by_role("log")).to_contain_text(f"line {line_numbers(page)[-1] + 2}")
+
+
+class PageTest(unittest.TestCase):
+    """Each test has its own browser profile, and fails on an exception or a violation of the page's policy."""
+
+    def setUp(self):
+        self.context = new_context(browser, timezone_id="Asia/Tokyo", permissions=["clipboard-read", "clipboard-write"])
+        self.addCleanup(self.context.close)
+        self.errors = []
+        self.context.on("weberror", lambda error: self.errors.append(error.error.stack))
+        self.context.on("console", lambda message: self.errors.append(message.text))
+
+    def tearDown(self):
+        self.assertEqual([error for error in self.errors if not error.startswith("Failed to load resource")], [])
+
+    def open(self, host="h1", *options):
+        self.link = self.enterContext(LAB.ui(host, *options))
+        page = self.context.new_page()
+        page.goto(self.link)
+        page.wait_for_selector(".verdict")
+        return page
+
+    def expect_equal(self, page, left, right):
+        """Waits until two functions return the same."""
+        deadline = time.monotonic() + TIMEOUT_MS / 1000
+        while (pair := (left(), right()))[0] != pair[1] and time.monotonic() < deadline:
+            page.wait_for_timeout(100)
+        self.assertEqual(*pair)
+
+
+class Step1Reading(PageTest):
+    def test_a_log_is_shown_as_text_without_terminal_codes(self):
+        page = self.open()
+        go(page, "task/root/talker/0")
+        lines = page.locator(".log > div")
+        for typed, line in [("red plain", "red plain link"), ("<IMG", HOSTILE)]:
+            page.get_by_role("searchbox").fill(typed)
+            expect(lines).to_have_text([line])
+        page.get_by_role("searchbox").fill("")
+        page.get_by_role("link", name="stderr").click()
+        expect(lines).to_have_text(["ERROR on stderr"])
+        expect(region(page, "Facts")).to_contain_text("TOKEN")
+        self.assertNotIn("secret-value", page.content())
+
+    def test_a_hostile_job_name_is_refused_and_would_be_shown_as_text(self):
+        self.assertRaisesRegex(RuntimeError, "name", LAB.run, service(HOSTILE))
+        rename = Path(__file__).with_name("rename.js").read_text()
+        self.context.add_init_script(f"({rename})('talker', {json.dumps(HOSTILE)})")
+        page = self.open()
+        for view in [view for view in VIEWS if view not in ("nodes", "updates")]:
+            go(page, view.replace("talker", quote(HOSTILE)))
+            expect(page.locator("main").get_by_text(HOSTILE).filter(visible=True).first).to_be_visible()
+            self.assertEqual(page.locator("img, [onerror]").count(), 0, view)
+        search(page, "restart img")
+        expect(page.locator("dialog")).to_contain_text("1 task will start again")
+        self.assertEqual(shlex.split(page.locator(".equal").inner_text()), ["covey", "restart", HOSTILE])
+        self.assertEqual(page.locator("img, [onerror]").count(), 0)
+
+    def test_keys_reach_rows_pages_search_and_settings(self):
+        page = self.open()
+        heading, keys = page.locator("h1"), page.keyboard
+        expect(page.locator(".problems li").first).to_contain_text("picky")
+        keys.type("jjkc")
+        expect(page.locator(".toast")).to_contain_text("Copied")
+        copied = page.evaluate("navigator.clipboard.readText()")
+        expect(page.locator(".problems .command code").first).to_have_text(copied)
+        for typed, title in [("\n", "picky"), ("u", "Jobs"), ("gn", "3 nodes"), ("/logs talk\n", "talker/0"),
+                             ("u", "talker"), ("ge", "Events")]:
+            keys.type(typed)
+            expect(heading).to_have_text(title)
+        hour = lambda: int(page.locator(".events time").last.inner_text()[-8:-6])
+        in_tokyo = hour()
+        keys.type("zt?")
+        self.expect_equal(page, hour, lambda: (in_tokyo - 9) % 24)
+        expect(page.locator("body")).to_have_css("background-color", "rgb(16, 19, 21)")
+        expect(page.locator("dialog")).to_contain_text("next row")
+
+    def test_no_view_is_wider_than_a_phone_and_a_read_only_session_has_no_active_button(self):
+        page = self.open("h2", "--read-only")
+        for view in VIEWS:
+            go(page, view)
+            self.assertEqual(page.locator("[data-do]:enabled").count(), 0, view)
+            page.set_viewport_size({"width": 390, "height": 844})
+            self.expect_equal(page, lambda: (view, page.evaluate("document.body.scrollWidth")), lambda: (view, 390))
+        expect(page.locator("[data-do]").first).to_have_attribute("title", re.compile("may only read"))
+
+    def test_tabs_share_the_key_and_one_stream(self):
+        streams = []
+        self.context.on("request", lambda request: "/v1/stream" in request.url and streams.append(request.frame.page))
+        first = self.open()
+        second = self.context.new_page()
+        second.goto(first.url + "task/root/talker/0")
+        expect_more_lines(second)
+        self.assertEqual(set(streams), {first})
+        first.close()
+        self.expect_equal(second, lambda: streams[-1], lambda: second)
+        expect_more_lines(second)
+        second.evaluate("sessionStorage.clear()")
+        second.goto(self.link)
+        expect(second.locator("h1")).to_have_text("This page needs a new link")
+
+    def test_the_map_finds_a_node_and_asks_what_if(self):
+        change_summaries(self.context, """({ map }) => {
+            map.racks.push({ zone: 'far', rack: 'lost', nodes: 20 });
+            map.state += 'g'.repeat(20);
+            for (const column of ['name', 'cpu', 'memory', 'tasks']) map[column].push(...Array(20).fill('0'));
+        }""")
+        page = self.open()
+        expect(page.locator(".map")).to_contain_text("20 gone")
+        node = LAB.covey("task", "talker/0")["node"]
+        rack = page.locator(".rack", has_text=node.replace("h", "r"))
+        rack.click()
+        expect(page.locator("dialog")).to_contain_text(re.compile(r"talker/0\s+would move to h\d"))
+        page.keyboard.press("Escape")
+        page.locator(".map .sized").click(position={"x": int(rack.get_attribute("x")) + 5, "y": 5})
+        expect(page.locator("h1")).to_have_text(node)
+
+    def test_two_nodes_show_the_same(self):
+        pages = [self.open("h2"), self.open("h3")]
+        # Without what changes from second to second.
+        content = """() => {
+            const main = document.querySelector('main').cloneNode(true);
+            main.querySelectorAll('time, .graph, .gauge, .meter').forEach(element => element.remove());
+            return main.textContent.replace(/\\s+/g, ' ');
+        }"""
+        for view, known in [("cell", "disk=ssd"), ("job/root/web", "created it"), ("updates", "v1 → v2")]:
+            for page in pages:
+                go(page, view)
+                expect(page.locator("main")).to_contain_text(known)
+            self.expect_equal(pages[0], lambda: pages[0].evaluate(content), lambda: pages[1].evaluate(content))
+
+
+class Step2Changing(PageTest):
+    def test_a_dialog_shows_the_dry_run_and_does_not_overwrite_another_change(self):
+        page = self.open()
+        dialog = page.locator("dialog")
+        go(page, "job/root/picky")
+        press(page, "Scale…")
+        dialog.get_by_label("Number of tasks").fill("3")
+        expect(dialog).to_contain_text("3 tasks would wait")
+        expect(dialog).to_contain_text("covey scale picky 3")
+        self.assertEqual(LAB.covey("job", "picky")["count"], 1)
+        LAB.covey("scale", "picky", "2")
+        press(dialog, "Do it")
+        expect(dialog.locator("p.bad")).to_contain_text("changed")
+        dialog.get_by_label("Number of tasks").fill("1")
+        expect(dialog).to_contain_text("covey scale picky 1")
+        press(dialog, "Do it")
+        expect(page.locator(".toast")).to_contain_text("Done")
+        self.assertEqual(LAB.covey("job", "picky")["count"], 1)
+
+    def test_fixes_solve_the_problems(self):
+        page = self.open()
+        for view, command in [("cell", "covey promote"), ("job/root/picky", "covey label")]:
+            go(page, view)
+            press(page.locator(".command", has_text=command).first, "Do it…")
+            press(page.locator("dialog"), "Do it")
+            expect(page.locator(".toast")).to_contain_text(command)
+        go(page, "cell")
+        expect(page.locator("h1")).to_have_text("Nothing is wrong")
+
+    def test_the_list_leads_to_a_task_with_graph_log_events_and_exit_cause(self):
+        page = self.open("h2")
+        for link in ["Jobs", "talker", "talker/0"]:
+            page.get_by_role("link", name=link, exact=True).first.click()
+            expect(page.locator("h1")).to_have_text(link)
+        expect(page.locator(".graph .end.limit")).to_have_text(["limit 0.10", "limit 64 MiB"])
+        expect_more_lines(page)
+        Path(f"/proc/{LAB.covey('task', 'talker/0')['pid']}/root/end").touch()
+        expect(region(page, "Runs").locator("tr")).to_contain_text(["runs", "exited with code 3"])
+        expect(region(page, "Events")).to_contain_text("exited with code 3")
+        expect(page.locator(".graph .event.bad")).to_have_count(2)
+        page.get_by_role("link", name="run before").click()
+        expect(page.locator(".log > .stdout").last).to_have_text("last words")
+        for label, span in [("1 d", "day"), ("1 w", "week")]:
+            with page.expect_response(re.compile(f"span={span}")) as answer:
+                press(page, label)
+            self.assertTrue(answer.value.ok)
+            expect(page.get_by_role("button", name=label)).to_have_attribute("aria-pressed", "true")
+
+
+class Step3Faults(PageTest):
+    def test_the_page_outlasts_a_restart_an_upgrade_and_the_loss_of_the_majority(self):
+        busy = [LAB.covey("task", "talker/0")["node"], LAB.covey("cell")["placer"]]
+        host, *others = sorted(["h1", "h2", "h3"], key=busy.count)
+        page = self.open(host)
+        go(page, "task/root/talker/0")
+        expect_more_lines(page)
+        LAB.control("kill", host)
+        expect(page.locator("main.offline .notice")).to_contain_text("keeps trying")
+        expect(page.get_by_role("button", name="Restart…")).to_be_disabled()
+        LAB.control("start", host)
+        expect(page.locator(".fresh")).to_have_text("live")
+        expect_more_lines(page)
+        numbers = line_numbers(page)
+        self.assertEqual(numbers, list(range(numbers[0], numbers[-1] + 1)))
+
+        # One answer comes from another build, as after an upgrade.
+        page.route("**/v1/series?span=week*", lambda route: route.fulfill(status=503, headers={"Covey-Build": "next"}))
+        with page.expect_event("load"):
+            press(page, "1 w")
+        expect_more_lines(page)
+
+        go(page, "cell")
+        for other in others:
+            LAB.control("kill", other)
+        expect(page.locator("h1")).to_have_text("No majority")
+        go(page, "job/root/web")
+        expect(page.get_by_role("button", name="Scale…")).to_be_disabled()
+
+
+if __name__ == "__main__":
+    # The classes run in the order of their names: each leaves the cell in another state.
+    unittest.main(verbosity=2, failfast=True)
