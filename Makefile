@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build test test-vm demo bench sim soak fuzz fresh long fmt lint
+.PHONY: help build test test-vm demo picture bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := x86_64-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -27,6 +27,7 @@ help:
 	  'make test                       install missing packages and run all tests' \
 	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
+	  'make picture                    take the picture of the page for the README, in the cell of the demo (11 minutes)' \
 	  'make bench [NAME=] [COUNT=]     run benchmarks, compared with docker, crun and runc; NAME selects some of these:' \
 	  '                                $(BENCHES)' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
@@ -37,7 +38,7 @@ help:
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-vm and fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer placer-kills reclaimed whatif history names updates soak render death-50 swim placement
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer placer-kills reclaimed whatif history names updates soak render death-50 page-render swim placement
 
 build:
 	$(needs) build
@@ -65,6 +66,11 @@ test-vm: build
 demo: build
 	$(needs) demo
 	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes
+
+picture: build
+	$(needs) demo
+	$(needs) picture
+	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes $(CACHE)/tools/python/bin/python -B test-vms/page/picture.py docs/page.png
 
 bench: build
 	$(needs) bench

@@ -21,6 +21,7 @@ mod memory;
 mod names;
 mod oom;
 mod page;
+mod page_render;
 mod paired_samples;
 mod peers;
 mod placement;
@@ -113,6 +114,9 @@ const BENCHES: &[Bench] = &[
         10,
         membership::failure_detection,
     ),
+    ("page-render", "the page: size, first paint, and one render of 2,000 nodes", 15, |count| {
+        Ok(page_render::run(count)?)
+    }),
     ("swim", "network traffic of membership for each node", 1, membership::traffic),
     ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {
         Ok(placement::run(count)?)
