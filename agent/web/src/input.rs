@@ -4,14 +4,14 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use placement::ledger::Refusal;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use wire::JobName;
 
 use crate::error::invalid;
 
 /// Values by name. A text in a URL can mean several values: the first that has the wanted type counts.
-#[derive(Default)]
+#[derive(Default, Serialize)]
 pub(crate) struct Input(BTreeMap<String, Vec<Value>>);
 
 impl Input {

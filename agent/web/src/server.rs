@@ -16,9 +16,10 @@ use axum::{
 };
 use futures_util::future::BoxFuture;
 use placement::{
-    ids::Principal,
+    ids::{Principal, RequestId},
     ledger::{ROOT, Refusal},
 };
+use serde_json::json;
 use tokio::{
     net::{TcpListener, UnixStream},
     sync::OwnedSemaphorePermit,
@@ -33,7 +34,7 @@ use crate::{
     error::{Error, invalid, misuse},
     guard::{self, Place, header},
     input::Input,
-    keys::{Caller, Key, Keys, unauthenticated},
+    keys::{Caller, Key, Keys, hash, unauthenticated},
     lock, openapi, page,
     route::Route,
     routes::ROUTES,
@@ -122,18 +123,26 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
         let (body, memory) = read_counted(&client.account, &head.headers, body).await?;
         (client, body, Some(memory))
     };
-    let mut context =
-        route.context(client, head.uri.path_and_query().map_or("", |all| all.as_str()), body)?;
-    context.id = header(&head.headers, "idempotency-key").map(String::from);
-    if context.id.as_deref() == Some("") {
-        return Err(invalid("the header Idempotency-Key is empty, or is not ASCII").into());
-    }
+    let target = head.uri.path_and_query().map_or("", |all| all.as_str());
+    let id = header(&head.headers, "idempotency-key").map(|key| request_id(key, &head.method, target, &body));
+    let mut context = route.context(client, target, body)?;
+    context.id = id.transpose()?;
     if context.follow {
         context.after = header(&head.headers, "last-event-id").map(String::from).or(context.after);
         return Ok(stream::respond(context).await?);
     }
     let document = answer::document(&context).await?;
     Ok((JSON, context.client.account.buffer(format!("{document}\n"))?).into_response())
+}
+
+/// The ledger answers a known id without looking at the request. So the id covers the request: another change with the same key
+/// must not get the answer of the first.
+fn request_id(key: &str, method: &Method, target: &str, body: &Input) -> Result<String, Refusal> {
+    let most = RequestId::MAX_BYTES;
+    if !(1..=most).contains(&key.len()) {
+        return Err(invalid(format_args!("the header Idempotency-Key needs 1 to {most} ASCII characters")));
+    }
+    Ok(hash(&json!([key, method.as_str(), target, body]).to_string()))
 }
 
 async fn read_counted(

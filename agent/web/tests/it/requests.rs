@@ -98,3 +98,15 @@ async fn the_files_of_the_page_are_compressed_and_belong_to_one_build() {
     assert_eq!(text, include_str!("../../page/main.js"));
     assert_eq!(site.status("GET /static/older/main.js").await, 404);
 }
+
+#[tokio::test]
+async fn another_change_with_the_same_idempotency_key_is_not_a_repetition() {
+    let site = Site::start(FULL).await;
+    for (key, job, count) in [(1, "a", "1"), (1, "a", " 1"), (1, "a", "2"), (1, "b", "1"), (2, "a", "1")] {
+        let head = format!("POST /v1/jobs/-/{job}/scale\nIdempotency-Key: {key}");
+        site.send(&head, &format!(r#"{{"count":{count}}}"#)).await;
+    }
+    let sent = site.script.requests.lock().unwrap();
+    let repeats: Vec<bool> = sent[1..].iter().map(|request| request.id == sent[0].id).collect();
+    assert_eq!(repeats, [true, false, false, false]);
+}
