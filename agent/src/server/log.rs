@@ -66,6 +66,11 @@ pub(super) async fn here(
             None => sleep(POLL_INTERVAL).await,
         }
     };
+    if wanted.follow && wanted.from.is_none() {
+        for start in reader.starts() {
+            out.send(&start).await?;
+        }
+    }
     loop {
         // Checked before the log is read, so that all output that was written before the end is read.
         let over = !follow || over(services, task).await;
@@ -246,6 +251,17 @@ impl Reader {
         LogPosition { run: self.run.to_string(), stdout: self.from[0], stderr: self.from[1] }
     }
 
+    /// An empty part for each stream whose beginning is skipped. Without it, a follower who reconnects would get all of a
+    /// stream that has been silent.
+    fn starts(&self) -> Vec<Reply> {
+        let empty = |(stream, offset)| {
+            let (text, bytes, lost) = Default::default();
+            Reply::Log { run: self.run.to_string(), stream, offset, text, bytes, lost }
+        };
+        let streams = [LogStream::Stdout, LogStream::Stderr].into_iter().zip(self.from);
+        streams.filter(|(_, offset)| *offset > 0).map(empty).collect()
+    }
+
     fn go_on(&mut self, run: RunId, dir: PathBuf) {
         *self = Reader::at(run, dir, [0; 2]);
     }
@@ -349,5 +365,6 @@ mod tests {
         let last = Reader::begin(&runs, &Wanted { tail: Some(3), ..wanted }).unwrap();
         let end = fs::metadata(&path).unwrap().len();
         assert_eq!((last.from, last.until), ([end - 6, 0], Some([end, 0])));
+        assert!(matches!(last.starts()[..], [Reply::Log { offset, .. }] if offset == end - 6));
     }
 }

@@ -56,7 +56,7 @@ impl Cursor {
     /// Moves behind a reply. Returns whether the reader is to get it.
     pub(crate) fn advance(&mut self, reply: &Reply, now_ms: u64) -> bool {
         match (self, reply) {
-            (Cursor::Log(position), Reply::Log { run, stream, offset, text, bytes, .. }) => {
+            (Cursor::Log(position), Reply::Log { run, stream, offset, text, bytes, lost }) => {
                 if position.run != *run {
                     *position = LogPosition { run: run.clone(), stdout: 0, stderr: 0 };
                 }
@@ -64,7 +64,7 @@ impl Cursor {
                 let next =
                     if *stream == LogStream::Stdout { &mut position.stdout } else { &mut position.stderr };
                 *next = offset.saturating_add(length as u64);
-                true
+                length > 0 || *lost > 0
             }
             (Cursor::Records { at_start, now }, Reply::Item(item)) => {
                 let Some((node, seq, ms)) = record(item) else { return true };
@@ -182,5 +182,13 @@ mod tests {
         let (_, id) = read(&all[..1_500], None);
         assert!(id.len() < 500, "{id}");
         assert_eq!(read(&all, Some(&id)).0, all[1_500..]);
+    }
+
+    #[test]
+    fn an_empty_part_of_a_log_only_moves_the_id() {
+        let (mut cursor, (text, bytes, lost)) = (Cursor::Log(LogPosition::default()), Default::default());
+        let start = Reply::Log { run: "r".into(), stream: LogStream::Stderr, offset: 7, text, bytes, lost };
+        assert!(!cursor.advance(&start, 0));
+        assert_eq!(cursor.id().unwrap(), "r,0,7");
     }
 }
