@@ -9,7 +9,7 @@ use std::{
 use history::answer::FAN_OUT;
 use host::clock;
 use placement::{
-    ids::NodeId,
+    ids::{NodeId, Principal},
     ledger::{Refusal, RequestStamp},
 };
 use serde_json::json;
@@ -45,6 +45,7 @@ const MAX_BUFFERED_EVENTS: usize = 256;
 #[derive(Debug, Clone)]
 pub(super) struct EventFilter {
     call: EventsCall,
+    reader: Principal,
     /// The owners whose jobs the reader may see; none: all. Events contain commands, paths and reasons.
     owners: Option<BTreeSet<String>>,
 }
@@ -56,7 +57,8 @@ impl EventFilter {
         mut call: EventsCall,
     ) -> Result<EventFilter, Refusal> {
         past::complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
-        Ok(EventFilter { call, owners: services.cell.state().readable_owners(&stamp.principal) })
+        let owners = services.cell.state().readable_owners(&stamp.principal);
+        Ok(EventFilter { call, reader: stamp.principal.clone(), owners })
     }
 
     fn takes(&self, event: &EventRecord) -> bool {
@@ -65,6 +67,7 @@ impl EventFilter {
 
     /// The past events of the whole cell.
     async fn gather(&self, services: &Services) -> Result<Arc<Found>, Refusal> {
+        let _turn = services.queries.turn(&self.reader).await;
         let query = Query::Events { call: self.call.clone(), owners: self.owners.clone() };
         let work = past::gather(services, &query, self.call.node.as_deref());
         let nodes = services.cell.state().roster.len();
@@ -133,7 +136,7 @@ pub(super) async fn all(
     let mut events = answer.events;
     if !filter.call.follow {
         if filter.call.index.is_some() && filter.call.kind.is_none() {
-            explain_moves(services, &mut events).await?;
+            explain_moves(services, &filter, &mut events).await?;
         }
         return out.item(json!(api::list(as_of_ms, coverage, events))).await;
     }
@@ -155,13 +158,17 @@ pub(super) async fn all(
 
 /// A new placer does not know where a task was whose node has failed, so there is no event `moved`. The task's history and the
 /// events about that node tell it: they are added to the event `accepted`.
-async fn explain_moves(services: &Services, events: &mut [EventRecord]) -> Result<(), Refusal> {
+async fn explain_moves(
+    services: &Services,
+    filter: &EventFilter,
+    events: &mut [EventRecord],
+) -> Result<(), Refusal> {
     for (before, at) in unexplained_moves(events).into_iter().rev().take(MAX_EXPLAINED_MOVES) {
         let from = events[before].node.clone();
         let [since_ms, until_ms] = [before, at].map(|at| clock::parse_rfc3339(&events[at].time));
         let (about, kind) = (Some(from.clone()), Some("node_gone".to_string()));
         let call = EventsCall { about, kind, since_ms, until_ms, last: Some(20), ..EventsCall::default() };
-        let found = EventFilter { call, owners: None }.gather(services).await?;
+        let found = EventFilter { call, ..filter.clone() }.gather(services).await?;
         let is_gone = found.answer.events.iter().any(|event| event.about.as_ref() == Some(&from));
         let event = &mut events[at];
         event.text += &format!("; moved from {from}{}", if is_gone { ", which is gone" } else { "" });

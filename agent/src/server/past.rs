@@ -14,12 +14,12 @@ use history::{
 };
 use host::clock;
 use placement::{
-    ids::NodeId,
+    ids::{NodeId, Principal},
     ledger::{Refusal, RequestStamp},
 };
 use serde_json::{Value, json};
 use tokio::{
-    sync::{OnceCell, Semaphore},
+    sync::{OnceCell, OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -31,7 +31,7 @@ use wire::{
     series::{PastUsage, PastUsageItem, Series, SeriesCall, Span, UsageSinceCall},
 };
 
-use super::{Services, change::key, invalid, member::find};
+use super::{Services, change::key, invalid, member::find, request_limits::PerPrincipal};
 use crate::{
     peers::Peers,
     recording::{CANDIDATES, successors},
@@ -49,6 +49,8 @@ const REUSE_PER_NODE: Duration = Duration::from_millis(30);
 /// The most queries of this node's clients that run at a time, and the most answers that are kept.
 const MAX_RUNNING: usize = 8;
 const MAX_KEPT: usize = 32;
+/// Others do not wait behind all queries of one user.
+const MAX_RUNNING_PER_USER: usize = 3;
 
 /// The answer of the cell to a query.
 #[derive(Clone)]
@@ -64,16 +66,22 @@ type Kept = BTreeMap<String, Arc<OnceCell<Arc<Found>>>>;
 /// The queries of this node's clients.
 pub(crate) struct Queries {
     running: Semaphore,
+    each: PerPrincipal<MAX_RUNNING_PER_USER>,
     kept: Arc<Mutex<Kept>>,
 }
 
 impl Default for Queries {
     fn default() -> Queries {
-        Queries { running: Semaphore::new(MAX_RUNNING), kept: Arc::default() }
+        Queries { running: Semaphore::new(MAX_RUNNING), each: PerPrincipal::default(), kept: Arc::default() }
     }
 }
 
 impl Queries {
+    /// Waits until a user may begin a query. Not for the work of `shared`: other users would wait with him.
+    pub(super) async fn turn(&self, user: &Principal) -> Option<OwnedSemaphorePermit> {
+        self.each.of(user).acquire_owned().await.ok()
+    }
+
     /// The result of `work`, which all who ask with the same key share for some time.
     pub(super) async fn shared(
         &self,
@@ -258,6 +266,7 @@ pub(super) async fn series(
     mut call: SeriesCall,
 ) -> Result<Value, Refusal> {
     complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
+    let _turn = services.queries.turn(&stamp.principal).await;
     let (ledger, now_ms, span) = (services.cell.state(), clock::now().wall_ms, call.span);
     let only = call.node.as_ref().map(|node| find(&ledger, node));
     let nodes = if only.is_some() { 1 } else { ledger.roster.len() as u32 };
@@ -280,7 +289,12 @@ pub(super) async fn series(
 }
 
 /// A `PastUsage`.
-pub(super) async fn usage_since(services: &Services, call: UsageSinceCall) -> Result<Value, Refusal> {
+pub(super) async fn usage_since(
+    services: &Services,
+    stamp: &RequestStamp,
+    call: UsageSinceCall,
+) -> Result<Value, Refusal> {
+    let _turn = services.queries.turn(&stamp.principal).await;
     let found = gather(services, &Query::Totals(call), None).await?;
     let totals = &found.answer.totals;
     let items =
@@ -293,4 +307,19 @@ pub(super) async fn usage_since(services: &Services, call: UsageSinceCall) -> Re
         items: items.collect(),
         truncated: totals.len() > MAX_TOTALS,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn one_user_cannot_take_all_turns() {
+        let queries = Queries::default();
+        let turn = |user: &str| queries.turn(&Principal(user.into())).now_or_never();
+        let taken: Vec<_> = (0..MAX_RUNNING).map_while(|_| turn("eve")).collect();
+        assert!(taken.len() < MAX_RUNNING && turn("ann").is_some());
+    }
 }

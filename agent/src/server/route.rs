@@ -41,7 +41,7 @@ pub(super) async fn route(
             events::all(services, &forwarded, events::EventFilter::of(services, &stamp, call)?, out).await
         }
         Call::Series(call) => out.item(past::series(services, &stamp, call).await?).await,
-        Call::UsageSince(call) => out.item(past::usage_since(services, call).await?).await,
+        Call::UsageSince(call) => out.item(past::usage_since(services, &stamp, call).await?).await,
         Call::Audit { filter, follow } => audit::show(services, filter, follow, out).await,
         Call::Endpoints { job, follow } => {
             let job = job.map(|job| change::key(&stamp, &job));
