@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     error::Error,
     io::{self, IoSlice},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -84,7 +84,7 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
             continue;
         };
         open.retain(|_, of| connections(of) > 0);
-        let counted = open.entry(from.ip()).or_default().clone();
+        let counted = open.entry(source(from.ip())).or_default().clone();
         if connections(&counted) > MAX_PER_ADDRESS
             || open.values().map(connections).sum::<usize>() > MAX_CONNECTIONS
         {
@@ -99,6 +99,15 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
                 serve(Box::new(stream), router).await;
             }
         });
+    }
+}
+
+/// Addresses among which a client can choose freely count as one: those of loopback, and those of an IPv6 /64.
+fn source(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
     }
 }
 
@@ -178,5 +187,14 @@ mod tests {
             WriteTimeout { stream: Box::new(server), limit: Duration::from_millis(1), blocked: None };
         let served = serve(Box::new(stream), Router::new().fallback(async || "x".repeat(1 << 20)));
         assert!(timeout(READ_TIMEOUT / 2, served).await.is_ok());
+    }
+
+    #[test]
+    fn a_client_gets_no_more_connections_by_changing_its_address() {
+        let same = |a: &str, b: &str| a.parse().map(source) == b.parse().map(source);
+        assert!(
+            same("127.0.0.1", "127.9.9.9") && same("::1", "::ffff:127.0.0.2") && same("fd00::1", "fd00::2")
+        );
+        assert!(!same("::ffff:10.0.0.1", "::ffff:10.0.0.2") && !same("fd00::1", "fd00:0:0:1::1"));
     }
 }
