@@ -209,6 +209,7 @@ async fn run(
             force,
         },
     };
+    let remark = repetition(services, stamp);
     let (done, changed) = propose(services, stamp, command).await?;
     let done = done.or_else(|| services.cell.ledger.state().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
@@ -221,7 +222,7 @@ async fn run(
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        record_submission(services, stamp, &key, text);
+        record_submission(services, stamp, &key, text + remark);
     }
     let JobKey { owner, name } = key;
     Ok(json!(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed }))
@@ -363,14 +364,18 @@ async fn change(
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
     };
+    let text = format!("{by} {text}{}", repetition(services, stamp));
     let (done, changed) = propose(services, stamp, command).await?;
     if changed {
-        services
-            .journal
-            .by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, format!("{by} {text}")) });
+        services.journal.by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, text) });
     }
     let version = done.map(|(_, version)| version.number);
     Ok(json!(Changed { name: key.name, owner: key.owner, version, changed }))
+}
+
+/// The remark in the event of a repeated request. It has an event, since the placer may have failed before it wrote the first.
+fn repetition(services: &Services, stamp: &RequestStamp) -> &'static str {
+    services.cell.state().previous_answer(stamp).map_or("", |_| " (a repeated request, without new effect)")
 }
 
 pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);
