@@ -10,7 +10,6 @@ use placement::{
     ids::{JobKey, NodeId, RequestId},
     job::name::is_node_label,
     ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
-    task::State,
 };
 use serde_json::{Value, json};
 use wire::{
@@ -98,7 +97,7 @@ pub(super) async fn drain(
 async fn tasks_on(services: &Services, node: NodeId) -> Vec<(JobKey, u32)> {
     let tasks = services.placer.read(move |core| {
         let reports = core.view()?.1.nodes.get(&node)?.tasks.values();
-        let live = reports.filter(|report| matches!(report.state, State::Starting | State::Running));
+        let live = reports.filter(|report| report.state.holds_resources());
         Some(live.map(|report| (report.job.clone(), report.key.index)).collect())
     });
     tasks.await.flatten().unwrap_or_default()
