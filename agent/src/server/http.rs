@@ -6,7 +6,8 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use gossip::frame;
+use gossip::{frame, tls::PRINCIPAL_CERTIFICATE_LIFETIME};
+use host::clock;
 use nix::sys::socket::{MsgFlags, recv};
 use placement::ledger::Refusal;
 use serde_json::{Value, json};
@@ -75,8 +76,22 @@ pub(super) fn new_key(services: &Services, client: &Client, options: NewKey) -> 
             "start its agent with --http 0.0.0.0:7412, ask another one with --node, or leave out --on-node";
         return Err(Refusal::new("conflict", message, Some(hint)));
     };
+    check_lifetime(services, client, options.ttl_ms)?;
     let caller = Caller { user: client.principal.clone(), login: client.key.clone() };
     Ok(json!(Link::new(&site.origin, options, site.keys.create(caller, options)?)))
+}
+
+/// A user must not extend his login by a key.
+fn check_lifetime(services: &Services, client: &Client, ttl_ms: u64) -> Result<(), Refusal> {
+    let ledger = services.cell.state();
+    let mut logins = ledger.principals.get(&client.principal).into_iter().flat_map(|user| &user.logins);
+    let Some(login) = logins.find(|login| Some(&login.key) == client.key.as_ref()) else { return Ok(()) };
+    let end_ms = login.at_ms.saturating_add(PRINCIPAL_CERTIFICATE_LIFETIME.as_millis() as u64);
+    if clock::now().wall_ms.saturating_add(ttl_ms) < end_ms {
+        return Ok(());
+    }
+    let message = format!("a key must end before your login, which expires at {}", clock::rfc3339(end_ms));
+    Err(Refusal::new("invalid", message, Some("give a shorter --ttl, or log in again")))
 }
 
 pub(super) fn end_keys(services: &Services, client: &Client) -> Result<Value, Refusal> {

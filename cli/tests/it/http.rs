@@ -109,6 +109,8 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
 
     let token = send(&root, "tokens", &["--json", r#"{"role": "user", "name": "ann"}"#]);
     let user = User::login(temp.path().join("ann"), address, token["token"].as_str().unwrap());
+    let too_long = user.command(&["ui", "--on-node", "--ttl", "90d"]).output().unwrap();
+    assert!(cell::text(&too_long).contains("must end before your login"));
     let (ann, ann_ui) = (on_node(user.command(&UI)), Ui::start(user.command(&UI)));
     assert!(
         !fs::read_to_string(temp.path().join("n1/http-keys.json"))
