@@ -45,6 +45,8 @@ pub struct Config {
     /// The capacity that tasks may use, if it is less than the machine has. Other resources have the detected
     /// capacity.
     pub capacity: Resources,
+    /// Declared devices: resource and path.
+    pub devices: Vec<(String, String)>,
     /// The address range of private networks. None: an unused part of 10.128.0.0/9.
     pub subnet: Option<oci::network::Subnet>,
     /// What tasks in private networks may reach of this node.

@@ -1,6 +1,6 @@
 //! The labels that a node detects by itself.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, net::IpAddr, path::Path};
 
 use placement::resources::{CPU, MEMORY, Resources};
 
@@ -24,17 +24,65 @@ pub(crate) fn detect(capacity: &Resources) -> BTreeMap<String, String> {
     labels
 }
 
+/// `disk.rotating`: what the kernel says of the disk with the data directory.
+pub(crate) fn of_disk(data: &Path) -> Option<(String, String)> {
+    let disk = oci::cgroup::Disk::containing(data)?;
+    let flag = fs::read_to_string(format!("/sys/dev/block/{disk}/queue/rotational")).ok()?;
+    Some(("disk.rotating".into(), (flag.trim() == "1").to_string()))
+}
+
+/// `net.speed` of the interface with the node's address in Mbit/s, `net.public`, and the first public address of each family.
+pub(crate) fn of_network(own: IpAddr) -> BTreeMap<String, String> {
+    let addresses = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        Some((v4.or(address.as_sockaddr_in6().map(|v6| v6.ip().into()))?, interface.interface_name))
+    });
+    let addresses: BTreeMap<IpAddr, String> = addresses.collect();
+    let mut labels = BTreeMap::new();
+    for ip in [&own].into_iter().chain(addresses.keys()).filter(|ip| is_public(**ip)) {
+        labels.entry(format!("net.public.ipv{}", if ip.is_ipv4() { 4 } else { 6 })).or_insert(ip.to_string());
+    }
+    labels.insert("net.public".into(), (!labels.is_empty()).to_string());
+    // Virtual interfaces say -1, or nothing.
+    let speed =
+        addresses.get(&own).and_then(|name| fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok());
+    let speed = speed.and_then(|text| text.trim().parse::<u32>().ok());
+    labels.extend(speed.map(|mbit| ("net.speed".into(), mbit.to_string())));
+    labels
+}
+
+/// Whether the internet routes the address.
+fn is_public(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => {
+            let is_reserved = matches!(
+                ip.octets(),
+                [0 | 127 | 224..=255, ..] | [100, 64..=127, ..] | [198, 18 | 19, ..] | [192, 0, 0, _]
+            );
+            !(is_reserved || ip.is_private() || ip.is_link_local() || ip.is_documentation())
+        }
+        IpAddr::V6(ip) => {
+            matches!(ip.segments(), [first @ 0x2000..0x3fff, second, ..] if (first, second) != (0x2001, 0xdb8))
+        }
+    }
+}
+
 /// The part of a kernel's release that can be compared as a version.
 fn number(release: &str) -> String {
     let end = release.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(release.len());
     release[..end].trim_end_matches('.').to_string()
 }
 
-/// The model of the first processor, with only the characters that a label may have. Some architectures do
-/// not report it.
+/// The model of the first processor. Some architectures do not report it.
 fn model(cpuinfo: &str) -> Option<String> {
     let line = cpuinfo.lines().find(|line| line.starts_with("model name"))?;
     let (_, name) = line.split_once(':')?;
+    value(name)
+}
+
+/// A name with only the characters that a label may have. None: nothing is left.
+pub(crate) fn value(name: &str) -> Option<String> {
     let word = |c: char| c.is_ascii_alphanumeric() || "._/+".contains(c);
     let words: Vec<&str> = name.split(|c| !word(c)).filter(|part| !part.is_empty()).collect();
     (!words.is_empty()).then(|| words.join("-"))
@@ -77,6 +125,18 @@ mod tests {
         assert_eq!(number("6.1.0-18-cloud-amd64"), "6.1.0");
         assert_eq!(number("6.18.44"), "6.18.44");
         assert_eq!(number("5.15.-rc1"), "5.15");
+    }
+
+    #[test]
+    fn only_routed_addresses_are_public() {
+        let public = |all: &str| all.split(' ').filter(|ip| ip.parse().is_ok_and(is_public)).count();
+        assert_eq!(
+            public("10.0.0.1 127.0.0.1 100.64.0.1 169.254.0.1 240.1.0.1 ::1 fe80::1 fd00::1 2001:db8::1"),
+            0
+        );
+        assert_eq!(public("100.128.0.1 172.32.0.1 2a01::1"), 3);
+        let labels = of_network([100, 128, 0, 1].into());
+        assert_eq!([&labels["net.public"], &labels["net.public.ipv4"]], ["true", "100.128.0.1"]);
     }
 
     #[test]

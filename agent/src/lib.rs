@@ -8,6 +8,7 @@ pub mod cell;
 pub mod certificates;
 pub mod config;
 pub mod daemon;
+mod devices;
 pub mod dir;
 mod discovery;
 mod eviction;

@@ -37,6 +37,10 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     if bare == *old {
         return Change::Metadata;
     }
+    // They may be devices, which a container gets at its start.
+    if old.limit.countable().ne(new.limit.countable()) {
+        return Change::Restart;
+    }
     bare.limit.clone_from(&old.limit);
     (bare.grace_ms, bare.settle_ms, bare.retries) = (old.grace_ms, old.settle_ms, old.retries);
     bare.estimate = old.estimate;

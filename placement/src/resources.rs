@@ -51,6 +51,12 @@ impl Resources {
         }
     }
 
+    /// The amounts above 0 of all but CPU, memory and disk.
+    pub fn countable(&self) -> impl Iterator<Item = (&str, u64)> {
+        let all = self.0.iter().map(|(name, amount)| (name.as_str(), *amount));
+        all.filter(|(name, amount)| *amount > 0 && ![CPU, MEMORY, DISK].contains(name))
+    }
+
     /// Whether it has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

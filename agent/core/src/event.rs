@@ -17,7 +17,10 @@ use placement::{
 };
 use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
 
-use crate::record::{CopyId, TaskRecord};
+use crate::{
+    device::Device,
+    record::{CopyId, TaskRecord},
+};
 
 /// One start of a container. It names the bundle and the cgroup: `KEY-GENERATION-RUN`, for instance `1.7.0-1.2.5-0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,6 +106,8 @@ pub enum Event {
     VolumesChanged(BTreeMap<String, BTreeMap<u32, IndexVolumes>>),
     /// The node's capacity changed.
     CapacityChanged(Resources),
+    /// All devices that the node has now.
+    DevicesChanged(Vec<Device>),
     /// Evict a batch or free run because production needs the resource. `immediate`: without its grace period; this may follow
     /// an eviction with grace. `resource`: memory or disk, of which the run used `used_bytes`.
     Evict {
@@ -340,6 +345,7 @@ pub struct StartRun {
     /// The runner tests before the start that they can be bound.
     pub ports: BTreeMap<String, u16>,
     pub container: Container,
+    pub devices: Vec<Device>,
 }
 
 /// New limits for a running container.

@@ -9,6 +9,7 @@
 //! `services`, `node`, `place`, `doctor`.
 
 pub mod cell;
+pub mod device;
 pub mod doctor;
 pub mod event;
 pub mod eviction;

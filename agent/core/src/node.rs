@@ -6,6 +6,7 @@
 //! brings the run closer to the goal. The state that users see is derived from the three.
 
 mod admit;
+mod devices;
 mod env;
 mod estimate;
 mod evict;
@@ -51,6 +52,7 @@ use self::{
     task::{Stored, Task, Writing},
 };
 use crate::{
+    device::Device,
     event::{Action, Event, RunId, StoreChange, Ticket},
     history::History,
     record::{CopyId, Trial},
@@ -81,6 +83,8 @@ pub struct NodeConfig {
     pub restored_from_backup: bool,
     /// This is the agent's first start since the machine was switched on.
     pub after_boot: bool,
+    /// The core adds them to the capacity and labels of `node`.
+    pub devices: Vec<Device>,
     /// Settings and saved state of the usage estimator. None: tasks are not estimated, their reservation is their limit.
     pub estimator: Option<EstimatorConfig>,
     /// The services that the earlier agent knew.
@@ -95,6 +99,8 @@ pub struct NodeCore {
     /// Runs without a record, found at the agent's start. They are being removed (PROTOCOL 21).
     orphans: BTreeSet<RunId>,
     ports: Ports,
+    /// The resources that have had devices since the agent's start.
+    device_resources: BTreeSet<String>,
     promise: Activation,
     /// The node was removed from its cell.
     removed: bool,
@@ -130,7 +136,8 @@ pub struct NodeCore {
 impl NodeCore {
     /// A node without tasks.
     pub fn new(mut config: NodeConfig) -> NodeCore {
-        NodeCore {
+        let mut core = NodeCore {
+            device_resources: BTreeSet::new(),
             tasks: BTreeMap::new(),
             orphans: BTreeSet::new(),
             ports: Ports::new(config.ports.clone(), config.first_port),
@@ -154,7 +161,9 @@ impl NodeCore {
             now: Now::default(),
             out: Vec::new(),
             config,
-        }
+        };
+        core.publish_devices(&[]);
+        core
     }
 
     /// Handles one event. The returned actions must be carried out in order.
@@ -218,7 +227,9 @@ impl NodeCore {
                 self.node_changed |= self.config.node.volumes != volumes;
                 self.config.node.volumes = volumes;
             }
-            Event::CapacityChanged(capacity) => {
+            Event::DevicesChanged(devices) => self.on_devices_changed(devices),
+            Event::CapacityChanged(mut capacity) => {
+                capacity.0.extend(self.device_counts());
                 self.node_changed |= self.config.node.capacity != capacity;
                 self.config.node.capacity = capacity;
             }

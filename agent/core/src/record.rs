@@ -29,6 +29,9 @@ pub struct TaskRecord {
     /// Port numbers by name. They stay the same over restarts in place.
     #[serde(default)]
     pub ports: BTreeMap<String, u16>,
+    /// The paths of its devices. Written before its first run; they stay the same over restarts in place.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
     /// Number of the newest run that may have been started. Written before the start, so that no run is started twice.
     pub run: u32,
     /// Restarts in place, for users.

@@ -26,6 +26,7 @@ use crate::{
     audit::Audit,
     cell::Cell,
     config::Config,
+    devices::Sources,
     dir::DataDir,
     discovery::{self, Withdrawal},
     identity::{Identity, IdentityHandle},
@@ -92,6 +93,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         first_port: first_port(identity.node),
         restored_from_backup: state.restored,
         after_boot: state.after_boot,
+        devices: Sources::of(config).find(&mut warnings),
         estimator: measure::learned::read(config.estimate, state.learned, &mut warnings),
         services: discovery::read(dir.path()),
     };
@@ -147,6 +149,8 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
     let detected = tree.capacity();
     let capacity = machine::capacity(tree, &config.data, &config.capacity);
     let mut labels = labels::detect(&Resources::new(detected.cpu_milli, detected.memory_bytes));
+    labels.extend(labels::of_disk(&config.data));
+    labels.extend(labels::of_network(addr.ip()));
     labels.extend(config.labels.clone());
     NodeInfo {
         id: identity.node,

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     audit, certificates,
     config::Config,
+    devices,
     dir::reserve,
     discovery::{self, Discovery},
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
@@ -76,6 +77,7 @@ impl Agent {
         supervisor.spawn("estimates", measure::learned::keep(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
+        supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));
         supervisor.spawn("fork server", containers.clone().keep_server());
         supervisor.spawn("own memory", memory::keep());
         if !config.dev {

@@ -67,6 +67,15 @@ pub(super) fn of(
         let path = PathBuf::from(path);
         binds.push(Bind { source: path.clone(), target: path, kind: BindKind::Device });
     }
+    for device in &start.devices {
+        for (paths, kind) in [(&device.files, BindKind::Device), (&device.mounts, BindKind::Host)] {
+            for (target, source) in paths {
+                if binds.iter().all(|bind| bind.target != Path::new(target)) {
+                    binds.push(Bind { source: source.into(), target: target.into(), kind });
+                }
+            }
+        }
+    }
     Ok(Surroundings { capabilities, tmpfs, binds })
 }
 

@@ -180,7 +180,7 @@ fn bundle(
         version: oci::bundle::VERSION,
         cgroup: {
             let on = cgroup_band(start.band);
-            let cgroup = match container.privileges.devices.is_empty() {
+            let cgroup = match container.privileges.devices.is_empty() && start.devices.is_empty() {
                 true => containers.tree.placement(on, &run),
                 false => containers.tree.placement_with_devices(on, &run),
             };

@@ -243,6 +243,7 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         first_port: 20_000,
         restored_from_backup: false,
         after_boot: false,
+        devices: Vec::new(),
         estimator: None,
         services: Default::default(),
     };

@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::{
     address::{HostPort, parse_advertise, parse_listen},
-    args::node_values::{Capacity, Label, OvercommitPreset},
+    args::node_values::{Capacity, Device, Label, OvercommitPreset},
 };
 
 /// Run this node's agent in the foreground
@@ -17,7 +17,7 @@ use crate::{
 /// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
 ///
 /// The configuration file (--config) is TOML. It has the keys data, socket, name, cell, listen, advertise, join, token, audit and
-/// subnet, and the tables label, capacity, estimate, private_network, registry and collect; the README describes them.
+/// subnet, and the tables label, capacity, device, estimate, private_network, registry and collect; the README describes them.
 /// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
 #[derive(Debug, Args)]
 #[command(
@@ -55,6 +55,9 @@ pub(crate) struct Agent {
     /// Resources for tasks: cpu=2,memory=4GiB [default: the machine's]
     #[arg(long, value_name = "RESOURCES")]
     pub(crate) capacity: Option<Capacity>,
+    /// A device that one task gets for itself, such as fpga=/dev/fpga0; may be repeated
+    #[arg(long, value_name = "RESOURCE=PATH")]
+    pub(crate) device: Vec<Device>,
     /// Overcommit: conservative, normal, aggressive, off [default: normal]
     #[arg(long, value_name = "PRESET")]
     pub(crate) estimate: Option<OvercommitPreset>,

@@ -4,7 +4,10 @@ use std::str::FromStr;
 
 use estimate::Preset;
 use placement::{
-    job::{name::is_node_label, quantity},
+    job::{
+        name::{is_label, is_node_label},
+        quantity,
+    },
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
@@ -28,6 +31,23 @@ impl FromStr for Label {
     fn from_str(text: &str) -> Result<Self, String> {
         let (key, value) = text.split_once('=').unwrap_or((text, ""));
         Label::new(key, value)
+    }
+}
+
+/// `gpu=/dev/nvidia0`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Device(pub(crate) String, pub(crate) String);
+
+impl FromStr for Device {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_name = |name| is_label(name) && !["cpu", "memory", "disk"].contains(&name);
+        match text.split_once('=') {
+            Some((name, path)) if is_name(name) && path.starts_with("/dev/") && !path.contains(',') => {
+                Ok(Device(name.into(), path.into()))
+            }
+            _ => Err(format!("`{text}` must be a resource and one path in /dev, such as gpu=/dev/nvidia0")),
+        }
     }
 }
 

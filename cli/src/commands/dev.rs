@@ -26,6 +26,7 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failu
     agent::log_to_stderr("error");
     end_with_the_terminal();
     let config = Config {
+        devices: Vec::new(),
         data: temp.path().join("data"),
         socket: socket.unwrap_or_else(|| PathBuf::from(SOCKET)),
         name: None,

@@ -65,9 +65,7 @@ fn limits_of_a_running_task_change_in_place() {
 
     let began = Instant::now();
     let io = "io = { iops = 200, bandwidth = \"8MiB\" }\n";
-    node.run_job(&web(&format!(
-        "cpu = \"500m\"\nmemory = \"32MiB\"\npids = 60\ndisk = \"1GiB\"\nresources = {{ gpu = 1 }}\n{io}"
-    )));
+    node.run_job(&web(&format!("cpu = \"500m\"\nmemory = \"32MiB\"\npids = 60\ndisk = \"1GiB\"\n{io}")));
     eprintln!("changed and settled in {:?}", began.elapsed());
     assert_eq!(limits(pid), [50_000, 32 * MIB, 60]);
     let after = node.task("web/0");
@@ -76,7 +74,6 @@ fn limits_of_a_running_task_change_in_place() {
         [&before["pid"], &before["generation"], &before["restarts"]]
     );
     assert_ne!(after["version"], before["version"]);
-    assert_eq!(after["limit"]["gpu"], 1);
     let io = is(&cgroup(pid, "blkio"), "blkio.throttle.write_iops_device", "io.max");
     assert!(io.is_empty() || io.contains("200"), "{io}");
     let said = node.covey(&["events", "--job", "web"]);

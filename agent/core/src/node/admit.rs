@@ -51,6 +51,7 @@ impl NodeCore {
             generation,
             version,
             ports,
+            devices: Vec::new(),
             run: 0,
             restarts: 0,
             restart_at: spec.restart_at,

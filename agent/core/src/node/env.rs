@@ -27,6 +27,7 @@ impl NodeCore {
             band: spec.band,
             limit: spec.limit.clone(),
             ports: task.record.ports.clone(),
+            devices: self.devices_of(task).cloned().collect(),
             container: spec.container.clone(),
         })))
     }
@@ -35,7 +36,18 @@ impl NodeCore {
     fn environment(&self, copy: CopyId) -> BTreeMap<String, String> {
         let Some(task) = self.tasks.get(&copy) else { return BTreeMap::new() };
         let spec = &task.record.spec;
-        let mut env = spec.env.clone();
+        let mut env: BTreeMap<_, _> = self.devices_of(task).flat_map(|device| device.env.clone()).collect();
+        env.extend(spec.env.clone());
+        for (name, _) in spec.limit.countable() {
+            let paths: Vec<&str> = self
+                .devices_of(task)
+                .filter(|device| device.resource == name)
+                .map(|device| &*device.path)
+                .collect();
+            env.extend(
+                (!paths.is_empty()).then(|| (format!("DEVICE_{}", name.replace('-', "_")), paths.join(","))),
+            );
+        }
         for (name, port) in &task.record.ports {
             env.insert(format!("PORT_{name}"), port.to_string());
         }

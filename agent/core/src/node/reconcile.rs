@@ -184,6 +184,9 @@ impl NodeCore {
             let what = if task.record.machine_lost { WaitsFor::Verdict } else { WaitsFor::Keep };
             return self.wait_for(copy, what);
         }
+        if let Err(reason) = self.allot_devices(copy) {
+            return self.end_for_good(copy, reason);
+        }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.stored != Stored::NextRun || task.unsaved {
             task.record.run += u32::from(task.stored != Stored::NextRun);

@@ -48,6 +48,7 @@ impl NodeCore {
         }
         core.restore_trials();
         core.defer_victims();
+        core.end_tasks_of_lost_devices();
         core.reconcile_all();
         let actions = core.finish();
         (core, actions)

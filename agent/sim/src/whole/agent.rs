@@ -76,6 +76,7 @@ impl World {
             ports: 20_000..=20_100,
             first_port: 20_000,
             restored_from_backup: false,
+            devices: Vec::new(),
             after_boot: after_boot && self.disabled_rule != Some(Rule::KeepAfterLoss),
             estimator: None,
             services: Default::default(),

@@ -15,7 +15,7 @@ use crate::{
     address::{self, HostPort},
     args::{
         self,
-        node_values::{Capacity, Label, OvercommitPreset, parse_resource},
+        node_values::{Capacity, Device, Label, OvercommitPreset, parse_resource},
     },
     failure::ConfigError,
     times::DurationArg,
@@ -43,6 +43,8 @@ struct ConfigFile {
     label: BTreeMap<String, String>,
     #[serde(default)]
     capacity: BTreeMap<String, Amount>,
+    #[serde(default)]
+    device: BTreeMap<String, Vec<String>>,
     #[serde(default)]
     registry: RegistryTable,
     #[serde(default)]
@@ -121,16 +123,7 @@ pub(super) fn config(
         labels.insert(key, text);
     }
     labels.extend(args.label.into_iter().map(|Label(key, value)| (key, value)));
-    let mut capacity = Resources::default();
-    for (name, amount) in file.capacity {
-        let text = match amount {
-            Amount::Whole(number) => number.to_string(),
-            Amount::Part(number) => number.to_string(),
-            Amount::Text(text) => text,
-        };
-        let (name, amount) = parse_resource(&name, &text).map_err(value)?;
-        capacity.set(&name, amount);
-    }
+    let mut capacity = capacity(file.capacity).map_err(value)?;
     for (name, amount) in args.capacity.map(|Capacity(given)| given.0).unwrap_or_default() {
         capacity.set(&name, amount);
     }
@@ -163,6 +156,7 @@ pub(super) fn config(
         token: None,
         labels,
         capacity,
+        devices: devices(&file.device, args.device).map_err(value)?,
         subnet: subnet.transpose()?,
         private_network: file.private_network,
         service_range: service_range.transpose()?,
@@ -185,6 +179,34 @@ pub(super) fn config(
         (None, None, None) => return Err(ConfigError::NoToken),
     };
     Ok(Config { token: Some(token::read(&given, &from)?.to_string()), ..config })
+}
+
+fn capacity(file: BTreeMap<String, Amount>) -> Result<Resources, String> {
+    let mut capacity = Resources::default();
+    for (name, amount) in file {
+        let text = match amount {
+            Amount::Whole(number) => number.to_string(),
+            Amount::Part(number) => number.to_string(),
+            Amount::Text(text) => text,
+        };
+        let (name, amount) = parse_resource(&name, &text)?;
+        capacity.set(&name, amount);
+    }
+    Ok(capacity)
+}
+
+fn devices(
+    file: &BTreeMap<String, Vec<String>>,
+    options: Vec<Device>,
+) -> Result<Vec<(String, String)>, String> {
+    let written =
+        file.iter().flat_map(|(name, paths)| paths.iter().map(move |path| format!("{name}={path}").parse()));
+    options
+        .into_iter()
+        .map(Ok)
+        .chain(written)
+        .map(|device| device.map(|Device(name, path)| (name, path)))
+        .collect()
 }
 
 impl RegistryTable {

@@ -89,6 +89,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         first_port: 20000,
         restored_from_backup: false,
         after_boot: false,
+        devices: Vec::new(),
         estimator: None,
         services: Default::default(),
     }

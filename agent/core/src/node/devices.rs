@@ -1,0 +1,108 @@
+//! Which task has which device. Admission only counts them; a task gets its own before its first run, when its victims have left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{NodeCore, task::Task};
+use crate::{
+    device::Device,
+    event::{Action, TaskEvent},
+    record::CopyId,
+};
+
+/// The labels `RESOURCE.model`. Different models are joined by `+`, so that no task that requires one gets another.
+fn model_labels(devices: &[Device]) -> impl Iterator<Item = (String, String)> {
+    let mut models: BTreeMap<&str, BTreeSet<Option<&str>>> = BTreeMap::new();
+    devices
+        .iter()
+        .for_each(|device| _ = models.entry(&device.resource).or_default().insert(device.model.as_deref()));
+    models.into_iter().filter_map(|(name, models)| {
+        Some((format!("{name}.model"), models.into_iter().collect::<Option<Vec<_>>>()?.join("+")))
+    })
+}
+
+impl NodeCore {
+    pub(super) fn on_devices_changed(&mut self, devices: Vec<Device>) {
+        if self.config.devices == devices {
+            return;
+        }
+        let before = std::mem::replace(&mut self.config.devices, devices);
+        let now = &self.config.devices;
+        for (kind, what, some, others) in
+            [("device_lost", "has disappeared", &before, now), ("device_found", "was found", now, &before)]
+        {
+            for device in some.iter().filter(|device| others.iter().all(|other| other.path != device.path)) {
+                let text = format!("the {} {} {what}", device.resource, device.path);
+                self.out.push(Action::RecordEvent(TaskEvent { kind, task: None, text, duration_ms: None }));
+            }
+        }
+        self.publish_devices(&before);
+        self.node_changed = true;
+        self.end_tasks_of_lost_devices();
+    }
+
+    /// Puts the devices into the node's capacity and labels. Labels of the operator stay.
+    pub(super) fn publish_devices(&mut self, before: &[Device]) {
+        self.device_resources.extend(self.config.devices.iter().map(|device| device.resource.clone()));
+        let (counts, node) = (self.device_counts(), &mut self.config.node);
+        node.capacity.0.extend(counts);
+        model_labels(before)
+            .for_each(|(label, model)| node.labels.retain(|key, value| (key, &*value) != (&label, &model)));
+        model_labels(&self.config.devices)
+            .for_each(|(label, model)| _ = node.labels.entry(label).or_insert(model));
+    }
+
+    pub(super) fn device_counts(&self) -> Vec<(String, u64)> {
+        let count =
+            |name: &String| self.config.devices.iter().filter(|device| device.resource == *name).count();
+        self.device_resources.iter().map(|name| (name.clone(), count(name) as u64)).collect()
+    }
+
+    pub(super) fn devices_of(&self, task: &Task) -> impl Iterator<Item = &Device> {
+        self.config.devices.iter().filter(|device| task.record.devices.contains(&device.path))
+    }
+
+    /// They leave the node, and the placer finds them a new place. That does not count as their failure.
+    pub(super) fn end_tasks_of_lost_devices(&mut self) {
+        let is_lost = |path: &&String| self.config.devices.iter().all(|device| device.path != **path);
+        let live = self.tasks.iter().filter(|(_, task)| task.record.outcome.is_none());
+        let lost =
+            live.filter_map(|(copy, task)| Some((*copy, task.record.devices.iter().find(is_lost)?.clone())));
+        for (copy, path) in lost.collect::<Vec<_>>() {
+            self.end_for_good(copy, format!("its device {path} has disappeared"));
+        }
+    }
+
+    /// Gives a task its devices, unless it has them.
+    ///
+    /// # Errors
+    /// Some have disappeared since it was accepted. The reason, for users.
+    pub(super) fn allot_devices(&mut self, copy: CopyId) -> Result<(), String> {
+        let Some(task) = self.tasks.get(&copy).filter(|task| task.record.devices.is_empty()) else {
+            return Ok(());
+        };
+        let is_free = |device: &&Device| {
+            !self
+                .tasks
+                .values()
+                .any(|other| other.holds_resources() && other.record.devices.contains(&device.path))
+        };
+        let mut paths = Vec::new();
+        for (name, wanted) in
+            task.record.spec.limit.countable().filter(|(name, _)| self.device_resources.contains(*name))
+        {
+            let mut free =
+                self.config.devices.iter().filter(|device| device.resource == name).filter(is_free);
+            for _ in 0..wanted {
+                paths.push(
+                    free.next().ok_or_else(|| format!("the node has no free {name} any more"))?.path.clone(),
+                );
+            }
+        }
+        if let Some(task) = self.tasks.get_mut(&copy).filter(|_| !paths.is_empty()) {
+            let text = format!("has {}", paths.join(", "));
+            (task.record.devices, task.unsaved) = (paths, true);
+            self.record_event(copy, "devices", text);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! Finds the devices of the node, and notices when they come and go (docs/devices.md).
+
+mod cdi;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, fs, os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
+
+use agent_core::{device::Device, event::Event};
+
+use crate::{config::Config, labels, node_handle::NodeHandle};
+
+/// How often the files of known devices are checked, and how often new devices are searched.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_DEVICES: usize = 1024;
+const GPU: &str = "gpu";
+
+/// Where devices come from.
+#[derive(Clone)]
+pub(crate) struct Sources {
+    /// `/`, except in tests.
+    root: PathBuf,
+    declared: Vec<Device>,
+    /// The resources that the operator has declared, with devices or as a number. None are detected for them.
+    manual: BTreeSet<String>,
+}
+
+/// Tells the node's core of each change.
+pub(crate) async fn watch(sources: Sources, node: NodeHandle) {
+    let mut known = Vec::new();
+    loop {
+        let search = sources.clone();
+        // Warnings were given at the agent's start.
+        let Ok(mut found) = tokio::task::spawn_blocking(move || search.find(&mut Vec::new())).await else {
+            return;
+        };
+        // No task ends because a CDI file is being rewritten.
+        known.retain(|old: &Device| {
+            sources.is_present(&old.path) && !found.iter().any(|new| overlap(old, new))
+        });
+        found.append(&mut known);
+        known = found;
+        node.tell(Event::DevicesChanged(known.clone()));
+        let interval =
+            if known.is_empty() && sources.declared.is_empty() { SEARCH_INTERVAL } else { CHECK_INTERVAL };
+        for _ in 0..SEARCH_INTERVAL.as_secs() / interval.as_secs() {
+            tokio::time::sleep(interval).await;
+            let is_known = |device: &Device| known.iter().any(|other| other.path == device.path);
+            if known
+                .iter()
+                .chain(&sources.declared)
+                .any(|device| sources.is_present(&device.path) != is_known(device))
+            {
+                break;
+            }
+        }
+    }
+}
+
+fn device(resource: &str, path: &str) -> Device {
+    Device {
+        resource: resource.into(),
+        path: path.into(),
+        files: [(path.into(), path.into())].into(),
+        ..Device::default()
+    }
+}
+
+/// Whether one of them gives access to the other.
+fn overlap(one: &Device, other: &Device) -> bool {
+    one.files.values().any(|file| *file == other.path) || other.files.values().any(|file| *file == one.path)
+}
+
+impl Sources {
+    pub(crate) fn of(config: &Config) -> Sources {
+        let names = config.devices.iter().map(|(name, _)| name).chain(config.capacity.0.keys());
+        let declared = config.devices.iter().map(|(name, path)| device(name, path)).collect();
+        Sources { root: "/".into(), declared, manual: names.cloned().collect() }
+    }
+
+    /// The devices that are present. Of several descriptions of one device, the first counts.
+    pub(crate) fn find(&self, warnings: &mut Vec<String>) -> Vec<Device> {
+        for Device { resource, path, .. } in
+            self.declared.iter().filter(|device| !self.is_present(&device.path))
+        {
+            warnings.push(format!(
+                "the {resource} {path} is missing, or is not a device: it counts once it is there"
+            ));
+        }
+        let detected = [self.cdi(warnings), self.nvidia(), self.dri()].into_iter().flatten();
+        let detected = detected.filter(|device| !self.manual.contains(&device.resource));
+        let mut all: Vec<Device> = Vec::new();
+        for mut device in self.declared.iter().cloned().chain(detected).take(MAX_DEVICES) {
+            if self.is_present(&device.path) && !all.iter().any(|known| overlap(known, &device)) {
+                device.files.retain(|_, file| self.is_present(file));
+                device.model = self.model(&device.path);
+                all.push(device);
+            }
+        }
+        all
+    }
+
+    fn nvidia(&self) -> Vec<Device> {
+        let shared = ["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"];
+        let mut all = self.numbered("/dev", "/dev/nvidia");
+        all.iter_mut().for_each(|gpu| gpu.files.extend(shared.map(|path| (path.into(), path.into()))));
+        all
+    }
+
+    /// Render nodes only: `card*` controls the display.
+    fn dri(&self) -> Vec<Device> {
+        let mut all = self.numbered("/dev/dri", "/dev/dri/renderD");
+        all.retain_mut(|gpu| {
+            let driver = self.drm(&gpu.path, "DRIVER=").unwrap_or_default();
+            gpu.files.extend((driver == "amdgpu").then(|| ("/dev/kfd".into(), "/dev/kfd".into())));
+            // The first is found as /dev/nvidia*, the others cannot compute.
+            !["nvidia", "virtio-pci", "virtio_gpu", "vmwgfx", ""].contains(&driver.as_str())
+        });
+        all
+    }
+
+    /// The name that NVIDIA's driver gives, or the PCI id.
+    fn model(&self, path: &str) -> Option<String> {
+        let Some(minor) = path.strip_prefix("/dev/nvidia") else {
+            return self.drm(path, "PCI_ID=").map(|id| id.to_ascii_lowercase());
+        };
+        let mut files = self.list("/proc/driver/nvidia/gpus").into_iter().map(|dir| dir + "/information");
+        let file = files.find(|file| self.field(file, "Device Minor:").as_deref() == Some(minor))?;
+        labels::value(&self.field(&file, "Model:")?)
+    }
+
+    fn drm(&self, path: &str, key: &str) -> Option<String> {
+        self.field(&format!("/sys/class/drm/{}/device/uevent", path.strip_prefix("/dev/dri/")?), key)
+    }
+
+    /// The rest of the line that begins with `key`.
+    fn field(&self, file: &str, key: &str) -> Option<String> {
+        let text = fs::read_to_string(self.at(file)).ok()?;
+        text.lines().find_map(|line| Some(line.strip_prefix(key)?.trim().into()))
+    }
+
+    /// A GPU for each path in `dir` that is `prefix` and a number.
+    fn numbered(&self, dir: &str, prefix: &str) -> Vec<Device> {
+        let is_numbered =
+            |path: &&String| path.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok());
+        self.list(dir).iter().filter(is_numbered).map(|path| device(GPU, path)).collect()
+    }
+
+    fn list(&self, dir: &str) -> BTreeSet<String> {
+        let entries = fs::read_dir(self.at(dir)).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Some(format!("{dir}/{}", entry.file_name().to_str()?))).collect()
+    }
+
+    fn is_present(&self, path: &str) -> bool {
+        let kind = fs::metadata(self.at(path)).map(|meta| meta.file_type());
+        kind.is_ok_and(|kind| kind.is_char_device() || kind.is_block_device())
+    }
+
+    fn at(&self, path: &str) -> PathBuf {
+        self.root.join(path.trim_start_matches('/'))
+    }
+}
