@@ -192,6 +192,8 @@ pub(crate) fn job(row: &JobRow) -> JobSummary {
         version: row.version.number,
         state: row.state.into(),
         reason: row.reason.clone(),
+        labels: row.labels.clone(),
+        excluded: row.excluded.clone(),
         created: clock::rfc3339(row.created_ms),
         changed: clock::rfc3339(row.changed_ms),
     }

@@ -50,6 +50,8 @@ pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
     let mut nodes = Vec::new();
     for mut node in reports.into_iter().map(|report| report.node) {
         node.labels.extend(ledger.roster.get(&node.id).into_iter().flat_map(|member| member.labels.clone()));
+        // Simulated tasks have no constraints, and so no `tolerate`.
+        node.labels.remove(placement::node::TAINT);
         nodes.push(Node { name: node.name, capacity: node.capacity, labels: node.labels });
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));

@@ -11,6 +11,7 @@ use crate::{
     capacity::FreeCapacity,
     ids::NodeId,
     job::{Band, Constraint, Job, Op, Template},
+    node::TAINT,
     obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
     task::Report,
     view::{NodeStatus, NodeView, View},
@@ -76,11 +77,7 @@ impl<'a> CandidateNode<'a> {
 
     /// Whether the node accepts tasks of the job now, if it has enough free capacity.
     pub fn is_open(&self, job: &Job) -> bool {
-        self.unavailable(job.band).is_none() && self.satisfies_all(&job.require)
-    }
-
-    pub fn satisfies_all(&self, require: &[Constraint]) -> bool {
-        require.iter().all(|c| satisfies(c, self.label(&c.label)))
+        self.unavailable(job.band).is_none() && job.allows(|label| self.label(label))
     }
 
     /// Everything that keeps a task of the job from the node, so that it can be mended at once.
@@ -91,12 +88,7 @@ impl<'a> CandidateNode<'a> {
             // What it will have when it comes back is not known.
             return all;
         }
-        let unmet = job.require.iter().filter(|c| !satisfies(c, self.label(&c.label)));
-        all.extend(unmet.map(|unmet| Infeasible::UnmetConstraint {
-            constraint: unmet.to_string(),
-            label: unmet.label.clone(),
-            value: self.label(&unmet.label).map(ToString::to_string),
-        }));
+        all.extend(job.unmet_on(self.node));
         let reserved = |short: &Infeasible| match (short, &unavailable) {
             (
                 Infeasible::InsufficientResource { resource, .. },
@@ -133,6 +125,33 @@ impl<'a> CandidateNode<'a> {
         }
         reasons
     }
+}
+
+impl Job {
+    /// Whether a node with these labels satisfies `require`, and has only taints that the job tolerates.
+    pub fn allows<'n>(&self, label: impl Fn(&str) -> Option<&'n str>) -> bool {
+        self.require.iter().all(|c| satisfies(c, label(&c.label)))
+            && untolerated(&self.tolerate, label(TAINT)).next().is_none()
+    }
+
+    /// The reasons why it does not allow the node.
+    pub(crate) fn unmet_on(&self, node: &NodeView) -> impl Iterator<Item = Infeasible> {
+        let unmet = self.require.iter().filter(|c| !satisfies(c, node.label(&c.label)));
+        let unmet = unmet.map(|unmet| Infeasible::UnmetConstraint {
+            constraint: unmet.to_string(),
+            label: unmet.label.clone(),
+            value: node.label(&unmet.label).map(ToString::to_string),
+        });
+        unmet.chain(
+            untolerated(&self.tolerate, node.label(TAINT)).map(|taint| Infeasible::Taint(taint.into())),
+        )
+    }
+}
+
+/// The taints in a value of the label `taint` that are not among `tolerate`.
+pub(crate) fn untolerated<'n>(tolerate: &[String], taints: Option<&'n str>) -> impl Iterator<Item = &'n str> {
+    let taints = taints.into_iter().flat_map(|all| all.split('+')).filter(|taint| !taint.is_empty());
+    taints.filter(|taint| !tolerate.iter().any(|one| one == taint || one == "*"))
 }
 
 /// Whether a label with this value satisfies the constraint. Without the label only `!=` is satisfied.

@@ -2,6 +2,7 @@
 
 mod after;
 mod indexes;
+mod system;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +15,7 @@ use serde_json::Value;
 use crate::{
     change::{Change, required_change},
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
-    job::{Job, Template, document::with_job_settings, update::Stage},
+    job::{Job, Kind, Template, document::with_job_settings, update::Stage},
     ledger::{JobRecord, Ledger, Update, UpdateState, VersionRecord, level},
     task::{Report, TaskSpec},
 };
@@ -209,7 +210,7 @@ impl DesiredJob {
                     &record.finished,
                     &record.update,
                 )
-            && mine.schedule == record.schedule
+            && (&mine.schedule, &mine.nodes) == (&record.schedule, &record.nodes)
             && self.passed == has_passed(record)
             // An older job gets it when the whole cell knows of it.
             && mine.service_address == record.service_address
@@ -224,7 +225,7 @@ impl DesiredJob {
             passed: has_passed(record),
             ..self.clone()
         };
-        DesiredJob { next_run_ms: new.next_run(), ..new }
+        DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
     }
 
     pub fn uid(&self) -> Uid {
@@ -245,6 +246,7 @@ impl DesiredJob {
         }
         match &self.job {
             Err(_) => Verdict::Unmanaged("its job's document cannot be read"),
+            Ok(job) if job.kind == Kind::System => self.verdict_on_node(index),
             Ok(job) if index >= job.count => Verdict::Unwanted("its job was scaled down"),
             Ok(_) if record.stopped_indexes.contains(&index) => Verdict::Unwanted("it was stopped by a user"),
             Ok(_) => Verdict::Wanted,
@@ -283,9 +285,7 @@ impl DesiredJob {
 
     /// The templates of all versions that tasks may have now.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        let jobs = self.settled.iter().map(|settled| &settled.job).chain([&self.job]);
-        jobs.filter_map(|job| job.as_ref().ok())
-            .flat_map(|job| job.overrides.values().map(|task| &**task).chain([&job.task]))
+        self.versions().flat_map(|job| job.overrides.values().map(|task| &**task).chain([&job.task]))
     }
 
     /// The specification that a node is offered for this index.

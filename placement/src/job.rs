@@ -107,6 +107,15 @@ pub enum Kind {
     Service,
     /// Each task runs until it succeeds once.
     Batch,
+    /// A service with one task on each node that fits. To their nodes, its tasks are those of a service.
+    System,
+}
+
+impl Kind {
+    /// Whether it is a service or a system job.
+    pub fn is_service(self) -> bool {
+        matches!(self, Kind::Service | Kind::System)
+    }
 }
 
 impl fmt::Display for Kind {
@@ -114,6 +123,7 @@ impl fmt::Display for Kind {
         f.pad(match self {
             Kind::Service => "service",
             Kind::Batch => "batch",
+            Kind::System => "system",
         })
     }
 }
@@ -176,12 +186,20 @@ pub struct Job {
     pub kind: Kind,
     pub band: Band,
     pub priority: u32,
+    /// Of a system job: 0 in its document, and the number of its active nodes in a `DesiredJob`.
     pub count: u32,
     /// How often an index is restarted after a failure before it counts as failed. Of batch jobs.
     pub retries: u32,
     pub timing: timing::Timing,
     pub require: Vec<Constraint>,
-    pub prefer: Vec<Constraint>,
+    /// With their weights, whose sum is at most 1,000.
+    pub prefer: Vec<(Constraint, u32)>,
+    /// The taints of nodes that it accepts. `*`: all.
+    pub tolerate: Vec<String>,
+    /// By label: the most tasks on the nodes that have one value of it.
+    pub max_per: BTreeMap<String, u32>,
+    /// For selectors. They have no effect on tasks.
+    pub labels: BTreeMap<String, String>,
     /// Labels over whose values the tasks are spread, those with the fewest values first. `node` is the node itself.
     /// Empty: `node`, and `zone` and `rack` if the nodes have these labels.
     pub spread: Vec<String>,
@@ -243,6 +261,9 @@ impl Job {
             timing: timing::Timing::default(),
             require: Vec::new(),
             prefer: Vec::new(),
+            tolerate: Vec::new(),
+            max_per: BTreeMap::new(),
+            labels: BTreeMap::new(),
             spread: Vec::new(),
             task: Template { limit, ..Template::new(String::new()) },
             max_unavailable: None,

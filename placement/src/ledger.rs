@@ -26,6 +26,7 @@ mod service_address;
 mod settings;
 mod several;
 mod summary;
+mod system;
 mod update;
 
 use alloc::{
@@ -47,6 +48,7 @@ pub use record::{JobRecord, VersionRecord};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, Settings};
 pub use summary::Summary;
+pub use system::{NodeUse, SystemNodes};
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 
 use crate::{

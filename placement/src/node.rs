@@ -17,7 +17,25 @@ use crate::{
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
-pub const DETECTED_LABELS: [&str; 8] = ["node", "arch", "kernel", "os", "cgroup", "cores", "cpu", "memory"];
+pub const DETECTED_LABELS: [&str; 14] = [
+    "node",
+    "arch",
+    "kernel",
+    "os",
+    "cgroup",
+    "cores",
+    "cpu",
+    "memory",
+    "disk.rotating",
+    "net.speed",
+    "net.public",
+    "net.public.ipv4",
+    "net.public.ipv6",
+    "gpu.model",
+];
+
+/// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
+pub const TAINT: &str = "taint";
 
 /// Properties of a node that rarely change while its agent runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

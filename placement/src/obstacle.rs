@@ -65,6 +65,13 @@ pub enum Infeasible {
     OtherValues {
         constraint: String,
     },
+    /// The node has this taint, which the job does not tolerate.
+    Taint(String),
+    /// The nodes with the same value of this label have as many tasks of the job as `max_per` allows.
+    MaxPer {
+        label: String,
+        most: u32,
+    },
     /// Prod tasks of a lower priority hold room that it needs, and prod is never evicted for prod.
     ProdIsNotEvicted,
     Gone,
@@ -124,6 +131,7 @@ impl Infeasible {
             Infeasible::Job(_)
             | Infeasible::AfterFailed { .. }
             | Infeasible::NoMatchingNode { .. }
+            | Infeasible::Taint(_)
             | Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. } => true,
             Infeasible::InsufficientResource { wanted, capacity, .. } => wanted > capacity,
@@ -212,6 +220,12 @@ impl fmt::Display for Obstacle {
             }
             Infeasible::ProdIsNotEvicted => {
                 f.write_str("it would need to evict prod tasks, which covey never does")
+            }
+            Infeasible::Taint(taint) => {
+                write!(f, "{nodes} {has} the taint {taint}, which is not in `tolerate`")
+            }
+            Infeasible::MaxPer { label, most } => {
+                write!(f, "`max_per` {label} = {most} is reached on {nodes}")
             }
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),

@@ -9,6 +9,7 @@ mod choose;
 mod copies;
 mod directory;
 mod disruption;
+mod max_per;
 mod missing;
 mod node_avoidance;
 mod pending;
@@ -19,6 +20,7 @@ mod replace;
 mod request;
 mod settle;
 mod start_first;
+pub mod system;
 mod update_in_place;
 mod update_step;
 

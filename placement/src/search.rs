@@ -27,7 +27,7 @@ const MAX_CLASSES: usize = 2048;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Nodes {
     pub(crate) table: Table,
-    labels: Labels,
+    pub(crate) labels: Labels,
     classes: Vec<Class>,
     by_shape: BTreeMap<Arc<Shape>, usize>,
 }
@@ -74,6 +74,7 @@ impl Nodes {
             image: self.table.digests.get(digest).copied(),
             require: job.require.clone(),
             prefer: job.prefer.clone(),
+            tolerate: job.tolerate.clone(),
         };
         Search { shape: Arc::new(shape), class: usize::MAX, only: None, avoided: None, own: Vec::new() }
     }

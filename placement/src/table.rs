@@ -29,6 +29,7 @@ use crate::{
     feasible::{CandidateNode, MAX_PORTS_PER_NODE},
     ids::NodeId,
     job::Band,
+    node::TAINT,
     obstacle::Infeasible,
     resources::Resources,
     task::Report,
@@ -96,6 +97,8 @@ pub(crate) struct Row {
     pub(crate) unavailable: [Option<Infeasible>; 2],
     /// The labels of operators, and those that the node has reported.
     labels: [BTreeMap<String, String>; 2],
+    /// The value of the label `taint`.
+    pub(crate) taints: Option<String>,
     capacity: Resources,
     images: BTreeSet<String>,
     is_predicted: bool,
@@ -149,7 +152,15 @@ impl Row {
     fn new(id: NodeId, node: &NodeView) -> Row {
         let reported = node.info.as_ref().map(|info| (info.labels.clone(), info.capacity.clone()));
         let (labels, capacity) = reported.unwrap_or_default();
-        Row { id, name: node.name.clone(), labels: [node.labels.clone(), labels], capacity, ..Row::default() }
+        let taints = node.label(TAINT).map(String::from);
+        Row {
+            id,
+            name: node.name.clone(),
+            taints,
+            labels: [node.labels.clone(), labels],
+            capacity,
+            ..Row::default()
+        }
     }
 
     /// Whether the node still has the name, labels and capacity from which the table was made.

@@ -228,7 +228,7 @@ impl Job {
         let digest = images.get(&task.image).ok_or_else(|| UnresolvedImage { image: task.image.clone() })?;
         Ok(TaskSpec {
             job: key.clone(),
-            kind: self.kind,
+            kind: if self.kind.is_service() { Kind::Service } else { self.kind },
             band: self.band,
             priority: self.priority,
             digest: digest.clone(),

@@ -221,6 +221,9 @@ fn of_job(wanted: &DesiredJob) -> Option<Infeasible> {
     match &wanted.job {
         _ if wanted.record.stopped => Some(Infeasible::Job("the job was stopped".to_string())),
         Err(text) => Some(Infeasible::Job(format!("its document cannot be read: {text}"))),
+        Ok(job) if job.count == 0 && wanted.is_system() => {
+            Some(Infeasible::Job("no node fits the present version of the job".to_string()))
+        }
         Ok(job) if job.count == 0 => Some(Infeasible::Job("the job has a count of 0".to_string())),
         Ok(_) => None,
     }
@@ -244,7 +247,9 @@ fn of_index(
                 wanted.record.finished.get(&index).map_or(String::new(), |done| format!(": {}", done.exit));
             return everywhere(format!("index {index} has failed{exit}"));
         }
-        Verdict::Unwanted(_) if wanted.record.stopped => return Vec::new(),
+        Verdict::Unwanted(_) if wanted.record.stopped || wanted.record.nodes.is_inactive(index) => {
+            return Vec::new();
+        }
         Verdict::Unwanted(_) if index >= wanted.record.count() => {
             return everywhere(format!(
                 "the job has a count of {}, so there is no index {index}",

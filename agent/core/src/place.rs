@@ -333,6 +333,7 @@ impl Active {
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
             match wanted.record.open_update() {
+                _ if sent.update == 0 && sent.seq > 0 => sent.seq > wanted.record.nodes.seq,
                 Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
                 None => {
                     // The begin of a new job has the same numbers as the step by which its version passes.

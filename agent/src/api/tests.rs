@@ -144,6 +144,8 @@ fn node_rows() -> [NodeRow; 2] {
 fn job_row(kind: Kind) -> JobRow {
     let [task, _] = task_rows();
     JobRow {
+        labels: Default::default(),
+        excluded: Vec::new(),
         job: task.job,
         uid: task.key.uid,
         version: task.version,

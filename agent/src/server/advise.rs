@@ -112,7 +112,8 @@ fn item(
     let found = advice::advise(history.unwrap_or(&none), limit, wish, now_ms);
     // An index with its own limits keeps them.
     let same = |name: &str| {
-        let all = (0..record.count()).filter(|index| !record.finished.contains_key(index));
+        let all = (0..record.count())
+            .filter(|index| !record.finished.contains_key(index) && !record.nodes.is_inactive(*index));
         all.filter(|index| job.template(*index).limit.get(name) == limit.get(name)).count() as i64
     };
     let saved = |of: &advice::LimitAdvice, name: &str| (of.limit as i64 - of.advised as i64) * same(name);
@@ -121,7 +122,7 @@ fn item(
         owner: key.owner.clone(),
         band: job.band.into(),
         version: record.version.number,
-        count: record.count(),
+        count: record.last_count(),
         advice: verdict(&found).into(),
         measured_s: found.observed_ms / 1000,
         confidence: found.confidence(),

@@ -16,6 +16,7 @@ use placement::{
         document::{MAX_JOB_TASKS, set_count},
     },
     ledger::{Command, Expect, Refusal, RequestStamp, Submission},
+    plan::system,
     whatif::{self, Prediction, Scenario, out_of_time},
     why,
 };
@@ -115,7 +116,16 @@ impl Question {
                     None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => {
                         Err(no_such_job(&seen.ledger, job))
                     }
-                    None => Ok(list(seen, coverage, items.collect())),
+                    None => {
+                        let mut document = list(seen, coverage, items.collect());
+                        if let Some(wanted) = cell.intent.jobs.get(job).filter(|wanted| wanted.is_system()) {
+                            document["excluded"] = system::excluded(wanted, &cell.view)
+                                .iter()
+                                .map(ToString::to_string)
+                                .collect();
+                        }
+                        Ok(document)
+                    }
                 }
             }
             Topic::Fit => {

@@ -27,7 +27,9 @@ pub(super) async fn add(services: &Services, job: &JobKey, asker: &str, mut docu
     let ledger = services.cell.state();
     let Some(record) = ledger.jobs.get(job).filter(|record| !record.stopped) else { return document };
     let listed = services.local_services.borrow().list.get(job).cloned();
-    let service_job = Job::from_document(&record.document).ok().filter(|job| job.kind == Kind::Service);
+    let service_job = Job::from_document(&record.document)
+        .ok()
+        .filter(|job| job.kind == Kind::Service || job.kind == Kind::System && !job.task.ports.is_empty());
     // While tasks have obstacles, the question is about those.
     let is_well = |task: &Value| task["obstacles"].as_array().is_none_or(Vec::is_empty);
     let well_job = service_job.filter(|_| document["items"].as_array().into_iter().flatten().all(is_well));

@@ -249,6 +249,9 @@ pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal
         code: "not_found".into(),
         message: match record.stopped {
             true => format!("{job} has no task {index}: the job is stopped"),
+            false if record.is_system() => {
+                format!("{job} has no task {index}: no node that fits has this index")
+            }
             false => format!("{job} has no task {index}: it has {}", task_count(record.count())),
         },
         hint: Some(format!("`covey tasks {job}` lists its tasks")),

@@ -144,6 +144,9 @@ fn grant_help() -> String {
 ///
 /// These labels persist over restarts of the agent, and override the labels that the agent declares (`covey agent --label`).
 /// Declared labels can only be removed in the agent's own options.
+///
+/// taint=NAME dedicates the node to jobs with `tolerate = ["NAME"]`. Other system jobs leave it; other tasks stay until they
+/// are replaced, or the node is drained.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey label n1 rack=r1 disk=ssd\n  covey label n1 disk-")]
 pub(crate) struct Label {

@@ -9,7 +9,7 @@ use std::{
     task::Poll,
 };
 
-use placement::ledger::Refusal;
+use placement::{job::Kind, ledger::Refusal, task::State};
 use wire::{Call, JobName, ReadCall, documents::job::JobDetails};
 
 pub(super) use self::follower::{Follower, LogOptions};
@@ -34,7 +34,8 @@ pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) 
         session.follow(&mut log).await?;
         return log.finish();
     }
-    let (job, count) = with_tasks(job, session).await?;
+    let (job, indexes) = with_tasks(job, session).await?;
+    let count = indexes.len() as u32;
     if args.follow && count > MAX_FOLLOWED {
         let hint = "name one of them: `covey logs -f JOB/INDEX`";
         let message = format!("it has {count} tasks, and at most {MAX_FOLLOWED} can be followed at once");
@@ -44,10 +45,10 @@ pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) 
     let log = |index| Follower::new(TaskName { job: job.clone(), index }, options, several, &out);
     let ended = if args.follow {
         let follow = |index| async move { session.follow(&mut log(index)).await };
-        join_all((0..count).map(follow)).await
+        join_all(indexes.into_iter().map(follow)).await
     } else {
         let mut ended = Vec::new();
-        for index in 0..count {
+        for index in indexes {
             let mut log = log(index);
             ended.push(session.follow(&mut log).await.and_then(|()| log.finish()));
         }
@@ -56,8 +57,8 @@ pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) 
     first_failure(ended, &job)
 }
 
-/// The job, or the newest run of its schedule; and the number of its tasks.
-async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, u32), Failure> {
+/// The job, or the newest run of its schedule; and the indexes of its tasks.
+async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>), Failure> {
     let read = |job: &JobName| session.ask(Call::Read(ReadCall::Job { job: job.clone() }));
     let mut details: JobDetails = document::read(&read(&job).await?)?;
     if let Some(mut schedule) = details.schedule {
@@ -65,7 +66,11 @@ async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, u32
         job.name = schedule.runs.pop().ok_or_else(none)?.job;
         details = document::read(&read(&job).await?)?;
     }
-    Ok((job, details.job.count))
+    if details.job.kind.is(Kind::System) && !details.tasks.is_empty() {
+        let reachable = details.tasks.iter().filter(|task| !task.state.is(State::Lost));
+        return Ok((job, reachable.map(|task| task.index).collect()));
+    }
+    Ok((job, (0..details.job.count).collect()))
 }
 
 /// Tasks without a log are no failure if another one has a log.

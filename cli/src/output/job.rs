@@ -88,6 +88,13 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         text(&job.band),
         job.priority,
     );
+    if !job.labels.is_empty() {
+        let labels: Vec<String> = job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        text.push_str(&paragraph(&format!("labels: {}", printable(&labels.join(" ")))));
+    }
+    for why in job.excluded.iter().filter(|_| job.count > 0) {
+        text.push_str(&paragraph(&format!("not on all nodes: {}", printable(why))));
+    }
     if let Some(origin) = details.versions.last().and_then(|version| version.origin.as_ref()) {
         text.push_str(&paragraph(&from(origin)));
     }

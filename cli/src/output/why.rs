@@ -48,8 +48,9 @@ pub(crate) fn fit(list: &List<Fit>) -> String {
 
 /// The tasks of a job, and its name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
-    let WhyJob { list, names } = job;
+    let WhyJob { list, names, excluded } = job;
     let mut text = why_tasks(list);
+    text.extend(excluded.iter().map(|why| format!("not on all nodes: {}\n", printable(why))));
     for problem in names {
         text.push_str(&format!("{}\n    {}\n", printable(&problem.text), printable(&problem.hint)));
     }
@@ -89,6 +90,9 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
         false if details.schedule.is_some() => {
             let next = printable(job.reason.as_deref().unwrap_or_default());
             format!("{name} has a schedule: {next}\n`covey job {name}` lists its runs\n")
+        }
+        false if !job.excluded.is_empty() => {
+            format!("{name} has no tasks, since no node fits:\n  {}\n", joined(&job.excluded, "\n  "))
         }
         false => format!("{name} has no tasks: its count is {}\n", job.count),
     }

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::{DesiredJob, Verdict};
+use crate::job::{Job, Kind};
 
 impl DesiredJob {
     /// The indexes that should run. For batch jobs: those that have not completed.
@@ -15,6 +16,8 @@ impl DesiredJob {
     pub fn indexes_without(&self, others: impl Iterator<Item = u32>) -> Vec<Range<u32>> {
         let count = self.wanted_count();
         let unwanted = self.record.finished.keys().chain(&self.record.stopped_indexes).copied();
+        let nodes = &self.record.nodes;
+        let unwanted = unwanted.chain((0..nodes.list.len() as u32).filter(|index| nodes.is_inactive(*index)));
         let mut ends: Vec<u32> =
             others.chain(unwanted).filter(|index| *index < count).chain([count]).collect();
         ends.sort();
@@ -23,16 +26,23 @@ impl DesiredJob {
         gaps.filter(|gap| !gap.is_empty()).collect()
     }
 
-    /// Those of some indexes whose template or version may differ from that of the others.
+    /// Those of some indexes whose template, version or node may differ from that of the others.
     pub(crate) fn exceptions(&self, indexes: &Range<u32>) -> impl Iterator<Item = u32> {
-        let jobs = self.settled.iter().map(|settled| &settled.job).chain([&self.job]).flatten();
-        let overridden = jobs.flat_map(|job| job.overrides.range(indexes.clone()).map(|(index, _)| index));
+        let overridden =
+            self.versions().flat_map(|job| job.overrides.range(indexes.clone()).map(|(index, _)| index));
         let released =
             self.record.open_update().into_iter().flat_map(|update| update.released.range(indexes.clone()));
-        overridden.chain(released).copied()
+        let pinned = indexes.start..indexes.end.min(self.record.nodes.list.len() as u32);
+        overridden.chain(released).copied().chain(pinned)
+    }
+
+    /// The job in each version that tasks may have now.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Job> {
+        self.settled.iter().map(|settled| &settled.job).chain([&self.job]).flatten()
     }
 
     fn wanted_count(&self) -> u32 {
-        self.job.as_ref().ok().filter(|_| !self.record.stopped).map_or(0, |job| job.count)
+        let count = |job: &Job| if job.kind == Kind::System { self.record.count() } else { job.count };
+        self.job.as_ref().ok().filter(|_| !self.record.stopped).map_or(0, count)
     }
 }

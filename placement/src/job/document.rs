@@ -10,6 +10,7 @@ mod cost;
 mod difference;
 mod health;
 mod hidden;
+mod labels;
 mod task;
 mod timing;
 mod update;
@@ -27,8 +28,8 @@ use serde_json::Value;
 use self::task::template;
 pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 use super::{
-    Band, Constraint, DEFAULT_BATCH_RETRIES, Job, Kind, Template,
-    field::{DocumentError, Field, Table},
+    Band, DEFAULT_BATCH_RETRIES, Job, Kind, Template,
+    field::{DocumentError, Field},
     keys::{JOB, OVERRIDE, TASK},
     name,
     quantity::{self, BadQuantity},
@@ -68,6 +69,7 @@ impl Job {
         let job = Job::from_document(document)?;
         cost::check_job(&root, &job)?;
         arguments::check(&root)?;
+        labels::check_system(&root.table(&JOB)?, job.kind)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
         timing::check(&root.table(&JOB)?, &job)?;
         Ok(job)
@@ -90,11 +92,13 @@ impl Job {
                 .map_err(|_| f.error("must be free, batch, production or monitoring", None))
         })?;
         let priority = table.get("priority").map_or(Ok(band.default_priority()), |f| priority(&f, band))?;
-        let count = table.get("count").map_or(Ok(1), |f| f.integer_u32(0..=MAX_COUNT))?;
+        let count = table
+            .get("count")
+            .map_or(Ok(u32::from(kind != Kind::System)), |f| f.integer_u32(0..=MAX_COUNT))?;
         let retries = table.get("retries").map_or(Ok(default_retries(kind)), |f| retries(&f, kind))?;
-        let require = constraints(&table, "require")?;
-        let prefer = constraints(&table, "prefer")?;
-        let spread = table.get("spread").map_or(Ok(Vec::new()), |f| spread(&f))?;
+        let require = table.get("require").map_or(Ok(Vec::new()), |f| labels::require(&f))?;
+        let prefer = table.get("prefer").map_or(Ok(Vec::new()), |f| labels::prefer(&f))?;
+        let spread = table.get("spread").map_or(Ok(Vec::new()), |f| labels::spread(&f))?;
         let max_unavailable =
             table.get("max_unavailable").map(|f| update::max_unavailable(&f)).transpose()?;
         let update = table.get("update").map_or(Ok(UpdatePolicy::default()), |f| update::update(&f))?;
@@ -120,6 +124,9 @@ impl Job {
             timing: timing::timing(&table, kind)?,
             require,
             prefer,
+            tolerate: table.get("tolerate").map_or(Ok(Vec::new()), |f| labels::tolerate(&f))?,
+            max_per: table.get("max_per").map_or(Ok(BTreeMap::new()), |f| labels::max_per(&f))?,
+            labels: table.get("labels").map_or(Ok(BTreeMap::new()), |f| labels::of_job(&f))?,
             spread,
             max_unavailable,
             update,
@@ -138,7 +145,7 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
 
 /// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
 /// update goes back.
-const JOB_SETTINGS: [&str; 4] = ["count", "max_unavailable", "update", "after"];
+const JOB_SETTINGS: [&str; 5] = ["count", "labels", "max_unavailable", "update", "after"];
 
 /// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
 pub fn is_same_version(a: &Value, b: &Value) -> bool {
@@ -204,11 +211,12 @@ fn read_kind(f: &Field<'_>) -> Result<Kind, DocumentError> {
     match f.text("a string")? {
         "service" => Ok(Kind::Service),
         "batch" => Ok(Kind::Batch),
-        later @ ("system" | "alloc") => {
-            let hint = "use service or batch".to_string();
+        "system" => Ok(Kind::System),
+        later @ "alloc" => {
+            let hint = "use service, batch or system".to_string();
             Err(f.error(format_args!("= \"{later}\" is not supported yet"), Some(hint)))
         }
-        other => Err(f.error(format_args!("must be service or batch, not `{other}`"), None)),
+        other => Err(f.error(format_args!("must be service, batch or system, not `{other}`"), None)),
     }
 }
 
@@ -230,23 +238,6 @@ fn priority(f: &Field<'_>, band: Band) -> Result<u32, DocumentError> {
         hint: Some(format!("band {band} has the priorities {low} to {high}")),
         ..error
     })
-}
-
-fn constraints(table: &Table<'_>, key: &str) -> Result<Vec<Constraint>, DocumentError> {
-    let Some(f) = table.get(key) else { return Ok(Vec::new()) };
-    let texts = f.texts("a list of strings such as [\"arch=x86_64\"]", MAX_ITEMS)?;
-    texts.into_iter().map(|(text, item)| text.parse().map_err(|bad| item.invalid(bad))).collect()
-}
-
-fn spread(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
-    let mut seen = Vec::new();
-    for (text, item) in f.texts("a list of labels such as [\"rack\"]", MAX_SPREAD_LABELS)? {
-        if !name::is_node_label(text) {
-            return Err(item.error(format_args!("must be the name of a label, not `{text}`"), None));
-        }
-        unique(&mut seen, text, &item)?;
-    }
-    Ok(seen)
 }
 
 fn after(f: &Field<'_>, own: &str) -> Result<Vec<String>, DocumentError> {

@@ -61,8 +61,8 @@ pub static JOB: Keys = Keys {
         ),
         key(
             "kind",
-            Form::Choice(&["service", "batch"]),
-            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. Default `service`.",
+            Form::Choice(&["service", "batch", "system"]),
+            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. Default `service`.",
         ),
         key(
             "band",
@@ -112,7 +112,26 @@ pub static JOB: Keys = Keys {
             TEXTS,
             "Conditions on the labels of a node: `\"arch=x86_64\"`, `\"disk in (ssd,nvme)\"`, `\"kernel>=5.19\"`, `\"rack!=r1\"`.",
         ),
-        key("prefer", TEXTS, "The same, for nodes that are better than others."),
+        key(
+            "prefer",
+            TEXTS,
+            "The same, for nodes that are better than others. `\"disk=ssd weight 3\"` counts three times.",
+        ),
+        key(
+            "tolerate",
+            TEXTS,
+            "The taints that it accepts: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
+        ),
+        key(
+            "max_per",
+            Form::Map(&Form::Whole),
+            "The most tasks for each value of a label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
+        ),
+        key(
+            "labels",
+            Form::Map(&Form::Text),
+            "For selectors, as in `covey jobs -l team=shop`. All users see them.",
+        ),
         key(
             "spread",
             TEXTS,

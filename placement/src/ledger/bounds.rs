@@ -58,7 +58,8 @@ impl JobRecord {
 
     /// The same for the states of its indexes. While the job runs, the bound on tasks limits them.
     pub(super) fn index_bytes(&self) -> u64 {
-        INDEX_BYTES * (self.finished.len() + self.restarts.len() + self.stopped_indexes.len()) as u64
+        let states = self.finished.len() + self.restarts.len() + self.stopped_indexes.len();
+        INDEX_BYTES * (states + self.nodes.list.len()) as u64
     }
 }
 
@@ -82,7 +83,7 @@ impl Ledger {
                 share.ledger_bytes += RECORD_BYTES;
             } else {
                 share.jobs += 1;
-                share.tasks += u64::from(record.count());
+                share.tasks += record.charged_count(self.roster.len());
                 share.ledger_bytes += record.bytes();
             }
         }

@@ -186,6 +186,10 @@ impl Ledger {
         let record = self.jobs.get(key).map(|r| &**r);
         check_expected(expect, key, record)?;
         let record = self.jobs.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::no_job(key))?;
+        if record.is_system() {
+            let message = format_args!("{key} is a system job: it has one task on each node that fits");
+            return Err(Refusal::new("invalid", message, Some("`require` and `tolerate` select its nodes")));
+        }
         if record.stopped {
             let hint = "`covey run FILE --count N` starts it again";
             return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
@@ -283,6 +287,7 @@ impl JobRecord {
             revision: 0,
             update: None,
             queued: at.level >= UPDATE_LEVEL && first_state(&document) == UpdateState::Queued,
+            nodes: Default::default(),
             versions: Vec::new(),
             stopped: false,
             stopped_indexes: BTreeSet::new(),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp,
+    Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp, UpdateStep,
     apply::{CHANGED, UNCHANGED},
 };
 use crate::job::{expand, timing};
@@ -21,7 +21,8 @@ use crate::job::{expand, timing};
 ///
 /// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
 ///
-/// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, and the setting `host_network`.
+/// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
+/// more keys of jobs (see `has_level_3_keys`).
 pub const LEVEL: u32 = 3;
 
 /// The level of covey 0.1.0.
@@ -45,8 +46,9 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
-            Command::Submit { document, .. } if has_timing(document) => 3,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_timing(&new.document)) => 3,
+            Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
+            Command::Submit { document, .. } if has_level_3_keys(document) => 3,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_3_keys(&new.document)) => 3,
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
@@ -78,6 +80,15 @@ impl Command {
             Command::Submit { .. } => 1,
         }
     }
+}
+
+/// Whether a job has keys or values that voters of level 2 refuse.
+fn has_level_3_keys(document: &Value) -> bool {
+    let mut prefer = document["prefer"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    has_timing(document)
+        || document["kind"] == "system"
+        || ["tolerate", "max_per", "labels"].iter().any(|key| document.get(*key).is_some())
+        || prefer.any(|text| text.contains(" weight "))
 }
 
 /// Whether a job has keys or values that voters of level 1 refuse.

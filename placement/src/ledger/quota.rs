@@ -95,7 +95,8 @@ pub struct NewQuota {
 impl JobRecord {
     /// The limits of all tasks that should run, by band. While an update is open, each index counts with the greater of both versions:
     /// else others could take what the new version gives back, and the job could not go back.
-    pub fn demand(&self) -> BTreeMap<Band, Resources> {
+    /// A system job counts once for each of the `members`.
+    pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
         let from = self.open_update().map(|update| update.from);
         let from = self.versions.iter().find(|known| Some(known.version) == from);
         let documents = [Some(&self.document), from.map(|known| &known.document)];
@@ -106,6 +107,7 @@ impl JobRecord {
             .collect();
         let desired: BTreeSet<u32> = match self.schedule {
             Some(_) if !self.stopped => (0..self.count()).collect(),
+            None if self.is_system() && !self.stopped => (0..members as u32).collect(),
             _ => self.desired_indexes().collect(),
         };
         let special = jobs.iter().flat_map(|job| job.overrides.keys());
@@ -147,7 +149,7 @@ impl Ledger {
         // What schedules hold and their runs have not taken. A schedule comes before its runs.
         let mut held: BTreeMap<(&str, Band), Resources> = BTreeMap::new();
         for (key, record) in self.jobs_of(owner).filter(|(_, record)| !record.is_ended()) {
-            for (band, mut demand) in record.demand() {
+            for (band, mut demand) in record.demand(self.roster.len()) {
                 if record.schedule.is_some() {
                     held.insert((&key.name, band), demand.clone());
                 } else if let Some(held) = held.get_mut(&(base_name(&key.name), band)) {
@@ -204,9 +206,11 @@ impl Ledger {
         let mut after = before.clone();
         let mut submitted_ms = None;
         for &(job, next) in jobs {
-            let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand());
+            let present = self.jobs.get(job).into_iter().flat_map(|record| record.demand(self.roster.len()));
             present.for_each(|(band, demand)| after.entry(band).or_default().sub(&demand));
-            next.demand().into_iter().for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
+            next.demand(self.roster.len())
+                .into_iter()
+                .for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
             let version = next.versions.iter().find(|known| known.version == next.version);
             submitted_ms = submitted_ms.max(version.map(|known| known.at_ms));
         }

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Completion, Ledger, Origin, ScheduleState, ScheduledRun, Summary, UnknownFields, Update, is_zero_u64,
+    Completion, Ledger, Origin, ScheduleState, ScheduledRun, Summary, SystemNodes, UnknownFields, Update,
+    is_zero_u64,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
@@ -36,6 +37,9 @@ pub struct JobRecord {
     /// It is new, and starts after other jobs (`after`).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub queued: bool,
+    /// Of a system job.
+    #[serde(default, skip_serializing_if = "SystemNodes::is_default")]
+    pub nodes: SystemNodes,
     /// All versions, oldest first. Bounded.
     pub versions: Vec<VersionRecord>,
     /// Stopped by `covey stop JOB`.
@@ -104,7 +108,11 @@ impl JobRecord {
         Job::from_document(&self.document)
     }
 
+    /// All indexes are below it.
     pub fn count(&self) -> u32 {
+        if self.is_system() {
+            return self.nodes.list.len() as u32;
+        }
         let count = self.document.get("count").map_or(Some(1), Value::as_u64);
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
     }
@@ -130,7 +138,8 @@ impl JobRecord {
     /// The indexes that should run: all below the count, without stopped and completed ones. None for a stopped job.
     pub fn desired_indexes(&self) -> impl Iterator<Item = u32> + '_ {
         let count = if self.stopped || self.schedule.is_some() { 0 } else { self.count() };
-        (0..count).filter(|index| !self.stopped_indexes.contains(index) && !self.finished.contains_key(index))
+        let active = (0..count).filter(|index| !self.nodes.is_inactive(*index));
+        active.filter(|index| !self.stopped_indexes.contains(index) && !self.finished.contains_key(index))
     }
 
     /// The ledger index of the last requested restart. 0: none.
@@ -160,7 +169,8 @@ impl JobRecord {
 
     /// The count for people: of a summary, the one that the job had.
     pub fn last_count(&self) -> u32 {
-        self.summary.as_ref().map_or_else(|| self.count(), |summary| summary.count)
+        let now = || if self.is_system() { self.nodes.active() } else { self.count() };
+        self.summary.as_ref().map_or_else(now, |summary| summary.count)
     }
 
     /// The lowest index that failed and has no retries left.

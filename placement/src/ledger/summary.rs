@@ -71,7 +71,7 @@ impl JobRecord {
     }
 
     fn shrink(&mut self) {
-        let (count, old) = (self.count(), &self.document);
+        let (count, old) = (self.last_count(), &self.document);
         let tables = old["override"].as_array().into_iter().flatten().chain([&old["task"]]);
         let summary = Summary {
             hash: hash(old, &self.images),
@@ -82,14 +82,14 @@ impl JobRecord {
         };
         // Still a valid document, so that lists show the job as before.
         let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});
-        for key in ["name", "kind", "band", "priority"] {
+        for key in ["name", "kind", "band", "priority", "labels"] {
             if let Some(value) = old.get(key) {
                 document[key] = value.clone();
             }
         }
         self.finished = self.first_failure().map(|done| (done.index, done.clone())).into_iter().collect();
         (self.document, self.summary, self.update, self.queued) = (document, Some(summary), None, false);
-        (self.versions, self.images, self.restarts, self.stopped_indexes) = Default::default();
+        (self.versions, self.images, self.restarts, self.stopped_indexes, self.nodes) = Default::default();
     }
 }
 

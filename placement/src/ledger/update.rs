@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, JobRecord, Ledger, Refusal, UnknownFields, VersionRecord,
+    Answer, JobRecord, Ledger, NodeUse, Refusal, UnknownFields, VersionRecord,
     apply::{CHANGED, Context, UNCHANGED},
     several::first_state,
 };
@@ -139,6 +139,8 @@ pub enum UpdateStep {
     LostNodes {
         nodes: BTreeMap<NodeId, Generation>,
     },
+    /// Changes the nodes of a system job. It belongs to no update, and is numbered by `SystemNodes::seq`.
+    Nodes(BTreeMap<NodeId, NodeUse>),
     /// The stage is complete.
     NextStage,
     Finish,
@@ -172,6 +174,10 @@ impl Ledger {
             return UNCHANGED;
         }
         let record = Arc::make_mut(record);
+        if let (UpdateStep::Nodes(changes), true) = (step, seq == record.nodes.seq + 1) {
+            record.change_nodes(changes, |id| self.roster.contains_key(id));
+            return CHANGED;
+        }
         if let UpdateStep::Passed { version } = step {
             let open = record.open_update().is_some();
             let passed = !open && record.version == *version && record.mark_passed(*version);
@@ -190,7 +196,7 @@ impl Ledger {
         let Some(update) = record.update.as_mut().filter(current) else { return UNCHANGED };
         update.seq = seq.saturating_add(1);
         match step {
-            UpdateStep::Passed { .. } => {}
+            UpdateStep::Passed { .. } | UpdateStep::Nodes(_) => {}
             UpdateStep::Begin => {
                 update.state = UpdateState::Moving;
                 update.progressed(at.ms);
@@ -361,7 +367,8 @@ impl JobRecord {
         again: bool,
     ) -> Result<Answer, Refusal> {
         let mut settings = document.clone();
-        if let (None, Some(map)) = (document.get("count"), settings.as_object_mut()) {
+        if let (false, None, Some(map)) = (self.is_system(), document.get("count"), settings.as_object_mut())
+        {
             map.insert("count".to_string(), Value::from(self.count()));
         }
         let same = |other: &Value, theirs: &BTreeMap<String, String>| {

@@ -11,7 +11,8 @@ use crate::{
 
 /// Indexes of one job that are alike, and need a place.
 struct Waiting {
-    /// The priority; and false for those that were stopped to be replaced, which get their place back.
+    /// The priority; and false for those that were stopped to be replaced, which get their place back, and for those of
+    /// system jobs, which have no choice.
     order: (Reverse<u32>, bool),
     /// The position of their job.
     at: usize,
@@ -61,6 +62,7 @@ fn queue(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
         for (indexes, has_ended) in now.missing.iter().map(|indexes| (indexes.clone(), false)).chain(ended) {
             let Ok(job) = now.wanted.job_of(indexes.start) else { continue };
             let is_new = !has_ended && !now.cell.view.moving.contains_key(&now.wanted.task(indexes.start));
+            let is_new = is_new && now.wanted.node_of(indexes.start).is_none();
             queue.push(Waiting { order: (Reverse(job.priority), is_new), at, indexes, has_ended });
         }
     }

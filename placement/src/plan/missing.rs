@@ -47,7 +47,7 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     } else if wanted.record.queued {
         let job = wanted.job.as_ref().ok().and_then(|job| job.after.first()).cloned().unwrap_or_default();
         everywhere(waits_for(cell, wanted).unwrap_or(Infeasible::After { job }))
-    } else if wanted.is_untried(index) && !cell.view.moving.contains_key(&key) {
+    } else if wanted.is_untried(index) && !wanted.is_system() && !cell.view.moving.contains_key(&key) {
         // Its node was lost, maybe because of the new version.
         now.down.add(index, DownCause::Ordered);
         everywhere(Infeasible::Untried)

@@ -23,7 +23,8 @@ pub fn is_current(failure: &FailureRecord, wanted: &DesiredJob) -> bool {
 
 /// Whether this copy failed so often that another node should be tried. Not if it was repaired since, by an update in place.
 pub(super) fn is_unwanted(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
-    failure_of(copy).is_some_and(|failure| !failure.everywhere && is_current(failure, wanted))
+    wanted.node_of(copy.report.key.index).is_none()
+        && failure_of(copy).is_some_and(|failure| !failure.everywhere && is_current(failure, wanted))
 }
 
 pub(super) fn failure_of<'a>(copy: &Copy<'a>) -> Option<&'a FailureRecord> {

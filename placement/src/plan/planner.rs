@@ -15,6 +15,7 @@ use super::{
     directory::{Directory, Locations},
     preempt, replace,
     settle::{self, JobProgress},
+    system::{self, SystemJobs},
     update_in_place, update_step,
 };
 use crate::{
@@ -32,6 +33,7 @@ pub struct Planner {
     has_planned: bool,
     changed_nodes: BTreeSet<NodeId>,
     directory: Directory,
+    system: SystemJobs,
     /// None while it has to be made anew. That happens when a plan needs it: once, however many nodes have joined.
     nodes: Option<Nodes>,
     open: BTreeMap<Arc<JobKey>, OpenJob>,
@@ -71,19 +73,24 @@ impl Planner {
         self.open.retain(|name, open| {
             let (wanted, locations) =
                 (intent.jobs.get(&**name).map(|w| &**w), cell.directory.locations(name));
+            if open.has_changed {
+                self.system.job_changed(name, wanted, view);
+            }
             open.update(wanted, locations);
             jobs.extend(settle::settle(cell, wanted, locations, open, &mut plan));
             let is_busy = |wanted: &DesiredJob| wanted.job.is_err() || update_step::has_steps(intent, wanted);
             !open.indexes.is_empty() || !open.missing.is_empty() || wanted.is_some_and(is_busy)
         });
+        let node_changes = self.system.changes(intent, view);
         if jobs.iter().any(JobProgress::needs_nodes) {
             let nodes = self.nodes.get_or_insert_with(|| Nodes::new(view));
+            system::reserve(&node_changes, view, &mut nodes.table);
             update_in_place::update_in_place(&mut jobs, &mut nodes.table, &mut plan);
             choose::choose(&mut jobs, nodes, &mut plan);
             preempt::end_victims(&mut jobs, cell, &mut plan);
             replace::replace(&mut jobs, nodes, &mut plan);
         }
-        update_step::update_steps(&jobs, cell, &mut plan);
+        update_step::update_steps(&jobs, &node_changes, cell, &mut plan);
         plan
     }
 
@@ -114,6 +121,7 @@ impl Planner {
                 open.has_moved |= has_moved;
             });
         }
+        self.system.nodes_changed(&changed);
         self.nodes.take_if(|nodes| !nodes.table.update(view, &changed));
         let conditions = (self.directory.not_reported.is_empty(), intent.level);
         if core::mem::replace(&mut self.conditions, conditions) != conditions || is_first {

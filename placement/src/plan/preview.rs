@@ -50,6 +50,8 @@ pub struct TaskEffect {
 
 /// The effects on all tasks of a job. `next` has the job as it would be, without an update.
 pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
+    let with_nodes = super::system::with_nodes(next, view, job);
+    let next = with_nodes.as_ref().unwrap_or(next);
     let Some(wanted) = next.jobs.get(job) else { return Vec::new() };
     let mut planner = Planner::default();
     let planned = planner.plan(next, view);
@@ -73,6 +75,9 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
                     task.obstacle = planned.pending.get(&key).and_then(|pending| first(&pending.obstacles))
                 }
             },
+            (Some(_), false) if matches!(wanted.verdict(index), Verdict::Unmanaged(_)) => {
+                task.effect = Effect::None
+            }
             (Some(_), false) => task.effect = Effect::Stop,
             (Some(copy), true) => task.effect = task.changes(&copy, &mut now, nodes),
         }

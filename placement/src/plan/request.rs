@@ -20,6 +20,10 @@ use crate::{
 /// For one index, and all that are alike (`missing::add`).
 pub(super) struct Request<'a> {
     job: &'a Job,
+    /// The index that gets the next place.
+    index: u32,
+    /// For each entry of `max_per`: the rows on which it is reached.
+    full: Vec<RowSet>,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its newest data.
@@ -36,21 +40,33 @@ impl<'a> Request<'a> {
     /// # Errors
     /// The index has no specification.
     pub(super) fn new(
-        now: &JobProgress<'a>,
+        now: &mut JobProgress<'a>,
         index: u32,
         failed_on: Option<usize>,
-        nodes: &Nodes,
+        nodes: &mut Nodes,
     ) -> Result<Request<'a>, Arc<Vec<Obstacle>>> {
+        now.occupancy.read(now.wanted, now.locations, nodes);
         let (cell, wanted, table) = (now.cell, now.wanted, &nodes.table);
         let unusable = |why| Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
         let spec = Arc::new(wanted.spec(index).map_err(unusable)?);
         let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
         let (key, task) = (wanted.task(index), job.template(index));
         let search = nodes.search(job, task, &spec.digest);
-        let mut request = Request { job, spec, search, data_loss: None, scope: None, obstacles: Vec::new() };
+        let mut request = Request {
+            job,
+            index,
+            full: Vec::new(),
+            spec,
+            search,
+            data_loss: None,
+            scope: None,
+            obstacles: Vec::new(),
+        };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
-        if !task.container.volumes.is_empty() {
+        if let Some(id) = wanted.node_of(index) {
+            request.scope = Some(RowSet::of(table, table.row_of(id)));
+        } else if !task.container.volumes.is_empty() {
             let holders =
                 cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
             let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
@@ -93,7 +109,18 @@ impl<'a> Request<'a> {
                 None => {}
             }
         }
+        request.exclude_full(now, table);
         Ok(request)
+    }
+
+    fn exclude_full(&mut self, now: &JobProgress<'_>, table: &Table) {
+        self.full.clear();
+        for (label, most) in &self.job.max_per {
+            let full = now.occupancy.full(table, (label, *most), self.index);
+            let only = self.search.only(table);
+            *only = core::mem::take(only).and(|block| !full.0[block]);
+            self.full.push(full);
+        }
     }
 
     fn exclude(&mut self, table: &Table, rows: RowSet, reason: Infeasible) {
@@ -134,10 +161,13 @@ impl<'a> Request<'a> {
     }
 
     /// Takes the place for the rest of this plan.
-    pub(super) fn take(&self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
+    pub(super) fn take(&mut self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
         nodes.table.claim(place.row, &place.victims);
         nodes.table.allocate(place.row, self.search.demand());
         now.placed.push(place.row);
+        now.occupancy.add(self.index, place.row);
+        self.index += 1;
+        self.exclude_full(now, &nodes.table);
         if let Some((_, spread)) = &mut now.spread {
             spread.add(place.row);
         }
@@ -145,6 +175,11 @@ impl<'a> Request<'a> {
 
     /// Why there is no place.
     pub(super) fn into_obstacles(mut self, nodes: &mut Nodes) -> Arc<Vec<Obstacle>> {
+        for ((label, most), rows) in self.job.max_per.iter().zip(self.full) {
+            let rows = rows.and(|block| self.scope.as_ref().map_or(u64::MAX, |scope| scope.0[block]));
+            let reason = Infeasible::MaxPer { label: label.clone(), most: *most };
+            self.obstacles.extend(nodes.table.obstacle(reason, &rows));
+        }
         if self.scope.is_none() && self.obstacles.is_empty() {
             return nodes.obstacles(&mut self.search);
         }

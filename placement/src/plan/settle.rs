@@ -8,6 +8,7 @@ use super::{
     copies::{Cell, Copy, KeyCopies, Offered},
     directory::Locations,
     disruption::{self, Disruptions, DownCause},
+    max_per::Occupancy,
     missing, node_avoidance,
     planner::OpenJob,
     start_first,
@@ -47,6 +48,7 @@ pub(super) struct JobProgress<'a> {
     pub(super) ended: Vec<u32>,
     /// Wait on their node for victims to end.
     pub(super) preempting: Vec<Copy<'a>>,
+    pub(super) occupancy: Occupancy<'a>,
     /// The rows that this plan has chosen for the job.
     pub(super) placed: Vec<usize>,
     /// Counts those and its copies, by the labels of this version. None until it is needed.
@@ -68,6 +70,7 @@ impl<'a> JobProgress<'a> {
             stopping: Vec::new(),
             ended: Vec::new(),
             preempting: Vec::new(),
+            occupancy: Occupancy::default(),
             placed: Vec::new(),
             spread: None,
         }

@@ -5,9 +5,8 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use super::{PlannedOffer, copies::Copy};
 use crate::{
-    feasible::satisfies,
     intent::DesiredJob,
-    job::{Job, Kind, Template, container::Source, expand::variables},
+    job::{Job, Template, container::Source, expand::variables},
     ledger::UpdateState,
     obstacle::{Infeasible, Obstacle},
     table::Table,
@@ -49,7 +48,7 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     let knows = copy.node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);
     let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, task, key.index);
     // Beside a copy that does not serve nothing is gained.
-    if job.kind != Kind::Service || !knows || !is_safe || !copy.is_settled(false) || copy.node.draining {
+    if !job.kind.is_service() || !knows || !is_safe || !copy.is_settled(false) || copy.node.draining {
         return Start::StopFirst;
     }
     let version = wanted.version(key.index);
@@ -58,8 +57,8 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     }
     let Some(row) = table.row_of(copy.id) else { return Start::StopFirst };
     let demand = table.demand(job.band, &task.limit, task.ports.len());
-    let is_open = table.rows[row].unavailable[demand.side].is_none()
-        && job.require.iter().all(|constraint| satisfies(constraint, copy.node.label(&constraint.label)));
+    let is_open =
+        table.rows[row].unavailable[demand.side].is_none() && job.allows(|label| copy.node.label(label));
     let shortage = table.shortage(row, &demand);
     if is_open && shortage.is_none() {
         table.allocate(row, &demand);

@@ -15,7 +15,7 @@ use super::{
     copies::{Cell, Copy},
     directory::Locations,
     settle::JobProgress,
-    start_first,
+    start_first, system,
 };
 use crate::{
     change::Change,
@@ -58,13 +58,21 @@ enum Next {
 pub(super) fn has_steps(intent: &Intent, wanted: &DesiredJob) -> bool {
     let record = &wanted.record;
     let is_unproven =
-        !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Service && job.count > 0);
+        !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind.is_service() && job.count > 0);
     intent.level >= UPDATE_LEVEL
         && !record.stopped
         && (record.queued && !record.is_finished() || record.open_update().is_some() || is_unproven)
 }
 
-pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut Plan) {
+pub(super) fn update_steps(
+    jobs: &[JobProgress<'_>],
+    node_changes: &system::Changes<'_>,
+    cell: Cell<'_>,
+    plan: &mut Plan,
+) {
+    for (wanted, nodes) in node_changes.values() {
+        propose(wanted, (0, wanted.record.nodes.seq + 1), UpdateStep::Nodes(nodes.clone()), cell.view, plan);
+    }
     // Until all nodes have reported, tasks seem to be missing.
     if !cell.all_reported() {
         return;
@@ -72,7 +80,7 @@ pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut 
     let view = cell.view;
     for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(cell.intent, now.wanted))
     {
-        let Ok(job) = &wanted.job else { continue };
+        let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         let update = wanted.record.open_update();
         let queued = update.filter(|update| update.state == UpdateState::Queued);
         if wanted.record.queued || queued.is_some() {
@@ -82,14 +90,15 @@ pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut 
             }
             continue;
         }
-        if job.kind != Kind::Service {
+        if !job.kind.is_service() {
             continue;
         }
         let look = |index| look(cell, wanted, locations, index);
         let mut present = locations.keys().map(|(index, ..)| *index);
         let (id, seq, next) = match update {
             Some(update) => {
-                let seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
+                let mut seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
+                skip_full_nodes(wanted, &mut seen, plan);
                 (update.id, update.seq, next_step(wanted, job, update, &seen, cell, plan))
             }
             // Not only after the whole watch: a user who corrects a version soon after its start may go back to it, too.
@@ -104,6 +113,14 @@ pub(super) fn update_steps(jobs: &[JobProgress<'_>], cell: Cell<'_>, plan: &mut 
             Next::At(ms) => plan.wake_at(ms),
             Next::Nothing => {}
         }
+    }
+}
+
+/// The update of a system job does not wait for nodes that have no place for the old version. If none has, one of them tries
+/// the new version.
+fn skip_full_nodes(wanted: &DesiredJob, seen: &mut Vec<Seen<'_>>, plan: &Plan) {
+    if wanted.is_system() && seen.iter().any(|task| task.copy.is_some() || task.is_released) {
+        seen.retain(|task| task.is_released || !system::has_no_place(wanted, task.index, plan));
     }
 }
 
@@ -139,7 +156,9 @@ fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
     let settled =
         !other.record.stopped && !other.record.queued && (is_empty || other.record.open_update().is_none());
     let locations = cell.directory.locations(&other.key);
-    settled && other.indexes().all(|index| look(cell, other, locations, index).is_ready)
+    settled
+        && !(is_empty && other.is_system())
+        && other.indexes().all(|index| look(cell, other, locations, index).is_ready)
 }
 
 fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u32) -> Seen<'a> {
@@ -321,7 +340,8 @@ fn stage_step(
     let tried = staged().any(|task| task.is_released && task.is_watched);
     // In the first stage a task without a copy starts as the old version, so it cannot try the new one. Once another task has tried
     // that, the stage does not wait for it.
-    let can_try = |task: &Seen<'_>| task.copy.is_some() || !is_first;
+    let can_try =
+        |task: &Seen<'_>| task.copy.is_some() || !is_first || system::has_no_place(wanted, task.index, plan);
     let left = concerned.iter().filter(|task| !task.is_released && (can_try(task) || !tried));
     let left: Vec<&&Seen<'_>> = left.collect();
     if released().count() >= wanted_tasks || left.is_empty() {

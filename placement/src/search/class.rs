@@ -1,6 +1,6 @@
 //! A class: the tasks for which every node is equally good, whatever their job.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 
 use super::obstacles::KnownObstacles;
 use crate::{
@@ -16,15 +16,16 @@ pub(super) struct Shape {
     /// The position of their image in the table. None: no node has it.
     pub(super) image: Option<usize>,
     pub(super) require: Vec<Constraint>,
-    pub(super) prefer: Vec<Constraint>,
+    pub(super) prefer: Vec<(Constraint, u32)>,
+    pub(super) tolerate: Vec<String>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Class {
     pub(super) shape: Arc<Shape>,
-    /// The rows that satisfy `require`, and those that satisfy each constraint of `prefer`.
+    /// The rows that satisfy `require` and `tolerate`, and those that satisfy each constraint of `prefer`, with its weight.
     pub(super) allowed: RowSet,
-    preferred: Vec<Arc<RowSet>>,
+    preferred: Vec<(Arc<RowSet>, u32)>,
     pub(super) scorer: Scorer,
     /// By mode and block.
     tops: [Vec<Cached<Option<Top>>>; 2],
@@ -46,7 +47,7 @@ pub(super) enum Mode {
 ///
 /// 1. A task of the job has failed there repeatedly.
 /// 2. The highest priority of the victims, then their number.
-/// 3. The constraints of `prefer` that the node does not satisfy.
+/// 3. The weights of the constraints of `prefer` that the node does not satisfy.
 /// 4. Prod may have to reclaim from other tasks there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tier(u32);
@@ -91,7 +92,7 @@ impl Tier {
     pub(super) const BEST: Tier = Tier(0);
     pub(super) const NONE: Tier = Tier(u32::MAX);
 
-    /// There are fewer than 1,024 victims and preferences.
+    /// The number of victims and the sum of the weights are below 1,024.
     fn new(cost: EvictionCost, unmet_preferences: u32, reclaims: bool) -> Tier {
         Tier(
             u32::from(cost.rank) << 21
@@ -118,11 +119,19 @@ impl Shape {
 
 impl Class {
     pub(super) fn new(table: &Table, labels: &mut Labels, shape: Arc<Shape>) -> Class {
-        let all = if shape.demand.unknown.is_empty() { RowSet::all(table) } else { RowSet::empty(table) };
+        let all = if shape.demand.unknown.is_empty() {
+            RowSet::clone(&labels.tolerated(table, &shape.tolerate))
+        } else {
+            RowSet::empty(table)
+        };
         let required = shape.require.iter().map(|constraint| labels.satisfying(table, constraint));
         Class {
             allowed: required.fold(all, |allowed, rows| allowed.and(|block| rows.0[block])),
-            preferred: shape.prefer.iter().map(|constraint| labels.satisfying(table, constraint)).collect(),
+            preferred: shape
+                .prefer
+                .iter()
+                .map(|(wish, weight)| (labels.satisfying(table, wish), *weight))
+                .collect(),
             scorer: Scorer::new(table, &shape.demand, shape.image),
             tops: Default::default(),
             eviction_bounds: Vec::new(),
@@ -189,11 +198,16 @@ impl Class {
             Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand, demand.side)),
             Mode::Preempt => table.least_eviction(block, rows, self.shape.preemptor())?,
         };
-        let preferred = || self.preferred.iter().map(|preferred| preferred.0[block]);
-        let (unmet, rows) = match preferred().fold(rows, |rows, preferred| rows & preferred) {
-            0 => {
-                least(rows, |offset| Some(preferred().filter(|rows| rows >> offset & 1 == 0).count() as u32))?
-            }
+        let preferred = || self.preferred.iter().map(|(rows, weight)| (rows.0[block], *weight));
+        let (unmet, rows) = match preferred().fold(rows, |rows, (preferred, _)| rows & preferred) {
+            0 => least(rows, |offset| {
+                Some(
+                    preferred()
+                        .filter(|(rows, _)| rows >> offset & 1 == 0)
+                        .map(|(_, weight)| weight)
+                        .sum::<u32>(),
+                )
+            })?,
             with_all => (0, with_all),
         };
         let may_reclaim = demand.side == PROD && mode == Mode::Room;

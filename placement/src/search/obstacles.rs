@@ -7,7 +7,7 @@ use super::{
     class::{Cached, Class},
 };
 use crate::{
-    feasible::Obstacles,
+    feasible::{Obstacles, untolerated},
     job::Constraint,
     obstacle::{Infeasible, Obstacle},
     table::{Demand, Labels, PROD, RowSet, Table, bits, mask_of},
@@ -56,6 +56,12 @@ impl Nodes {
         let known = rows.clone().and(|block| table.blocks[block].known);
         for constraint in &search.shape.require {
             unmet(table, &mut self.labels, constraint, &known).into_iter().for_each(|one| all.merge(one));
+        }
+        let tolerated = self.labels.tolerated(table, &search.shape.tolerate);
+        for row in known.clone().and(|block| !tolerated.0[block]).rows(table).map(|row| &table.rows[row]) {
+            for taint in untolerated(&search.shape.tolerate, row.taints.as_deref()) {
+                all.add(Infeasible::Taint(taint.into()), Some(&row.name));
+            }
         }
         let absent = Table::absent(demand).filter_map(|reason| table.obstacle(reason, &known));
         let short = demand.asked().filter_map(|(at, _)| class.shortage(table, at, &known));

@@ -3,7 +3,10 @@
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec, vec::Vec};
 
 use super::{RowSet, Table};
-use crate::{feasible::satisfies, job::Constraint};
+use crate::{
+    feasible::{satisfies, untolerated},
+    job::Constraint,
+};
 
 /// A cache is emptied when it has so many entries.
 const MAX_LABELS: usize = 256;
@@ -16,6 +19,7 @@ const MAX_NAMED_VALUES: usize = 8;
 pub(crate) struct Labels {
     domains: BTreeMap<String, Arc<Domains>>,
     satisfying: BTreeMap<Constraint, Arc<RowSet>>,
+    tolerated: BTreeMap<Vec<String>, Arc<RowSet>>,
 }
 
 /// The rows grouped by their value of one label. Nodes without the label form a single domain, since nothing says that they fail
@@ -41,6 +45,18 @@ impl Labels {
             self.domains.clear();
         }
         self.domains.entry(label.into()).or_insert(Arc::new(Domains::new(table, label))).clone()
+    }
+
+    /// The rows that have no other taints than these.
+    pub(crate) fn tolerated(&mut self, table: &Table, tolerate: &[String]) -> Arc<RowSet> {
+        if let Some(known) = self.tolerated.get(tolerate) {
+            return known.clone();
+        }
+        if self.tolerated.len() == MAX_LABELS {
+            self.tolerated.clear();
+        }
+        let is_open = |row: usize| untolerated(tolerate, table.rows[row].taints.as_deref()).next().is_none();
+        self.tolerated.entry(tolerate.into()).or_insert(Arc::new(RowSet::matching(table, is_open))).clone()
     }
 
     /// The rows that satisfy a constraint.

@@ -5,6 +5,7 @@ use alloc::{string::String, vec::Vec};
 use super::{cuts::unit, room::holders};
 use crate::{
     job::Band,
+    node::TAINT,
     preemption::{MIN_NODE_LEVEL, may_preempt},
     resources::{CPU, MEMORY, Resources},
     view::{NodeStatus, NodeView, View},
@@ -28,6 +29,7 @@ pub fn fits(view: &View) -> Vec<Fit> {
     let mut all: Vec<Fit> = Vec::new();
     for (band, evicts) in Band::ALL.into_iter().rev().flat_map(|band| [(band, false), (band, true)]) {
         let open = view.nodes.values().filter(|node| node.status == NodeStatus::Live && !node.draining);
+        let open = open.filter(|node| node.label(TAINT).is_none());
         let each: Vec<Fit> = open.rev().filter_map(|node| fit(node, band, evicts)).collect();
         for order in [[MEMORY, CPU], [CPU, MEMORY]] {
             let best = each.iter().max_by_key(|fit| order.map(|name| fit.limit.get(name)));

@@ -8,7 +8,7 @@ use alloc::{
 };
 use serde_json::{Value, json};
 
-use super::{Fix, obstacles_of, search::search, waiting_update};
+use super::{Fix, largest, obstacles_of, search::search, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
     ids::{Principal, TaskKey},
@@ -54,6 +54,7 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
             all.extend(question.load_image(index));
             all.extend(question.more_memory(index));
             all.extend(question.scale_down(index));
+            all.extend(question.raise_max_per(index));
             all.extend(search(question, index));
         }
     }
@@ -122,12 +123,15 @@ impl Question<'_> {
     }
 
     fn run_again(&self) -> Option<Fix> {
-        let count = self.wanted.record.count();
+        let value = match self.wanted.is_system() {
+            true => "kind=system".into(),
+            false => format!("count={}", self.wanted.record.count()),
+        };
         (self.wanted.record.stopped
             && self.wanted.record.summary.is_none()
             && self.wanted.record.run.is_none())
         .then(|| Fix {
-            command: format!("covey set {} count={count} --again", self.name),
+            command: format!("covey set {} {value} --again", self.name),
             text: "creates the job again".to_string(),
             cost: 1,
         })
@@ -204,6 +208,33 @@ impl Question<'_> {
         let old = format_amount(MEMORY, copy.limit.get(MEMORY));
         let how = if new.generation == copy.generation { ", without a restart" } else { "" };
         Some(Fix { command, text: format!("each task may use {memory} instead of {old}{how}"), cost: 5 })
+    }
+
+    /// Raises the limits of `max_per` that are reached, by the least number with which no task waits.
+    fn raise_max_per(&self, index: u32) -> Option<Fix> {
+        let raised = |by: u64| -> Vec<(String, Value)> {
+            let reached =
+                obstacles_of(self.rest, self.wanted.task(index)).iter().filter_map(|why| match &why.reason {
+                    Infeasible::MaxPer { label, most } => {
+                        Some((format!("max_per.{label}"), json!(u64::from(*most) + by)))
+                    }
+                    _ => None,
+                });
+            reached.collect()
+        };
+        let works = |by: u64| {
+            self.after([self.set(&raised(by)).0]).is_some_and(|after| {
+                self.wanted
+                    .indexes()
+                    .all(|index| obstacles_of(&after.rest, self.wanted.task(index)).is_empty())
+            })
+        };
+        let count = self.wanted.record.count().into();
+        (!raised(0).is_empty() && works(count)).then(|| Fix {
+            command: self.set(&raised(largest(0..=count, |by| !works(by)) + 1)).1,
+            text: "more of its tasks can fail together".to_string(),
+            cost: 25,
+        })
     }
 
     /// Only for the whole job: reduces the count to the tasks that can run now.

@@ -21,6 +21,8 @@ pub(super) enum Remedy {
     Label(NodeId, usize),
     /// Removes the constraint at this position.
     Drop(usize),
+    /// Accepts this taint.
+    Tolerate(String),
     Cut(Cut),
     /// A higher priority, in the band that has it.
     Priority(u32),
@@ -33,6 +35,7 @@ impl Remedy {
         match self {
             Remedy::Undrain(_) | Remedy::Label(..) => 5,
             Remedy::Drop(_) => 20,
+            Remedy::Tolerate(_) => 30,
             Remedy::Cut(cut) => cut.cost(),
             Remedy::Priority(new) => {
                 let other_band = if band_of(*new) == job.band { 0 } else { 50 };
@@ -78,6 +81,11 @@ impl Question<'_> {
                     let kept = (0..job.require.len()).filter(|at| !remedies.contains(&Remedy::Drop(*at)));
                     values.push(("require".into(), kept.map(|at| job.require[at].to_string()).collect()));
                 }
+                Remedy::Tolerate(taint) => match values.iter_mut().find(|(key, _)| key == "tolerate") {
+                    Some((_, Value::Array(taints))) => taints.push(json!(taint)),
+                    _ => values
+                        .push(("tolerate".into(), job.tolerate.iter().chain([taint]).cloned().collect())),
+                },
                 Remedy::Label(..) | Remedy::Drop(_) => {}
                 Remedy::Cut(cut) => values.push((self.key_of(&cut.key()), cut.value())),
                 Remedy::Priority(new) => {
@@ -100,6 +108,7 @@ impl Question<'_> {
             Remedy::Undrain(node) => ("ends the drain of", self.node_name(*node).to_string()),
             Remedy::Label(node, _) => ("if this is true for", self.node_name(*node).to_string()),
             Remedy::Drop(at) => ("it no longer requires", job.require[*at].to_string()),
+            Remedy::Tolerate(taint) => ("it may run on nodes that are dedicated to", taint.clone()),
             Remedy::Cut(cut) => ("each task may use", cut.text()),
             Remedy::Priority(new) => ("it has priority", format!("{new} instead of {}", job.priority)),
             Remedy::Stop(other, priority) => ("stops", format!("{other} (priority {priority})")),

@@ -5,9 +5,10 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use super::remedy::{Remedy, band_of};
 use crate::{
     capacity::{FreeCapacity, is_reclaimable},
-    feasible::satisfies,
+    feasible::{satisfies, untolerated},
     ids::{NodeId, TaskKey, Uid},
     job::Job,
+    node::TAINT,
     preemption::{MIN_NODE_LEVEL, may_preempt},
     resources::Resources,
     task::Report,
@@ -20,6 +21,8 @@ pub(super) struct Site<'a> {
     pub(super) node: &'a NodeView,
     /// Positions of the unsatisfied constraints in `require`.
     pub(super) unmet: Vec<usize>,
+    /// Its taints that the job does not tolerate.
+    taints: Vec<&'a str>,
     /// Tasks of the job that stay there, and would get the same new limits.
     pub(super) own: Vec<&'a Report>,
     /// A waiting task wants to leave it.
@@ -52,6 +55,7 @@ impl<'a> Site<'a> {
             id: *id,
             node,
             unmet,
+            taints: untolerated(&job.tolerate, node.label(TAINT)).collect(),
             own: Vec::new(),
             is_left: false,
             uid: waiting.first().map(|key| key.uid),
@@ -69,6 +73,7 @@ impl<'a> Site<'a> {
         let unmet = self.unmet.iter().filter(|at| !remedies.contains(&Remedy::Drop(**at)));
         let undrain = self.node.draining.then_some(Remedy::Undrain(self.id));
         let needed = undrain.into_iter().chain(unmet.map(|at| Remedy::Label(self.id, *at)));
+        let needed = needed.chain(self.taints.iter().map(|taint| Remedy::Tolerate((*taint).into())));
         needed.filter(|remedy| !remedies.contains(remedy))
     }
 

@@ -74,6 +74,7 @@ pub(super) fn search<'a>(question: &'a Question<'a>, index: u32) -> Vec<Fix> {
             let Some(cuts) = search.cuts(&remedies, need) else { continue };
             remedies.extend(cuts);
             remedies.sort();
+            remedies.dedup();
         } else if !failed.contains(&remedies)
             && let Some(evicted) = search.works(&remedies)
         {
@@ -125,8 +126,10 @@ impl<'a> Search<'a> {
             }
         }
         let (version, restart_at) = (wanted.version(index), wanted.restart_at(index));
-        let is_usable = |(_, node): &(&NodeId, &NodeView)| {
+        let pinned: Option<BTreeSet<_>> = waiting.iter().map(|key| wanted.node_of(key.index)).collect();
+        let is_usable = |(id, node): &(&NodeId, &NodeView)| {
             node.status == NodeStatus::Live
+                && pinned.as_ref().is_none_or(|pinned| pinned.contains(*id))
                 && only.as_ref().is_none_or(|only| only.contains(&node.name))
                 // Any new version is tried there again, but that does not make it work.
                 && (failing.is_empty() || current_failure(node, wanted).is_none())

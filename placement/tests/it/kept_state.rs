@@ -26,6 +26,7 @@ fn cell(random: &mut Random) -> Cell {
         let rack = random.below(racks);
         node.labels
             .extend([("rack".into(), format!("r{rack}")), ("zone".into(), format!("z{}", rack % 2 + 1))]);
+        node.labels.extend((random.below(8) == 0).then(|| ("taint".into(), "db".into())));
         node.capacity.0.values_mut().for_each(|amount| *amount /= 4);
     }
     Cell::new(&nodes)
@@ -37,7 +38,16 @@ fn job(cell: &Cell, random: &mut Random) -> (String, Job) {
     job.count = 1 + random.below(40) as u32;
     job.spread =
         random.pick(&[&[][..], &[], &["kind", "node"], &["rack"]]).iter().map(|l| l.to_string()).collect();
-    job.prefer = CONSTRAINTS[..random.pick(&[0, 0, 2])].iter().map(|text| text.parse().unwrap()).collect();
+    job.prefer = CONSTRAINTS[..random.pick(&[0, 0, 2])]
+        .iter()
+        .map(|text| (text.parse().unwrap(), 1 + random.below(3) as u32))
+        .collect();
+    job.tolerate.extend(random.pick(&[None, Some("db".to_string())]));
+    job.max_per.extend(
+        random
+            .pick(&[None, None, Some(("node", 1)), Some(("rack", 4)), Some(("kind", 3))])
+            .map(|(label, most)| (label.to_string(), most)),
+    );
     job.max_unavailable = random.pick(&[None, Some(Share::Tasks(1))]);
     (random.pick(&["a", "b"]).into(), job)
 }
@@ -103,7 +113,12 @@ fn check_choices(cell: &mut Cell, job: &Job) {
     labels.sort_by_key(|label| nodes.iter().map(|node| node.label(label)).collect::<BTreeSet<_>>().len());
     for index in 0..job.count {
         let rank = |node: &CandidateNode<'_>| {
-            let unmet = job.prefer.iter().filter(|c| !satisfies(c, node.label(&c.label))).count();
+            let unmet: u32 = job
+                .prefer
+                .iter()
+                .filter(|(c, _)| !satisfies(c, node.label(&c.label)))
+                .map(|(_, weight)| weight)
+                .sum();
             let beside = |label: &String| {
                 chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count()
             };
@@ -117,7 +132,13 @@ fn check_choices(cell: &mut Cell, job: &Job) {
             let band = if order.1 { job.band } else { Band::Free };
             (order, stranded(&after, band, &all) - stranded(node, band, &all))
         };
-        let fits = |node: &&CandidateNode<'_>| node.is_open(job) && node.fits(job.band, &job.task);
+        let fits = |node: &&CandidateNode<'_>| {
+            let beside =
+                |label| chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count();
+            node.is_open(job)
+                && node.fits(job.band, &job.task)
+                && job.max_per.iter().all(|(label, most)| beside(label) < *most as usize)
+        };
         let best = nodes.iter().filter(fits).map(rank).min_by(|a, b| a.partial_cmp(b).unwrap());
         let offer = offers.get(index as usize).filter(|offer| offer.victims.is_empty());
         assert_eq!(best.is_some(), offer.is_some());

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod change;
+mod constraints;
 mod contention;
 mod cron;
 mod document;
@@ -25,6 +26,7 @@ mod plan_properties;
 mod quota;
 mod schedules;
 mod start_first;
+mod system;
 mod updates;
 mod updates_protection;
 mod updates_several;

@@ -7,7 +7,7 @@ use placement::{
     forecast::Forecast,
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Version},
     intent::Intent,
-    ledger::{Command, Entry, Expect, Ledger},
+    ledger::{Command, Entry, Expect, Ledger, level::LEVEL},
     node::{Allocations, FailureRecord, NodeInfo},
     plan::{Plan, PlannedStep, plan},
     resources::Resources,
@@ -317,6 +317,20 @@ impl World {
             self.obey(&plan);
         }
         panic!("it does not settle: {:#?}", self.plan());
+    }
+
+    /// Lets the cell come to rest as in a forecast: new tasks pass their watch. Returns all plans.
+    pub(crate) fn rest(&mut self) -> Vec<Plan> {
+        let (mut cell, mut plans) = (self.forecast(), Vec::new());
+        cell.settle(&|| true, |plan| plans.push(plan.clone())).unwrap();
+        (self.ledger, self.view) = (cell.ledger, cell.view);
+        plans
+    }
+
+    pub(crate) fn at_newest_level(mut self) -> World {
+        self.entry(Command::RaiseLevel { level: LEVEL });
+        self.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = LEVEL);
+        self
     }
 
     /// Applies the steps of updates, and nothing else.

@@ -7,12 +7,19 @@ use placement::{
     ids::{JobKey, Uid, Version},
     intent::{DesiredJob, Verdict},
     job::{Band, Kind},
-    ledger::UpdateState,
+    ledger::{UpdateState, truncate},
+    plan::system,
     task::State,
 };
 use wire::documents::job::JobState;
 
-use super::{Active, PlacerCore, rows::TaskRow};
+use super::{
+    Active, PlacerCore,
+    rows::{MAX_REASON_BYTES, TaskRow},
+};
+
+/// A row has so many sentences about nodes that a system job leaves out.
+const MAX_EXCLUDED: usize = 5;
 
 /// One job.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,6 +36,9 @@ pub struct JobRow {
     pub state: JobState,
     /// Why the state is not `running`.
     pub reason: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    /// Of a system job: why some nodes have no task.
+    pub excluded: Vec<String>,
     pub created_ms: u64,
     pub changed_ms: u64,
 }
@@ -70,9 +80,23 @@ impl Active {
             pending: own().filter(waits).filter(desired).map(|row| 1 + row.unlisted).sum(),
             state,
             reason,
+            labels: job.map(|j| j.labels.clone()).unwrap_or_default(),
+            excluded: self.excluded(wanted),
             created_ms: wanted.record.created_ms,
             changed_ms: wanted.record.changed_ms,
         }
+    }
+
+    fn excluded(&self, wanted: &DesiredJob) -> Vec<String> {
+        let all = system::excluded(wanted, &self.view);
+        all.iter().take(MAX_EXCLUDED).map(|why| truncate(why.text(), MAX_REASON_BYTES)).collect()
+    }
+
+    /// Why a system job is active on no node, and will not be soon.
+    pub(super) fn lacks_nodes(&self, wanted: &DesiredJob) -> Option<String> {
+        let is_empty = wanted.is_system() && wanted.record.nodes.active() == 0;
+        (is_empty && system::open_changes(wanted, &self.intent, &self.view).is_empty())
+            .then(|| format!("no node fits: {}", self.excluded(wanted).join("; ")))
     }
 
     fn job_state(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> (JobState, Option<String>) {
@@ -91,6 +115,9 @@ impl Active {
         }
         if let Some((state, reason)) = self.schedule_state(wanted) {
             return (state, Some(reason));
+        }
+        if let Some(why) = self.lacks_nodes(wanted) {
+            return (JobState::Blocked, Some(why));
         }
         let own = || {
             rows.iter()

@@ -2,11 +2,11 @@
 
 use placement::{
     change::Change,
-    ids::JobKey,
+    ids::{JobKey, TaskKey},
     intent::{DesiredJob, Verdict},
     job::{Job, Kind, quantity::format_duration, timing::AfterFailure},
     ledger::UpdateState,
-    plan::is_current,
+    plan::{is_current, system},
     task::State,
 };
 
@@ -57,7 +57,11 @@ impl Active {
         {
             return RolloutStatus::Failed(why);
         }
-        let stopped = |index: &&u32| **index < job.count && !record.finished.contains_key(index);
+        let stopped = |index: &&u32| {
+            **index < record.count()
+                && !record.nodes.is_inactive(**index)
+                && !record.finished.contains_key(index)
+        };
         if let Some(index) = record.stopped_indexes.iter().find(stopped) {
             let name = &wanted.key.name;
             let why =
@@ -73,6 +77,12 @@ impl Active {
                 )
             }
             Kind::Service => self.service_settled(wanted, job),
+            Kind::System if !system::open_changes(wanted, &self.intent, &self.view).is_empty() => {
+                RolloutStatus::InProgress("its nodes are being chosen".to_string())
+            }
+            Kind::System => self
+                .lacks_nodes(wanted)
+                .map_or_else(|| self.service_settled(wanted, job), RolloutStatus::InProgress),
         }
     }
 
@@ -83,7 +93,7 @@ impl Active {
             Some(status) if status.state.is_open() => return RolloutStatus::InProgress(status.text),
             _ => {}
         }
-        let open = rows.iter().filter(|row| {
+        let open = rows.iter().filter(|row| !is_suspended(wanted, row.key)).filter(|row| {
             let index = row.key.index;
             if wanted.verdict(index) != Verdict::Wanted || row.key.uid != wanted.uid() {
                 // Not desired: it must end, if there is a copy.
@@ -139,7 +149,11 @@ impl Active {
     /// Number of unfinished copies of jobs with this name, on nodes that are not gone.
     fn copies_of(&self, wanted: &DesiredJob) -> usize {
         let nodes = self.view.nodes.values().filter(|n| n.status != placement::view::NodeStatus::Gone);
-        nodes.flat_map(|n| n.tasks.values()).filter(|t| t.job == wanted.key && !t.state.is_final()).count()
+        nodes
+            .flat_map(|n| n.tasks.values())
+            .filter(|t| !is_suspended(wanted, t.key))
+            .filter(|t| t.job == wanted.key && !t.state.is_final())
+            .count()
     }
 }
 
@@ -152,6 +166,11 @@ fn failed_successor(wanted: &DesiredJob, job: &Job, open: &[&TaskRow]) -> Option
         (is_wanted && next.failures > job.update.retries)
             .then(|| format!("the successor of index {index} failed {} times in a row: {why}", next.failures))
     })
+}
+
+/// Whether it is the task of a system job that stays as it is.
+fn is_suspended(wanted: &DesiredJob, key: TaskKey) -> bool {
+    key.uid == wanted.uid() && matches!(wanted.verdict(key.index), Verdict::Unmanaged(_))
 }
 
 fn settling(row: &TaskRow) -> Option<String> {

@@ -22,7 +22,7 @@ use crate::usage_summary::Allocatable;
 const MAX_PENDING_ROWS: u32 = 10_000;
 /// Bounds of the reason of each, so that they fit in one answer. `covey why` has all obstacles.
 const MAX_REASON_OBSTACLES: usize = 6;
-const MAX_REASON_BYTES: usize = 240;
+pub(super) const MAX_REASON_BYTES: usize = 240;
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]
@@ -173,6 +173,9 @@ impl Active {
             for index in
                 parts.iter().flat_map(|(indexes, _)| indexes.clone()).chain(start..listed).chain(ended)
             {
+                if wanted.record.nodes.is_inactive(index) {
+                    continue;
+                }
                 let copy = newest.get(&(&wanted.key, index)).filter(|s| s.report.key.uid == wanted.uid());
                 let row = self.row_of_index(wanted, index, copy.copied());
                 rows.insert((wanted.key.clone(), index), row);

@@ -98,7 +98,7 @@ impl Active {
                 "stopped: {why}. `covey resume {name}` tries again, `covey abort {name}` goes back to version {from}"
             ),
             (UpdateState::Moving, _) if wanted.indexes().next().is_none() => {
-                "waits until the job has tasks again".to_string()
+                self.lacks_nodes(wanted).unwrap_or_else(|| "waits until the job has tasks again".to_string())
             }
             (UpdateState::Moving, Some(Stage::Approve)) => format!(
                 "{progress}; stage {} of {stages} waits for `covey promote {name}`; `covey abort {name}` goes back to version {from}",

@@ -37,7 +37,7 @@ impl Target {
         Target {
             job: name,
             version,
-            kind: job.kind,
+            kind: if job.kind.is_service() { Kind::Service } else { job.kind },
             checked: job.task.is_checked(),
             overrides: job.overrides.iter().map(|(index, task)| (*index, task.is_checked())).collect(),
         }
@@ -55,7 +55,7 @@ impl Target {
     fn is_reached_by(&self, task: &Task) -> bool {
         match self.kind {
             Kind::Batch => task.state.is(State::Succeeded),
-            Kind::Service => {
+            Kind::Service | Kind::System => {
                 let checked = self.overrides.get(&task.index).copied().unwrap_or(self.checked);
                 let healthy = task.healthy.unwrap_or(!checked);
                 let settled = task.settling_ms.is_none();
@@ -112,8 +112,8 @@ impl Progress {
         }
         let reached = match (target.kind, target.any_checked()) {
             (Kind::Batch, _) => "succeeded",
-            (Kind::Service, true) => "running and healthy",
-            (Kind::Service, false) => "running",
+            (_, true) => "running and healthy",
+            (_, false) => "running",
         };
         let reason = || settled.reason.as_ref().map(|reason| printable(reason).into_owned());
         // The version that is waited for was given up: the job has an earlier one again.

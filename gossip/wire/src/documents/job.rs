@@ -32,6 +32,11 @@ pub struct JobSummary {
     pub state: OpenEnum<JobState>,
     /// Why it is not simply running: a sentence.
     pub reason: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Of a system job: why some nodes have no task. Sentences.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
     /// RFC 3339.
     pub created: String,
     /// When its newest version was committed, RFC 3339.

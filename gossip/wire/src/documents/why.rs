@@ -13,6 +13,9 @@ pub struct WhyJob {
     pub list: List<Why>,
     /// What keeps others from reaching the job by its name.
     pub names: Vec<NameProblem>,
+    /// Of a system job: why some nodes have no task. Sentences.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -1,0 +1,36 @@
+//! The indexes of a system job: each belongs to one node.
+
+use super::{DesiredJob, Verdict};
+use crate::{ids::NodeId, job::Kind, ledger::NodeUse};
+
+impl DesiredJob {
+    /// Whether it is a system job with a readable document.
+    pub fn is_system(&self) -> bool {
+        self.job.as_ref().is_ok_and(|job| job.kind == Kind::System)
+    }
+
+    /// The only node on which the index may run. None: this is no system job.
+    pub fn node_of(&self, index: u32) -> Option<NodeId> {
+        self.record.nodes.list.get(index as usize).map(|(id, _)| *id)
+    }
+
+    pub(super) fn verdict_on_node(&self, index: u32) -> Verdict {
+        match self.record.nodes.list.get(index as usize) {
+            None | Some((_, NodeUse::Unused)) => {
+                Verdict::Unwanted("its node is drained, or does not fit the job")
+            }
+            _ if self.record.stopped_indexes.contains(&index) => {
+                Verdict::Unwanted("it was stopped by a user")
+            }
+            Some((_, NodeUse::Suspended)) => Verdict::Unmanaged("its node is gone, or the job is leaving it"),
+            Some((_, NodeUse::Active)) => Verdict::Wanted,
+        }
+    }
+
+    /// Sets the count of a system job, to which `max_unavailable` and stages refer.
+    pub(super) fn with_node_count(mut self) -> DesiredJob {
+        let jobs = self.settled.iter_mut().map(|settled| &mut settled.job).chain([&mut self.job]).flatten();
+        jobs.filter(|job| job.kind == Kind::System).for_each(|job| job.count = self.record.nodes.active());
+        self
+    }
+}

@@ -1,0 +1,87 @@
+//! The nodes of a system job. The placer keeps the list up to date (`plan::system`). To everything else the job is a service whose
+//! indexes are the positions in that list.
+
+use alloc::{collections::BTreeMap, vec::Vec};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::JobRecord;
+use crate::ids::NodeId;
+
+/// What a system job does on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeUse {
+    /// A task runs there.
+    Active,
+    /// A task that is there stays as it is, and does not count.
+    Suspended,
+    /// No task runs there.
+    #[default]
+    Unused,
+}
+
+/// The nodes on which a system job runs or has run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SystemNodes {
+    /// By index. A node keeps its index, and so its volumes, as long as it is a member.
+    pub list: Vec<(NodeId, NodeUse)>,
+    /// The number of the last step that has changed it.
+    pub seq: u32,
+}
+
+impl SystemNodes {
+    pub(super) fn is_default(&self) -> bool {
+        self.seq == 0
+    }
+
+    /// The number of active nodes.
+    pub fn active(&self) -> u32 {
+        self.list.iter().filter(|(_, used)| *used == NodeUse::Active).count() as u32
+    }
+
+    /// Whether the index belongs to a node that is not active.
+    pub fn is_inactive(&self, index: u32) -> bool {
+        self.list.get(index as usize).is_some_and(|(_, used)| *used != NodeUse::Active)
+    }
+}
+
+impl JobRecord {
+    pub fn is_system(&self) -> bool {
+        self.document.get("kind").and_then(Value::as_str) == Some("system")
+    }
+
+    /// The count for quota and bounds, in a cell of so many members. The ledger cannot tell which nodes fit a system job.
+    pub(super) fn charged_count(&self, members: usize) -> u64 {
+        if self.is_system() { members as u64 } else { self.count().into() }
+    }
+
+    /// Applies `UpdateStep::Nodes`. New nodes get the indexes of those that have left the cell first.
+    pub(crate) fn change_nodes(
+        &mut self,
+        changes: &BTreeMap<NodeId, NodeUse>,
+        is_member: impl Fn(&NodeId) -> bool,
+    ) {
+        self.nodes.seq += 1;
+        let mut new = changes.clone();
+        for (index, (id, used)) in (0..).zip(&mut self.nodes.list) {
+            *used = new.remove(id).unwrap_or(*used);
+            if let Some(update) =
+                self.update.as_mut().filter(|update| update.stage == 0 && *used != NodeUse::Active)
+            {
+                // Another one takes its place in the stage, so it returns as the old version.
+                update.released.remove(&index);
+            }
+        }
+        for (index, slot) in (0..).zip(&mut self.nodes.list) {
+            if slot.1 == NodeUse::Unused
+                && !is_member(&slot.0)
+                && let Some(next) = new.pop_first()
+            {
+                *slot = next;
+                self.stopped_indexes.remove(&index);
+            }
+        }
+        self.nodes.list.extend(new);
+    }
+}
