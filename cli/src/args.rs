@@ -9,6 +9,7 @@ pub(crate) mod node_values;
 mod overview;
 mod render;
 mod run;
+mod select;
 pub(crate) mod simulate;
 pub(crate) mod snapshot;
 pub(crate) mod update;
@@ -21,10 +22,13 @@ use std::{path::PathBuf, str::FromStr};
 use clap::{Args, Parser, Subcommand};
 use wire::JobName;
 
-pub(crate) use self::{agent::Agent, image::Image, render::Render, run::Run, volume::Volume};
+pub(crate) use self::{
+    agent::Agent, image::Image, render::Render, run::Run, select::Targets, volume::Volume,
+};
 use crate::{
     address::HostPort,
     names::{Target, TaskName},
+    selector::Selector,
     times::{DurationArg, TimeArg},
 };
 
@@ -102,6 +106,9 @@ pub(crate) enum Verb {
         /// Also list jobs that have ended
         #[arg(short, long)]
         all: bool,
+        /// Only jobs with these labels: team=shop,tier!=db. Also knows owner, kind, band and state
+        #[arg(short = 'l', long, value_name = "SELECTOR")]
+        selector: Option<Selector>,
     },
     /// Show a job: state, versions and tasks
     #[command(after_help = "Examples:\n  covey job web\n  covey job web --show-env")]
@@ -147,30 +154,18 @@ pub(crate) enum Verb {
     /// Each task gets SIGTERM, and SIGKILL after its grace period. A task that was stopped by its index stays stopped until
     /// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
     /// stopping.
-    #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2")]
-    Stop {
-        /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]")]
-        target: Target,
-    },
+    #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
+    Stop(Targets),
     /// Remove a job that has ended
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
-    #[command(after_help = "Example: covey rm etl")]
-    Rm {
-        /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
-        job: JobName,
-    },
+    #[command(after_help = "Example: covey rm etl", mut_arg("target", select::only_job))]
+    Rm(Targets),
     /// Restart the tasks of a job, or one of them
     ///
     /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
     #[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
-    Restart {
-        /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]")]
-        target: Target,
-    },
+    Restart(Targets),
     /// Change the number of tasks of a job
     ///
     /// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
@@ -314,6 +309,9 @@ pub(crate) struct Tasks {
     /// NAME or OWNER/NAME [default: all jobs]
     #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
+    /// Only the tasks of jobs with these labels: team=shop,tier!=db
+    #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with = "job")]
+    pub(crate) selector: Option<Selector>,
     /// Also list tasks that have ended
     #[arg(short, long)]
     pub(crate) all: bool,

@@ -39,7 +39,6 @@ use std::{env, path::PathBuf};
 use ::agent::config::SOCKET;
 use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
-use wire::{Call, ChangeCall};
 
 use crate::{
     args::{self, Cli, Global, Verb},
@@ -129,7 +128,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Endpoints(args) => endpoints::endpoints(args, session, out).await,
         Verb::Image(args) => image::image(args, session, out).await,
         Verb::Volume(args) => volume::volume(args, session, out).await,
-        Verb::Jobs { all } => show::jobs(all, session, out).await,
+        Verb::Jobs { all, selector } => show::jobs(all, selector, session, out).await,
         Verb::Job { job, show_env } => show::job(job, show_env, session, out).await,
         Verb::Tasks(args) => show::tasks(args, session, out).await,
         Verb::Task { task } => show::task(task, session, out).await,
@@ -149,28 +148,9 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
             update::control(args.job, UpdateVerb::Rollback { to: args.version }, session, out).await
         }
         Verb::History(args) => update::history(args.job, session, out).await,
-        Verb::Stop { target } => {
-            let what = format!("{target} is stopping");
-            let same = format!("{target} is already stopped");
-            change::change(
-                Call::Change(ChangeCall::Stop { job: target.job, index: target.index }),
-                &what,
-                &same,
-                session,
-                out,
-            )
-            .await
-        }
-        Verb::Rm { job } => {
-            let what = format!("{} is removed", JobDisplay(&job));
-            let call = Call::Change(ChangeCall::Delete { job });
-            change::change(call, &what, &what, session, out).await
-        }
-        Verb::Restart { target } => {
-            let what = format!("{target} is restarting");
-            let call = Call::Change(ChangeCall::Restart { job: target.job, index: target.index });
-            change::change(call, &what, &what, session, out).await
-        }
+        Verb::Stop(targets) => change::each(change::Action::Stop, targets, session, out).await,
+        Verb::Rm(targets) => change::each(change::Action::Remove, targets, session, out).await,
+        Verb::Restart(targets) => change::each(change::Action::Restart, targets, session, out).await,
         Verb::Label(args) => node::label(args, session, out).await,
         Verb::Drain { name, deadline } => node::drain(name, true, deadline, session, out).await,
         Verb::Undrain { name } => node::drain(name, false, None, session, out).await,
@@ -216,9 +196,9 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Abort(args) => format!("abort the update of {}", JobDisplay(&args.job)),
         Verb::Rollback(args) => format!("roll back {}", JobDisplay(&args.job)),
         Verb::History(args) => format!("list the versions of {}", JobDisplay(&args.job)),
-        Verb::Stop { target } => format!("stop {target}"),
-        Verb::Restart { target } => format!("restart {target}"),
-        Verb::Rm { job } => format!("remove {}", JobDisplay(job)),
+        Verb::Stop(target) => format!("stop {target}"),
+        Verb::Restart(target) => format!("restart {target}"),
+        Verb::Rm(target) => format!("remove {target}"),
         Verb::Scale { job, .. } => format!("scale {}", JobDisplay(job)),
         Verb::Logs(args) => format!("show the logs of {}", args.target),
         Verb::Exec(args) => format!("run a command in {}", args.target),

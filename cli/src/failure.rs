@@ -71,7 +71,7 @@ pub(crate) enum Failure {
     /// `covey doctor` has printed them.
     #[error("the cell has {wrong} problem{}", if *wrong == 1 { "" } else { "s" })]
     ProblemsFound { wrong: usize },
-    /// `covey advise --apply` has printed the error of each.
+    /// The error of each is printed.
     #[error("{wrong} job{} not changed", if *wrong == 1 { " was" } else { "s were" })]
     JobsNotChanged { wrong: usize },
     /// `covey render --test` has printed them.

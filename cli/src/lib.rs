@@ -22,6 +22,7 @@ pub mod jobfile;
 mod names;
 mod output;
 mod printable;
+mod selector;
 mod session;
 mod snapshot_file;
 mod times;

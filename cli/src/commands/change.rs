@@ -1,8 +1,96 @@
-//! Verbs that change a job and return once the change is committed: stop, restart, scale.
+//! Verbs that change a job and return once the change is committed: stop, restart, rm, scale.
 
-use wire::{Call, ChangeCall, JobName, documents::change::Changed};
+use placement::ledger::Refusal;
+use serde_json::json;
+use wire::{
+    Call, ChangeCall, JobName,
+    documents::{change::Changed, job::JobState},
+};
 
-use crate::{failure::Failure, names::JobDisplay, output::Output, session::Session};
+use crate::{
+    args::Targets,
+    failure::Failure,
+    names::{JobDisplay, Target},
+    output::{Output, current_user, printable},
+    selector::Selector,
+    session::Session,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Stop,
+    Restart,
+    Remove,
+}
+
+impl Action {
+    /// The request, and what is printed if it changes something and if not.
+    fn on(self, target: &Target) -> (Call, String, String) {
+        let Target { job, index } = target.clone();
+        let (call, what, same) = match self {
+            Action::Stop => (ChangeCall::Stop { job, index }, "stopping", "already stopped"),
+            Action::Restart => (ChangeCall::Restart { job, index }, "restarting", "restarting"),
+            Action::Remove => (ChangeCall::Delete { job }, "removed", "removed"),
+        };
+        (Call::Change(call), format!("{target} is {what}"), format!("{target} is {same}"))
+    }
+}
+
+/// Changes the job or task, or each selected job. One that is refused does not keep the others from being changed.
+pub(super) async fn each(
+    action: Action,
+    targets: Targets,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    if let Some(target) = &targets.target {
+        let (call, what, same) = action.on(target);
+        return change(call, &what, &same, session, out).await;
+    }
+    let Some(selector) = &targets.selector else { return Ok(()) };
+    let (mut items, mut wrong) = (Vec::new(), 0);
+    for target in selected(action, selector, session).await? {
+        let (call, what, _) = action.on(&target);
+        let (item, line) = match session.ask(call).await {
+            Ok(done) => (done, what),
+            Err(Failure::Refused(refusal)) => {
+                wrong += 1;
+                let owner = target.job.owner.as_deref().unwrap_or(current_user());
+                let line = format!("{target} is not changed: {}", refusal.message);
+                (json!({"job": target.job.name, "owner": owner, "error": refusal}), line)
+            }
+            Err(other) => return Err(other),
+        };
+        if out.is_json() { items.push(item) } else { out.print_text(&printable(&line))? }
+    }
+    if out.is_json() {
+        out.print_json(&json!({"items": items}))?;
+    }
+    if wrong == 0 { Ok(()) } else { Err(Failure::JobsNotChanged { wrong }) }
+}
+
+/// Anybody can give his job any label, so those of other owners are selected only on request.
+async fn selected(action: Action, selector: &Selector, session: &Session) -> Result<Vec<Target>, Failure> {
+    let mut targets = Vec::new();
+    for job in super::show::select(selector, session).await? {
+        let has_ended =
+            [JobState::Succeeded, JobState::Failed, JobState::Stopped].map(|state| job.state.is(state));
+        let owner = Some(job.owner).filter(|owner| owner != current_user());
+        if has_ended.contains(&true) == (action == Action::Remove)
+            && (owner.is_none() || selector.names_owner())
+        {
+            targets.push(Target { job: JobName { owner, name: job.name }, index: None });
+        }
+    }
+    if targets.is_empty() {
+        let which = if action == Action::Remove { "has ended" } else { "is active" };
+        let hint = format!(
+            "`covey jobs --all -l '{selector}'` lists them; for those of another owner add ,owner=NAME"
+        );
+        return Err(Refusal::new("not_found", format!("no such job {which}"), Some(&hint)).into());
+    }
+    Ok(targets)
+}
 
 /// Sends `call` and prints `what` was changed, or `same` if nothing was.
 pub(super) async fn change(

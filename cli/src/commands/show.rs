@@ -1,11 +1,12 @@
 //! Verbs that show one document: jobs, job, tasks, task, nodes, why.
 
-use std::time::SystemTime;
+use std::{collections::BTreeSet, time::SystemTime};
 
 use placement::job::document::hide_env;
+use serde_json::Value;
 use wire::{
     Call, JobName, ReadCall,
-    documents::{List, why::Why},
+    documents::{List, job::JobSummary, why::Why},
 };
 
 use super::context;
@@ -14,11 +15,35 @@ use crate::{
     failure::Failure,
     names::{Target, TaskName},
     output::{self, Output},
+    selector::Selector,
     session::Session,
 };
 
-pub(super) async fn jobs(all: bool, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    out.print(&session.ask(Call::Read(ReadCall::Jobs)).await?, |list| output::jobs(list, all))
+pub(super) async fn jobs(
+    all: bool,
+    selector: Option<Selector>,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let mut document = session.ask(Call::Read(ReadCall::Jobs)).await?;
+    retain(&mut document, |job| selector.as_ref().is_none_or(|selector| selector.matches(job)));
+    out.print(&document, |list: &List<JobSummary>| match selector {
+        Some(selector) if list.items.is_empty() => format!("no job has {selector}"),
+        _ => output::jobs(list, all),
+    })
+}
+
+/// The jobs of all owners that match.
+pub(super) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
+    let mut document = session.ask(Call::Read(ReadCall::Jobs)).await?;
+    retain(&mut document, |job| selector.matches(job));
+    Ok(document::read::<List<JobSummary>>(&document)?.items)
+}
+
+fn retain(list: &mut Value, stays: impl Fn(&Value) -> bool) {
+    if let Some(Value::Array(items)) = list.get_mut("items") {
+        items.retain(stays);
+    }
 }
 
 pub(super) async fn job(
@@ -38,9 +63,14 @@ pub(super) async fn job(
 }
 
 pub(super) async fn tasks(args: args::Tasks, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let args::Tasks { job, all, wide } = args;
+    let args::Tasks { job, selector, all, wide } = args;
     let all = all || job.is_some();
-    let document = session.ask(Call::Read(ReadCall::Tasks { job })).await?;
+    let mut document = session.ask(Call::Read(ReadCall::Tasks { job })).await?;
+    if let Some(selector) = selector {
+        let jobs = select(&selector, session).await?;
+        let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
+        retain(&mut document, |task| names.contains(&(task["owner"].as_str(), task["job"].as_str())));
+    }
     out.print(&document, |tasks| output::tasks(tasks, all, wide.is_wide(), SystemTime::now()))
 }
 

@@ -1,0 +1,31 @@
+//! The arguments of verbs that take one job or a selector.
+
+use std::fmt;
+
+use clap::Args;
+
+use crate::{names::Target, selector::Selector};
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct Targets {
+    /// The job, or the task
+    #[arg(value_name = "JOB[/INDEX]")]
+    pub(crate) target: Option<Target>,
+    /// All your jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
+}
+
+/// For verbs that take no task.
+pub(super) fn only_job(arg: clap::Arg) -> clap::Arg {
+    let parse = |text: &str| crate::names::parse_job(text).map(|job| Target { job, index: None });
+    arg.value_name("JOB").help("NAME or OWNER/NAME").value_parser(parse)
+}
+
+impl fmt::Display for Targets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.target.iter().try_for_each(|target| target.fmt(f))?;
+        self.selector.iter().try_for_each(|selector| write!(f, "the jobs with {selector}"))
+    }
+}

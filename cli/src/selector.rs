@@ -1,0 +1,48 @@
+//! `-l team=shop,tier!=db`: selects jobs by their labels.
+
+use std::{fmt, str::FromStr};
+
+use placement::{
+    feasible::satisfies,
+    job::{Constraint, constraint::BadConstraint},
+};
+use serde_json::Value;
+
+/// Conditions as in `require`, all of which must hold.
+#[derive(Debug, Clone)]
+pub(crate) struct Selector(Vec<Constraint>);
+
+impl Selector {
+    /// `job`: an item of `covey jobs`.
+    pub(crate) fn matches(&self, job: &Value) -> bool {
+        self.0.iter().all(|condition| {
+            let value = match condition.label.as_str() {
+                field @ ("owner" | "kind" | "band" | "state") => &job[field],
+                label => &job["labels"][label],
+            };
+            satisfies(condition, value.as_str())
+        })
+    }
+
+    pub(crate) fn names_owner(&self) -> bool {
+        self.0.iter().any(|condition| condition.label == "owner")
+    }
+}
+
+impl FromStr for Selector {
+    type Err = BadConstraint;
+    fn from_str(text: &str) -> Result<Self, BadConstraint> {
+        let mut in_list = false;
+        let parts = text.split(|c| {
+            in_list = c == '(' || in_list && c != ')';
+            c == ',' && !in_list
+        });
+        parts.map(str::parse).collect::<Result<_, _>>().map(Selector)
+    }
+}
+
+impl fmt::Display for Selector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
+    }
+}
