@@ -9,6 +9,7 @@ mod attach;
 mod bad_input;
 mod cell;
 mod dev;
+mod devices;
 mod disk;
 mod eviction;
 mod gate;
@@ -17,6 +18,7 @@ mod once;
 mod orphans;
 mod power;
 mod schedule;
+mod selectors;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;

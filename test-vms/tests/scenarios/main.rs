@@ -22,6 +22,7 @@ mod preemption;
 mod private_network;
 mod remote_access;
 mod split;
+mod system_job;
 mod updates;
 mod virtual_machines;
 mod volume;

@@ -1,0 +1,32 @@
+//! `-l`: the labels of jobs.
+
+use crate::support::node::Node;
+
+#[test]
+fn verbs_act_on_the_selected_jobs_only() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let file = node.dir.path().join("job.toml");
+    for (owner, name, team) in [("root", "a", "shop"), ("root", "b", "bank"), ("ann", "c", "shop")] {
+        let job =
+            format!("name = '{name}'\nlabels.team = '{team}'\nrequire = ['a=b']\ntask.image = 'hello:1'");
+        std::fs::write(&file, job).unwrap();
+        let run = node.covey(&["run", file.to_str().unwrap(), "--owner", owner]);
+        assert!(run.status.success(), "{run:?}");
+    }
+    for (verb, selector, names) in [
+        ("jobs", "team=shop", "ca"),
+        ("tasks", "team in (bank,x),kind=service", "b"),
+        ("stop", "team=shop", "a"),
+        ("restart", "team!=x", "b"),
+        ("rm", "team!=x", "a"),
+        ("stop", "team=shop,owner=ann", "c"),
+    ] {
+        let list = node.json(&[verb, "-l", selector, "--json"]);
+        let items = list["items"].as_array().unwrap().iter();
+        let found: String = items.filter_map(|item| item["job"].as_str().or(item["name"].as_str())).collect();
+        assert_eq!(found, names, "{verb}: {list}");
+    }
+    for (selector, code) in [("team=none", 1), ("team", 2), ("", 2)] {
+        assert_eq!(node.covey(&["stop", "-l", selector]).status.code(), Some(code));
+    }
+}

@@ -1,0 +1,41 @@
+//! Nodes join a cell that has a system job: one after the other, and all at once.
+
+use std::time::Instant;
+
+use test_vms::lab::Result;
+
+use super::{Cell, wait};
+use crate::report::{Series, millis, show_at_most};
+
+/// The goal counts from when the cell knows the node. This measures from the start of its agent, which is earlier.
+const MAX_RUNNING_S: f64 = 2.0;
+
+pub(crate) fn run(count: usize) -> Result<bool> {
+    Ok(join(count, 1)? & join(count, count.max(1))?)
+}
+
+fn join(count: usize, at_once: usize) -> Result<bool> {
+    let cell = &Cell::up_with_hosts(1)?;
+    let file = cell.file("sys.toml", "name = 'sys'\nkind = 'system'\n[task]\nimage = 'hello:1'\n")?;
+    cell.covey("h1", &["run", &file.to_string_lossy(), "--wait"])?;
+    let hosts: Vec<String> = (2..count + 2).map(|number| format!("h{number}")).collect();
+    hosts.iter().try_for_each(|host| cell.add_host(host))?;
+    let token = cell.create_token("h1", count)?;
+    let mut times = Series::new(String::new());
+    for hosts in hosts.chunks(at_once) {
+        let mut open = Vec::new();
+        for host in hosts {
+            open.push((host, Instant::now()));
+            cell.start_and_join(host, "h1", &token)?;
+        }
+        wait("the job runs on the new nodes", || {
+            let tasks = cell.tasks("h1", "sys").map_err(|why| why.to_string())?;
+            let runs =
+                |host: &str| tasks.iter().any(|task| task["node"] == host && task["state"] == "running");
+            open.extract_if(.., |(host, _)| runs(host)).for_each(|(_, begun)| times.push(begun.elapsed()));
+            if open.is_empty() { Ok(()) } else { Err(format!("{tasks:?}")) }
+        })?;
+    }
+    println!("  {at_once} at a time, from the agent's start: median {}", millis(times.median()));
+    Ok(show_at_most("the slowest node", times.worst().as_secs_f64(), MAX_RUNNING_S, "s"))
+}
