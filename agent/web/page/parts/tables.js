@@ -36,7 +36,7 @@ const jobRow = job => html`<tr data-row data-key="${nameOf(job)}" class="${hasEn
   <td class="name">${glyph(jobState(job))}${nameLink(job)}</td>
   <td>${strip(job.conditions)}</td>
   <td class="num">${hasEnded(job.state) || isScheduled(job)
-    ? jobState(job)
+    ? (hasEnded(job.state) || job.state === 'paused' ? job.state : 'scheduled')
     : html`${grouped(job.conditions.running ?? 0)}<span class="faint">/${grouped(job.count)}</span>`}</td>
   ${usageCells(job, job.limit.memory_bytes > 0)}
   <td class="soft opt2">${job.band}</td><td class="num soft opt2">v${job.version}</td>

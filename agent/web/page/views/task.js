@@ -23,7 +23,7 @@ function buttons(task, job) {
     <a href="${link.task(other)}" class="${other.index === task.index && 'here'}"
       title="${nameOf(other)}, ${other.condition}">${glyph(other.condition)}</a>`);
   return html`<div class="buttons">${siblings.length > 1 && html`<span class="peers">${siblings}</span>`}
-    ${button('Restart', covey('restart', nameOf(task)))}
+    ${job.kind !== 'alloc' && button('Restart', covey('restart', nameOf(task)))}
     ${button('Stop', covey('stop', nameOf(task)), 'button grave')}</div>`;
 }
 
