@@ -99,6 +99,7 @@ def kinds():
     for path in [JOB, "/summary" + JOB]:
         assert call("GET", path, name="nightly")["schedule"]["runs"][0]["job"] == "nightly.1"
         assert call("GET", path, name="system")["excluded"]
+    assert call("GET", TASK, name="nightly.1")["state"] == "pending"
     shop = {"selector": "team=shop"}
     assert [job["name"] for job in call("GET", "/jobs", query=shop)["items"]] == ["nightly", "nightly.1"]
     assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]

@@ -54,6 +54,7 @@ impl Cell {
         });
         for node in (0..nodes).map(NodeId) {
             let mut model = NodeModel::new(node, &format!("n{}", node.0), 2, 8);
+            model.info.ledger_level = LEVEL;
             model.info.labels =
                 [("zone".into(), "z".into()), ("rack".into(), format!("r{}", node.0 / 4))].into();
             cell.handle(PlacerEvent::SessionOpened { node, session: SESSION });
