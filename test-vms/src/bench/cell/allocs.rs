@@ -61,7 +61,13 @@ fn running(cell: &Cell, job: &str, not_on: &str) -> Result<(String, u64)> {
 }
 
 fn volumes(cell: &Cell, host: &str) -> Vec<fs::DirEntry> {
-    fs::read_dir(cell.dir(host).join("data/anonymous")).into_iter().flatten().flatten().collect()
+    // The disk of a host is mounted only in its own namespace.
+    let agent = cell.agent_pid(host).ok().flatten().unwrap_or_default();
+    fs::read_dir(format!("/proc/{agent}/root{}/data/anonymous", cell.dir(host).display()))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect()
 }
 
 /// The names that a container sees in the shared volume.
