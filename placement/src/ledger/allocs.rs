@@ -1,6 +1,6 @@
 //! Checks at submission that jobs fit into their alloc sets. The planner does not rely on it: a set may be stopped later.
 
-use alloc::{collections::BTreeSet, format, sync::Arc, vec::Vec};
+use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 
 use super::{JobRecord, Ledger, Refusal};
 use crate::{
@@ -37,10 +37,28 @@ impl Ledger {
                         &hint,
                     ));
                 }
+                if let Some(before) = before {
+                    self.check_shrinking(key, &before.job()?, &record.job()?)?;
+                }
                 sets.insert((*key).clone());
             }
         }
         sets.iter().try_for_each(|set| self.check_set(set))
+    }
+
+    /// An alloc keeps its old size while its tasks need that, or while its new version fits nowhere. The ledger cannot tell how long
+    /// that takes, so it would give back quota that is still in use.
+    fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Refusal> {
+        let Some(quota) = self.quotas.get(&key.owner).and_then(|bands| bands.get(&old.band)) else {
+            return Ok(());
+        };
+        let shrinks = |name: &&String| new.task.limit.get(name) < old.task.limit.get(name);
+        let Some(name) = quota.limits.0.keys().find(shrinks) else { return Ok(()) };
+        let message = format!(
+            "{}: the allocs of {key} count against a quota, so they cannot shrink while they run",
+            resource_name(name)
+        );
+        Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")))
     }
 
     fn check_set(&self, key: &JobKey) -> Result<(), Refusal> {

@@ -4,7 +4,7 @@ use placement::{
     forecast::Forecast,
     ids::NodeId,
     job::Band,
-    ledger::{Command, Expect},
+    ledger::{Command, Expect, NewQuota},
     plan::{Plan, plan},
     resources::CPU,
     view::NodeStatus,
@@ -158,6 +158,19 @@ fn why_says_what_a_task_lacks_of_its_alloc() {
     assert_eq!(cell.why("web"), ["its alloc set slots was stopped"]);
     cell.run("slots", slots(2.0));
     assert_eq!(cell.at("web").len(), 2);
+}
+
+#[test]
+fn running_allocs_give_no_quota_back() {
+    let mut cell = Cell::with_allocs();
+    cell.run("slots", slots(1.5));
+    let limits = placement::resources::Resources::new(4000, 4 << 30);
+    let quota = NewQuota { capacity: limits.clone(), limits, until_ms: None, force: false };
+    cell.0.apply(Command::SetQuota { owner: "me".into(), band: Band::Batch, quota }).unwrap();
+    cell.run("slots", slots(2.0));
+    assert!(cell.submit("slots", slots(1.5)).unwrap_err().contains("cannot shrink while they run"));
+    cell.0.apply(Command::Stop { job: job("me", "slots"), index: None }).unwrap();
+    cell.submit("slots", slots(1.5)).unwrap();
 }
 
 #[test]
