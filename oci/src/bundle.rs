@@ -84,6 +84,8 @@ pub enum BindKind {
     /// A directory that outlives the run, owned by the container's ids. Created when it is missing, with the content
     /// of the image at the target.
     Volume,
+    /// A volume of several containers. Every user may write to its top directory, whichever container creates it.
+    Shared,
     /// A file or directory with all mounts below it, read-only, with the owners of the host. Its path must not lead
     /// through a symbolic link: one could be put there after the path was checked.
     Host,

@@ -50,7 +50,7 @@ pub(super) fn of(
             Source::Name(name) => (volumes.path(&job, start.run.key.index, name), BindKind::Volume),
             Source::Shared(name) => {
                 let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
-                (containers.storage.anonymous.shared(alloc, name), BindKind::Volume)
+                (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
             }
             Source::Host(path) => (host_path(&containers.cell.state(), &start.owner, path)?, BindKind::Host),
         };

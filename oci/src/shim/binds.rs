@@ -91,14 +91,14 @@ impl Binds<'_> {
 
 fn what(bind: &Bind) -> String {
     match bind.kind {
-        BindKind::Volume => format!("mount the volume {}", bind.target.display()),
+        BindKind::Volume | BindKind::Shared => format!("mount the volume {}", bind.target.display()),
         BindKind::Host => format!("mount {} of the host", bind.source.display()),
         BindKind::Device => format!("create the device {}", bind.source.display()),
     }
 }
 
 fn find(bind: &Bind) -> Result<BindSource, Failure> {
-    if bind.kind == BindKind::Volume {
+    if matches!(bind.kind, BindKind::Volume | BindKind::Shared) {
         return Ok(BindSource::Volume);
     }
     let missing = |e: io::Error| match e.kind() {

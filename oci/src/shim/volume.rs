@@ -14,7 +14,7 @@ use nix::sys::stat::Mode;
 use super::binds::Owner;
 use super::container_root::ContainerRoot;
 use super::start::failed;
-use crate::bundle::{Bind, Failure};
+use crate::bundle::{Bind, BindKind, Failure};
 
 /// Create the volume's directory if it is missing. It appears atomically with its content, which is flushed to disk
 /// before.
@@ -59,6 +59,9 @@ pub(super) fn fill(container_root: &ContainerRoot, bind: &Bind, owner: Owner) ->
                 chown(&fresh, Some(owner.uid), Some(owner.gid))?;
                 fs::set_permissions(&fresh, Permissions::from_mode(0o755))?;
             }
+        }
+        if bind.kind == BindKind::Shared {
+            fs::set_permissions(&fresh, Permissions::from_mode(0o777))?;
         }
         sync_all(&fresh)?;
         fs::rename(&fresh, volume)?;

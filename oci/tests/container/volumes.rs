@@ -94,6 +94,18 @@ fn a_volume_starts_with_the_images_content_and_outlives_the_container() {
 }
 
 #[test]
+fn another_user_can_write_to_a_shared_volume_that_root_has_created() {
+    let world = World::new();
+    let volume = world.dir.path().join("volumes/logs");
+    for (name, user) in [("one", None), ("two", Some("web".to_string()))] {
+        let mut run = world.run(name, "touch /logs/x && rm /logs/x && echo written");
+        run.config.user = user;
+        run.config.binds = vec![bind(&volume, "/logs", BindKind::Shared)];
+        assert_eq!(run.finish().1, "written\n", "{name}");
+    }
+}
+
+#[test]
 fn a_volume_without_a_directory_in_the_image_belongs_to_the_user() {
     let world = World::new();
     let volume = world.dir.path().join("volumes/new");
