@@ -46,6 +46,13 @@ impl Ledger {
         sets.iter().try_for_each(|set| self.check_set(set))
     }
 
+    /// The alloc set for which the tasks of a job wait, if it exists.
+    pub(super) fn alloc_set_of(&self, job: &JobKey) -> Option<JobKey> {
+        let name = self.jobs.get(job).filter(|record| !record.is_ended())?.document["alloc"].as_str()?;
+        let set = JobKey { owner: job.owner.clone(), name: name.into() };
+        (self.jobs.get(&set)?.document["kind"] == "alloc").then_some(set)
+    }
+
     /// An alloc keeps its old size while its tasks need that, or while its new version fits nowhere. The ledger cannot tell how long
     /// that takes, so it would give back quota that is still in use.
     fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Refusal> {

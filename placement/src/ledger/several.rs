@@ -91,7 +91,8 @@ impl Ledger {
         let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
         let (count, mut edges) = (keys.len(), Vec::<Vec<usize>>::new());
         while let Some(key) = keys.get(edges.len()) {
-            let others = self.jobs.get(key).map(|record| after(key, record)).unwrap_or_default();
+            let mut others = self.jobs.get(key).map(|record| after(key, record)).unwrap_or_default();
+            others.extend(self.alloc_set_of(key));
             let number = |other| {
                 *numbers.entry(other).or_insert_with_key(|other| {
                     keys.push(other.clone());

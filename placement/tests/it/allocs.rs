@@ -192,6 +192,7 @@ fn what_cannot_work_is_refused_and_changes_nothing() {
         ("x", json!({"alloc": "slots", "task.cpu": 1}), "holds 2, but its tasks (ship, web, x) need 2100m"),
         ("slots", slots(1.0), "cpu: an alloc of slots holds 1, but"),
         ("slots", json!({"kind": "alloc", "band": "free", "task": {}}), "cannot change"),
+        ("slots", json!({"kind": "alloc", "after": ["web"], "task": {}}), "would wait for itself"),
         ("x", json!({"alloc": "slots", "band": "free"}), "x has band free"),
         ("x", json!({"alloc": "slots", "priority": 151}), "priority 151"),
         ("x", json!({"alloc": "slots", "require": ["a=b"]}), "the alloc decides the node"),
