@@ -66,6 +66,10 @@ async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec
         job.name = schedule.runs.pop().ok_or_else(none)?.job;
         details = document::read(&read(&job).await?)?;
     }
+    if details.job.kind.is(Kind::Alloc) {
+        let hint = Some("name a job that runs in it");
+        return Err(Refusal::new("not_found", "it is an alloc set, and has no containers", hint).into());
+    }
     if details.job.kind.is(Kind::System) && !details.tasks.is_empty() {
         let reachable = details.tasks.iter().filter(|task| !task.state.is(State::Lost));
         return Ok((job, reachable.map(|task| task.index).collect()));

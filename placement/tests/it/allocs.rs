@@ -4,7 +4,7 @@ use placement::{
     forecast::Forecast,
     ids::NodeId,
     job::Band,
-    ledger::{Command, Expect, NewQuota},
+    ledger::{Command, Expect, NewQuota, UpdateVerb},
     plan::{Plan, plan},
     resources::CPU,
     view::NodeStatus,
@@ -171,6 +171,12 @@ fn running_allocs_give_no_quota_back() {
     assert!(cell.submit("slots", slots(1.5)).unwrap_err().contains("cannot shrink while they run"));
     cell.0.apply(Command::Stop { job: job("me", "slots"), index: None }).unwrap();
     cell.submit("slots", slots(1.5)).unwrap();
+}
+
+#[test]
+fn an_alloc_set_has_no_rollback() {
+    let back = Command::ControlUpdate { job: job("me", "slots"), verb: UpdateVerb::Rollback { to: None } };
+    assert!(Cell::with_allocs().0.apply(back).unwrap_err().message.contains("has no rollback"));
 }
 
 #[test]

@@ -94,6 +94,10 @@ impl JobRecord {
         key: &JobKey,
         to: Option<u64>,
     ) -> Result<Version, Refusal> {
+        if self.document["kind"] == "alloc" {
+            let message = format_args!("{key} is an alloc set, which has no rollback");
+            return Err(Refusal::conflict(message, "run its earlier file, or change it with `covey set`"));
+        }
         let mut newest_first = self.versions.iter().rev();
         let found = match to {
             Some(number) => newest_first.find(|record| record.version.number == number),
