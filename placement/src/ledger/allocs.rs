@@ -99,7 +99,9 @@ impl Ledger {
         }
         let needed = needed(&jobs);
         let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
-        let names = jobs.iter().map(|job| job.name.as_str()).collect::<Vec<_>>().join(", ");
+        // The runs of a schedule have its name.
+        let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
+        let names = names.into_iter().collect::<Vec<_>>().join(", ");
         let [needed, held] = [needed, held].map(|amount| format_amount(resource, amount));
         let message = format!(
             "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",
