@@ -99,6 +99,7 @@ def kinds():
     for path in [JOB, "/summary" + JOB]:
         assert call("GET", path, name="nightly")["schedule"]["runs"][0]["job"] == "nightly.1"
         assert call("GET", path, name="system")["excluded"]
+    assert call("GET", TASK, name="nightly.1")["state"] == "pending"
     shop = {"selector": "team=shop"}
     assert [job["name"] for job in call("GET", "/jobs", query=shop)["items"]] == ["nightly", "nightly.1"]
     assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]
@@ -133,6 +134,7 @@ def changes():
     call("POST", JOB + "/scale", {"count": 2, "read": read}, status=409)
     assert call("POST", JOB + "/scale", {"count": 3}, {"dry_run": ""})["jobs"][0]["tasks"]
     assert call("GET", JOB)["count"] == 1
+    assert sum("repeated" in event["text"] for event in call("GET", "/events")["items"]) == 1
     list(events(JOB + "/watch", ""))
     call("POST", JOB + "/set", {"patch": {"task": {"env": {"A": "1"}}, "update": {"watch": "4m", "stages": [1, "approve", 2, "approve"]}}})
     call("POST", JOB + "/limits", {"cpu": 0.25})

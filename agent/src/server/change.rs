@@ -210,6 +210,7 @@ async fn run(
             force,
         },
     };
+    let remark = repetition(services, stamp);
     let (done, changed) = propose(services, stamp, command).await?;
     let done = done.or_else(|| services.cell.ledger.state().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
@@ -222,7 +223,7 @@ async fn run(
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        record_submission(services, stamp, &key, text);
+        record_submission(services, stamp, &key, text + remark);
     }
     let JobKey { owner, name } = key;
     Ok(json!(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed }))
@@ -366,11 +367,10 @@ async fn change(
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
     };
+    let text = format!("{by} {text}{}", repetition(services, stamp));
     let (done, changed) = propose(services, stamp, command).await?;
     if changed {
-        services
-            .journal
-            .by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, format!("{by} {text}")) });
+        services.journal.by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, text) });
     }
     let version = done.map(|(_, version)| version.number);
     let scheduled = has_schedule(services, &key);
@@ -393,6 +393,11 @@ async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Resu
         .by(&stamp.principal, of_job("triggered", &run, format!("{} started it", stamp.principal.0)));
     let version = done.map(|(_, version)| version.number);
     Ok(json!(Changed { name: run.name, owner: run.owner, version, scheduled: false, changed }))
+}
+
+/// The remark in the event of a repeated request. It has an event, since the placer may have failed before it wrote the first.
+fn repetition(services: &Services, stamp: &RequestStamp) -> &'static str {
+    services.cell.state().previous_answer(stamp).map_or("", |_| " (a repeated request, without new effect)")
 }
 
 pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);
@@ -438,14 +443,4 @@ async fn resolve(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_job_has_at_most_as_many_tasks_as_an_answer_can_show() {
-        // A running task takes some 800 bytes of JSON.
-        assert!(MAX_JOB_TASKS as usize * 800 < gossip::frame::MAX_FRAME_BYTES);
-        assert!(check_count(MAX_JOB_TASKS).is_ok());
-        assert_eq!(check_count(MAX_JOB_TASKS + 1).err().map(|refusal| refusal.code), Some("invalid".into()));
-    }
-}
+mod tests;

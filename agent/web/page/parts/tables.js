@@ -21,13 +21,13 @@ function nodeMeter(resource, { usage, reserved, limits, capacity }) {
   return meter(resource, { usage, reservation: reserved, limit: limits }, capacity?.[resource.key]);
 }
 
-const gauge = (bar, figure) => html`<td class="opt"><div class="gauge">${bar}<span class="num">${figure}</span></div>
-  </td>`;
+const gauge = (bar, figure) => html`<td class="opt usage-cell">
+  <div class="gauge">${bar}<span class="num">${figure}</span></div></td>`;
 
 function usageCells(item, holdsResources) {
   return RESOURCES.map(resource => (holdsResources
     ? gauge(meter(resource, item), shortAmount(resource, item.usage[resource.key] ?? 0))
-    : html`<td class="opt num faint">–</td>`));
+    : html`<td class="opt usage-cell num faint">–</td>`));
 }
 
 const USAGE_HEADS = html`<th class="opt">CPU</th><th class="opt">Memory</th>`;
@@ -36,7 +36,7 @@ const jobRow = job => html`<tr data-row data-key="${nameOf(job)}" class="${hasEn
   <td class="name">${glyph(jobState(job))}${nameLink(job)}</td>
   <td>${strip(job.conditions)}</td>
   <td class="num">${hasEnded(job.state) || isScheduled(job)
-    ? jobState(job)
+    ? (hasEnded(job.state) || job.state === 'paused' ? job.state : 'scheduled')
     : html`${grouped(job.conditions.running ?? 0)}<span class="faint">/${grouped(job.count)}</span>`}</td>
   ${usageCells(job, job.limit.memory_bytes > 0)}
   <td class="soft opt2">${job.band}</td><td class="num soft opt2">v${job.version}</td>

@@ -61,6 +61,7 @@ async fn a_code_works_once_and_its_key_does_only_what_the_page_offers() {
     for (head, status) in [
         ("POST /v1/jobs/-/a/stop", 200),
         ("GET /v1/jobs/-/a?show_env", 403),
+        ("GET /v1/snapshot", 403),
         ("POST /v1/tokens", 403),
         ("DELETE /v1/session", 200),
         ("GET /v1/jobs", 401),
@@ -97,4 +98,16 @@ async fn the_files_of_the_page_are_compressed_and_belong_to_one_build() {
     let text = std::io::read_to_string(flate2::read::GzDecoder::new(&script.bytes().await[..])).unwrap();
     assert_eq!(text, include_str!("../../page/main.js"));
     assert_eq!(site.status("GET /static/older/main.js").await, 404);
+}
+
+#[tokio::test]
+async fn another_change_with_the_same_idempotency_key_is_not_a_repetition() {
+    let site = Site::start(FULL).await;
+    for (key, job, count) in [(1, "a", "1"), (1, "a", " 1"), (1, "a", "2"), (1, "b", "1"), (2, "a", "1")] {
+        let head = format!("POST /v1/jobs/-/{job}/scale\nIdempotency-Key: {key}");
+        site.send(&head, &format!(r#"{{"count":{count}}}"#)).await;
+    }
+    let sent = site.script.requests.lock().unwrap();
+    let repeats: Vec<bool> = sent[1..].iter().map(|request| request.id == sent[0].id).collect();
+    assert_eq!(repeats, [true, false, false, false]);
 }
