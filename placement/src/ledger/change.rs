@@ -299,6 +299,7 @@ impl JobRecord {
             schedule: None,
             run: None,
             began_ms: None,
+            earlier_limits: BTreeMap::new(),
             failure: None,
             created_ms: at.ms,
             changed_ms: at.ms,

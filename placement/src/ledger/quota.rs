@@ -9,6 +9,7 @@ use alloc::{
     collections::{BTreeMap, BTreeSet},
     format,
     string::String,
+    sync::Arc,
     vec::Vec,
 };
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ use crate::{
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
-/// The ledger level from which rollbacks are judged, and the names of resources are checked.
+/// The ledger level from which rollbacks are judged, batch jobs keep their earlier limits, and the names of resources are checked.
 const ROLLBACK_LEVEL: u32 = 3;
 /// Most quotas of a cell.
 const MAX_QUOTAS: usize = 10_000;
@@ -116,7 +117,7 @@ impl JobRecord {
         let special: BTreeSet<u32> = special.copied().filter(|index| desired.contains(index)).collect();
         let mut demand: BTreeMap<Band, Resources> = BTreeMap::new();
         let mut add = |index: Option<u32>, times: u64| {
-            let mut of_index: BTreeMap<Band, Resources> = BTreeMap::new();
+            let mut of_index = self.earlier_limits.clone();
             for job in &jobs {
                 let task = index.map_or(&job.task, |index| job.template(index));
                 let greatest = of_index.entry(job.band).or_default();
@@ -180,6 +181,9 @@ impl Ledger {
             owners.into_iter().map(|owner| (owner, self.share_of(owner), demand(self, owner))).collect();
         let records: Vec<_> = jobs.iter().map(|job| (*job, self.jobs.get(*job).cloned())).collect();
         let answer = change(self)?;
+        for (job, before) in &records {
+            before.iter().for_each(|before| self.keep_earlier_limits(job, before));
+        }
         for (owner, was, asked) in before {
             let checked = self
                 .check_bounds(owner, was)
@@ -196,6 +200,30 @@ impl Ledger {
             }
         }
         Ok(answer)
+    }
+
+    /// A task of a batch job goes on in its old version while the new one fits on no node, and the ledger does not learn when it is
+    /// replaced. So lower limits or another band give no quota back.
+    fn keep_earlier_limits(&mut self, key: &JobKey, before: &JobRecord) {
+        let (Some(quotas), Some(record)) = (self.quotas.get(&key.owner), self.jobs.get_mut(key)) else {
+            return;
+        };
+        let is_new_version = record.uid == before.uid && record.version != before.version;
+        if self.level < ROLLBACK_LEVEL || !is_new_version || !before.is_batch() || before.schedule.is_some() {
+            return;
+        }
+        let (Ok(old), Ok(new)) = (before.job(), record.job()) else { return };
+        let Some(quota) = quotas.get(&old.band).filter(|_| old.alloc.is_none()) else { return };
+        let special = old.overrides.keys().chain(new.overrides.keys());
+        let special = special.map(|index| (old.template(*index), new.template(*index)));
+        for (was, is) in special.chain([(&old.task, &new.task)]) {
+            for name in quota.limits.0.keys() {
+                if new.band != old.band || new.alloc.is_some() || is.limit.get(name) < was.limit.get(name) {
+                    let highest = Arc::make_mut(record).earlier_limits.entry(old.band).or_default();
+                    highest.set(name, highest.get(name).max(was.limit.get(name)));
+                }
+            }
+        }
     }
 
     /// Checks the records that jobs of one owner have after a rollback. A quota that was set, has shrunk or has expired since the version was

@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
-    job::{DocumentError, Job, document::MAX_COUNT},
+    job::{Band, DocumentError, Job, document::MAX_COUNT},
+    resources::Resources,
 };
 
 /// A job, as the ledger stores it.
@@ -62,6 +63,9 @@ pub struct JobRecord {
     /// When the tasks of a batch job could start, if that was after its creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub began_ms: Option<u64>,
+    /// For a batch job under a quota: the highest limits of a task that later versions have lowered, by band.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_limits: BTreeMap<Band, Resources>,
     /// Why the placer has failed the indexes that had not ended. A sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,

@@ -62,6 +62,21 @@ fn of_five_submissions_of_thirty_percent_each_three_are_accepted() {
 }
 
 #[test]
+fn a_smaller_version_of_a_batch_job_gives_no_quota_back() {
+    for smaller in [json!({"kind": "batch"}), json!({"kind": "batch", "task.cpu": "4", "band": "free"})] {
+        let mut world = cell();
+        world.entry(Command::RaiseLevel { level: 3 });
+        set(&mut world, "ann", Band::Production, quota(4)).unwrap();
+        submit(&mut world, 2_000, "etl", json!({"kind": "batch", "task.cpu": "4"})).unwrap();
+        submit(&mut world, 2_000, "etl", smaller).unwrap();
+        assert_eq!(submit(&mut world, 2_000, "web", json!({})).unwrap_err().code, "over_quota");
+        apply(&mut world, 2_000, Command::Stop { job: job("ann", "etl"), index: None }).unwrap();
+        submit(&mut world, 2_000, "etl", json!({"kind": "batch"})).unwrap();
+        submit(&mut world, 2_000, "web", json!({})).unwrap();
+    }
+}
+
+#[test]
 fn several_jobs_are_accepted_together_or_not_at_all() {
     let mut world = cell();
     set(&mut world, "ann", Band::Production, quota(4)).unwrap();
