@@ -1,6 +1,6 @@
 //! Checks at submission that jobs fit into their alloc sets. The planner does not rely on it: a set may be stopped later.
 
-use alloc::{collections::BTreeSet, format, sync::Arc, vec::Vec};
+use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 
 use super::{JobRecord, Ledger, Refusal};
 use crate::{
@@ -37,10 +37,35 @@ impl Ledger {
                         &hint,
                     ));
                 }
+                if let Some(before) = before {
+                    self.check_shrinking(key, &before.job()?, &record.job()?)?;
+                }
                 sets.insert((*key).clone());
             }
         }
         sets.iter().try_for_each(|set| self.check_set(set))
+    }
+
+    /// The alloc set for which the tasks of a job wait, if it exists.
+    pub(super) fn alloc_set_of(&self, job: &JobKey) -> Option<JobKey> {
+        let name = self.jobs.get(job).filter(|record| !record.is_ended())?.document["alloc"].as_str()?;
+        let set = JobKey { owner: job.owner.clone(), name: name.into() };
+        (self.jobs.get(&set)?.document["kind"] == "alloc").then_some(set)
+    }
+
+    /// An alloc keeps its old size while its tasks need that, or while its new version fits nowhere. The ledger cannot tell how long
+    /// that takes, so it would give back quota that is still in use.
+    fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Refusal> {
+        let Some(quota) = self.quotas.get(&key.owner).and_then(|bands| bands.get(&old.band)) else {
+            return Ok(());
+        };
+        let shrinks = |name: &&String| new.task.limit.get(name) < old.task.limit.get(name);
+        let Some(name) = quota.limits.0.keys().find(shrinks) else { return Ok(()) };
+        let message = format!(
+            "{}: the allocs of {key} count against a quota, so they cannot shrink while they run",
+            resource_name(name)
+        );
+        Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")))
     }
 
     fn check_set(&self, key: &JobKey) -> Result<(), Refusal> {
@@ -74,7 +99,9 @@ impl Ledger {
         }
         let needed = needed(&jobs);
         let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
-        let names = jobs.iter().map(|job| job.name.as_str()).collect::<Vec<_>>().join(", ");
+        // The runs of a schedule have its name.
+        let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
+        let names = names.into_iter().collect::<Vec<_>>().join(", ");
         let [needed, held] = [needed, held].map(|amount| format_amount(resource, amount));
         let message = format!(
             "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",

@@ -4,7 +4,7 @@ use placement::{
     forecast::Forecast,
     ids::NodeId,
     job::Band,
-    ledger::{Command, Expect},
+    ledger::{Command, Expect, NewQuota, UpdateVerb},
     plan::{Plan, plan},
     resources::CPU,
     view::NodeStatus,
@@ -161,6 +161,25 @@ fn why_says_what_a_task_lacks_of_its_alloc() {
 }
 
 #[test]
+fn running_allocs_give_no_quota_back() {
+    let mut cell = Cell::with_allocs();
+    cell.run("slots", slots(1.5));
+    let limits = placement::resources::Resources::new(4000, 4 << 30);
+    let quota = NewQuota { capacity: limits.clone(), limits, until_ms: None, force: false };
+    cell.0.apply(Command::SetQuota { owner: "me".into(), band: Band::Batch, quota }).unwrap();
+    cell.run("slots", slots(2.0));
+    assert!(cell.submit("slots", slots(1.5)).unwrap_err().contains("cannot shrink while they run"));
+    cell.0.apply(Command::Stop { job: job("me", "slots"), index: None }).unwrap();
+    cell.submit("slots", slots(1.5)).unwrap();
+}
+
+#[test]
+fn an_alloc_set_has_no_rollback() {
+    let back = Command::ControlUpdate { job: job("me", "slots"), verb: UpdateVerb::Rollback { to: None } };
+    assert!(Cell::with_allocs().0.apply(back).unwrap_err().message.contains("has no rollback"));
+}
+
+#[test]
 fn old_nodes_get_no_allocs() {
     let mut cell = Cell::new();
     cell.0.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = 2);
@@ -179,6 +198,7 @@ fn what_cannot_work_is_refused_and_changes_nothing() {
         ("x", json!({"alloc": "slots", "task.cpu": 1}), "holds 2, but its tasks (ship, web, x) need 2100m"),
         ("slots", slots(1.0), "cpu: an alloc of slots holds 1, but"),
         ("slots", json!({"kind": "alloc", "band": "free", "task": {}}), "cannot change"),
+        ("slots", json!({"kind": "alloc", "after": ["web"], "task": {}}), "would wait for itself"),
         ("x", json!({"alloc": "slots", "band": "free"}), "x has band free"),
         ("x", json!({"alloc": "slots", "priority": 151}), "priority 151"),
         ("x", json!({"alloc": "slots", "require": ["a=b"]}), "the alloc decides the node"),
