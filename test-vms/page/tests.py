@@ -34,9 +34,7 @@ def setUpModule():
     talker = {"image": "file:///bin/busybox", "command": ["/busybox", "sh", "-c", TALK.replace("$", "$$")]}
     LAB.run(service("talker", talker | {"env": {"MARKUP": HOSTILE, "TOKEN": "secret-value"}}), "--wait")
     LAB.run(service("web", count=2, update={"stages": [1, "approve"], "watch": "0s"}), "--wait")
-    LAB.run(service("picky", require=["disk=ssd"], count=2))
-    # The ledger compares revisions only after the first change of a job.
-    LAB.covey("scale", "picky", "1")
+    LAB.run(service("picky", require=["disk=ssd"]))
     LAB.covey("set", "web", "task.env.NEW=yes")
     # So that the view of h1 has the name of talker, wherever that runs.
     LAB.covey("label", "h1", "mark=talker")
