@@ -330,3 +330,14 @@ fn access() {
     let token = format!("/tokens/{}", "5a".repeat(32));
     keeps_later_fields::<Ledger>(&written["ledger"], &["/settings", "/principals/ann", &token]);
 }
+
+#[test]
+fn entries_about_the_loss_of_nodes() {
+    let node_loss = placement::ledger::NodeLossSettings {
+        brake_nodes: Some(3),
+        brake_rate: Some(5),
+        rebalance_after_ms: Some(1_000),
+    };
+    let set = Command::Set { lost_after_ms: None, host_network: None, node_loss };
+    frozen("node_loss", &[set, Command::Rebalancing(true)]);
+}

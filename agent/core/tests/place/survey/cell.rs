@@ -42,7 +42,12 @@ pub(super) struct Cell {
 }
 
 impl Cell {
+    /// At level 1 the placer updates tasks only with commands that `obey` knows.
     pub(super) fn new(nodes: u64) -> Cell {
+        Cell::with_node_level(nodes, 1)
+    }
+
+    pub(super) fn with_node_level(nodes: u64, level: u32) -> Cell {
         let mut cell = Cell { now_ms: 1_000, alive: (0..nodes).map(NodeId).collect(), ..Cell::default() };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
         cell.entry(Command::RaiseLevel { level: LEVEL });
@@ -54,7 +59,7 @@ impl Cell {
         });
         for node in (0..nodes).map(NodeId) {
             let mut model = NodeModel::new(node, &format!("n{}", node.0), 2, 8);
-            model.info.ledger_level = LEVEL;
+            model.info.ledger_level = level;
             model.info.labels =
                 [("zone".into(), "z".into()), ("rack".into(), format!("r{}", node.0 / 4))].into();
             cell.handle(PlacerEvent::SessionOpened { node, session: SESSION });
