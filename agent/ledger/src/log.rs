@@ -12,6 +12,7 @@ use openraft::{
 };
 use placement::ids::NodeId;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::watch;
 
 use super::{
     Disk, DiskChange, DiskError, LedgerTypeConfig, MetaKey,
@@ -26,11 +27,13 @@ pub struct RaftLog<D> {
     /// The last committed entry. It is written with the next append: an fsync of its own would double the cost
     /// of a proposal.
     committed: Option<LogId<NodeId>>,
+    /// The last entry of the snapshot on disk. It is closed when the state machine has failed.
+    snapshot: watch::Receiver<Option<LogId<NodeId>>>,
 }
 
 impl<D: Disk> RaftLog<D> {
-    pub fn new(disk: D) -> RaftLog<D> {
-        RaftLog { disk, committed: None }
+    pub(super) fn new(disk: D, snapshot: watch::Receiver<Option<LogId<NodeId>>>) -> RaftLog<D> {
+        RaftLog { disk, committed: None, snapshot }
     }
 
     fn note<T: DeserializeOwned>(&self, note: MetaKey) -> Result<Option<T>, DiskError> {
@@ -171,6 +174,11 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogStorage<C> for RaftLog<D> {
     }
 
     async fn purge(&mut self, to: LogId<NodeId>) -> Result<(), StorageError<NodeId>> {
+        // openraft 0.9 purges while the leader's snapshot is still being written. After a crash in between, the entries would be in
+        // neither of them.
+        if let Err(closed) = self.snapshot.wait_for(|last| *last >= Some(to)).await.map(drop) {
+            return Err(StorageIOError::write_snapshot(None, AnyError::new(&closed)).into());
+        }
         let failed = |e| failed(ErrorSubject::Log(to), ErrorVerb::Delete, &e);
         let mark = encode(&self.disk, &LogPosition::from(to)).map_err(failed)?;
         self.disk

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::{
     Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
-    log::{decode, failed},
+    log::{RaftLog, decode, failed},
     record::{FORMAT, Snapshot, written_by},
 };
 
@@ -163,10 +163,31 @@ fn version(ledger: &Ledger) -> (u64, u64) {
     (ledger.cell.as_ref().map_or(0, |cell| cell.generation), ledger.applied)
 }
 
+/// Knows how far the snapshot on disk goes. openraft builds one in the background, and may install a newer one meanwhile.
+#[derive(Debug, Default)]
+struct StoredSnapshot {
+    last: watch::Sender<Option<LogId<NodeId>>>,
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl StoredSnapshot {
+    /// Writes a snapshot, unless the stored one is newer.
+    async fn replace(&self, disk: &impl Disk, meta: &Meta, text: Vec<u8>) -> Result<(), DiskError> {
+        let _writing = self.writing.lock().await;
+        let last = *self.last.borrow();
+        if meta.last_log_id >= last {
+            disk.write(vec![DiskChange::Snapshot(text)]).await?;
+            self.last.send_replace(meta.last_log_id);
+        }
+        Ok(())
+    }
+}
+
 /// openraft's state machine.
 #[derive(Debug)]
 pub struct StateMachine<D> {
     disk: D,
+    stored: Arc<StoredSnapshot>,
     view: Arc<LedgerView>,
     last: Option<LogId<NodeId>>,
     members: StoredMembership<NodeId, EmptyNode>,
@@ -175,7 +196,13 @@ pub struct StateMachine<D> {
 impl<D: Disk> StateMachine<D> {
     /// Loads the snapshot from disk. openraft then applies the log entries after it.
     pub fn open(disk: D, view: Arc<LedgerView>) -> Result<StateMachine<D>, DiskError> {
-        let mut machine = StateMachine { disk, view, last: None, members: StoredMembership::default() };
+        let mut machine = StateMachine {
+            disk,
+            stored: Arc::default(),
+            view,
+            last: None,
+            members: StoredMembership::default(),
+        };
         match machine.disk.snapshot()? {
             Some(stored) => {
                 let snapshot = decode(&machine.disk, &stored, "the snapshot")?;
@@ -186,7 +213,13 @@ impl<D: Disk> StateMachine<D> {
                 machine.view.update(|ledger| *ledger = Arc::default());
             }
         }
+        machine.stored.last.send_replace(machine.last);
         Ok(machine)
+    }
+
+    /// The log on the same disk.
+    pub fn log(&self) -> RaftLog<D> {
+        RaftLog::new(self.disk.clone(), self.stored.last.subscribe())
     }
 
     fn restore(&mut self, snapshot: Snapshot) {
@@ -238,7 +271,8 @@ impl<D: Disk> StateMachine<D> {
             last: self.last.map(Into::into),
             members_at: self.members.log_id().map(Into::into),
             members: self.members.membership().into(),
-            ledger: self.view.ledger(),
+            // Not the copy: it may contain entries after `last`, which would be applied twice.
+            ledger: self.view.ledger.read().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
 }
@@ -270,7 +304,11 @@ impl<C: LedgerTypeConfig, D: Disk> RaftStateMachine<C> for StateMachine<D> {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<D> {
-        SnapshotBuilder { disk: self.disk.clone(), snapshot: Some(self.snapshot()) }
+        SnapshotBuilder {
+            disk: self.disk.clone(),
+            stored: self.stored.clone(),
+            snapshot: Some(self.snapshot()),
+        }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<NodeId>> {
@@ -287,7 +325,7 @@ impl<C: LedgerTypeConfig, D: Disk> RaftStateMachine<C> for StateMachine<D> {
         // The stored snapshot is only replaced by one that can be decoded.
         let snapshot = decode(&self.disk, &stored, "the snapshot sent by the leader");
         let snapshot = snapshot.map_err(|e| failed(ErrorVerb::Read, e))?;
-        let written = self.disk.write(vec![DiskChange::Snapshot(stored)]).await;
+        let written = self.stored.replace(&self.disk, meta, stored).await;
         written.map_err(|e| failed(ErrorVerb::Write, e))?;
         self.restore(snapshot);
         Ok(())
@@ -313,6 +351,7 @@ type Meta = SnapshotMeta<NodeId, EmptyNode>;
 #[derive(Debug)]
 pub struct SnapshotBuilder<D> {
     disk: D,
+    stored: Arc<StoredSnapshot>,
     /// `build` takes it out. Until it is dropped, each change of the ledger has to clone the ledger.
     snapshot: Option<Snapshot<Arc<Ledger>>>,
 }
@@ -326,7 +365,7 @@ impl<D: Disk> SnapshotBuilder<D> {
         let encoded = self.disk.run_blocking(move || serde_json::to_vec(&snapshot)).await;
         let encoded = encoded.ok_or_else(|| unwritable("encoding it failed"))?;
         let stored = encoded.map_err(|e| unwritable(&e.to_string()))?;
-        self.disk.write(vec![DiskChange::Snapshot(stored.clone())]).await?;
+        self.stored.replace(&self.disk, &meta, stored.clone()).await?;
         Ok((meta, stored))
     }
 }
@@ -336,5 +375,59 @@ impl<C: LedgerTypeConfig, D: Disk> RaftSnapshotBuilder<C> for SnapshotBuilder<D>
         let built = self.build().await;
         let (meta, stored) = built.map_err(|e| failed(ErrorSubject::Snapshot(None), ErrorVerb::Write, &e))?;
         Ok(openraft::Snapshot { meta, snapshot: Box::new(Cursor::new(stored)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use openraft::{CommittedLeaderId, storage::RaftLogStorage};
+
+    use super::*;
+    use crate::{LedgerFile, MetaKey, TokioTypeConfig as Config};
+
+    fn machine() -> (tempfile::TempDir, StateMachine<LedgerFile>) {
+        let dir = tempfile::tempdir().unwrap();
+        let file = LedgerFile::open(&dir.path().join("ledger"), NodeId(1)).unwrap();
+        (dir, StateMachine::open(file, Arc::default()).unwrap())
+    }
+
+    fn at(index: u64) -> LogId<NodeId> {
+        LogId::new(CommittedLeaderId::new(1, NodeId(1)), index)
+    }
+
+    async fn store(machine: &mut StateMachine<LedgerFile>, index: u64) {
+        machine.last = Some(at(index));
+        RaftStateMachine::<Config>::get_snapshot_builder(machine).await.build().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_log_is_purged_only_as_far_as_the_stored_snapshot_goes() {
+        let (_dir, mut machine) = machine();
+        let (mut log, disk) = (machine.log(), machine.disk.clone());
+        let (purged, ()) =
+            tokio::join!(RaftLogStorage::<Config>::purge(&mut log, at(5)), store(&mut machine, 5));
+        purged.unwrap();
+        let mark = disk.meta(MetaKey::Purged).unwrap();
+        drop(machine);
+        RaftLogStorage::<Config>::purge(&mut log, at(9)).await.unwrap_err();
+        assert_eq!(disk.meta(MetaKey::Purged).unwrap(), mark);
+    }
+
+    #[tokio::test]
+    async fn an_older_snapshot_does_not_replace_a_newer_one() {
+        let (_dir, mut machine) = machine();
+        store(&mut machine, 9).await;
+        store(&mut machine, 5).await;
+        assert_eq!(stored_snapshot(&machine.disk).unwrap().unwrap().0.last_log_id, Some(at(9)));
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_has_no_entries_of_a_newer_copy() {
+        let (_dir, machine) = machine();
+        let mut copy = machine.view.ledger();
+        Arc::make_mut(&mut copy).applied = 7;
+        machine.view.set_copy(copy);
+        assert_eq!((machine.view.ledger().applied, machine.snapshot().ledger.applied), (7, 0));
     }
 }

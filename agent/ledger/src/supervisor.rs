@@ -24,8 +24,7 @@ use tokio::{
 };
 
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, RaftLog, Role, StateMachine, TokioTypeConfig,
-    network::RaftTransport,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, network::RaftTransport,
 };
 
 /// Limits of a batch. It always holds at least one request.
@@ -295,7 +294,7 @@ async fn start_core(
     let machine = spawn_blocking(move || StateMachine::open(disk, shown))
         .await
         .map_err(|e| ProposeError::Core { why: e.to_string() })??;
-    let raft = Raft::new(node, config, transport.clone(), RaftLog::new(file.clone()), machine)
+    let raft = Raft::new(node, config, transport.clone(), machine.log(), machine)
         .await
         .map_err(|e| reason(file, &e))?;
     caught_up(&raft, node).await.map_err(|e| reason(file, &e))?;

@@ -6,9 +6,7 @@ use std::{
     time::Duration,
 };
 
-use ledger::{
-    Batch, LedgerView, RaftLog, RaftTransport, ResponseTracker, StateMachine, raft_config, track_responses,
-};
+use ledger::{Batch, LedgerView, RaftTransport, ResponseTracker, StateMachine, raft_config, track_responses};
 use openraft::{Config, EmptyNode, Membership, Raft, ServerState, SnapshotPolicy};
 use placement::{
     ids::NodeId,
@@ -138,8 +136,8 @@ impl Cell {
         (node.view, node.responses) = (view.clone(), responses);
         let (started, start) = oneshot::channel();
         spawn_in(group, async move {
-            let machine = StateMachine::open(disk.clone(), view).unwrap();
-            let _ = started.send(Raft::new(id, config, transport, RaftLog::new(disk), machine).await);
+            let machine = StateMachine::open(disk, view).unwrap();
+            let _ = started.send(Raft::new(id, config, transport, machine.log(), machine).await);
         });
         match start.await {
             Ok(Ok(raft)) => {
