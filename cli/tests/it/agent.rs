@@ -112,6 +112,8 @@ fn the_next_agent_knows_which_tasks_are_ready() {
     assert!(run.status.success(), "{run:?}");
     let before = json(dir, &["task", "web/0", "--json"]);
     assert_eq!(before["healthy"], true);
+    // A query makes the history write the events that wait.
+    json(dir, &["events", "--json"]);
     end(agent, Signal::SIGKILL);
     // A stopped process answers no checks, so the state that is shown after the start comes from the previous agent.
     let pid = before["pid"].as_i64().unwrap();
