@@ -84,7 +84,7 @@ pub(crate) fn schedule(count: usize) -> Result<bool> {
 }
 
 /// Of a time in RFC 3339.
-fn second_of_day(time: &str) -> u32 {
+pub(super) fn second_of_day(time: &str) -> u32 {
     time.get(11..19).unwrap_or_default().split(':').fold(0, |sum, part| 60 * sum + part.parse().unwrap_or(0))
 }
 

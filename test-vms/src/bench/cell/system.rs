@@ -2,12 +2,13 @@
 
 use std::time::Instant;
 
+use serde_json::Value;
 use test_vms::lab::Result;
 
-use super::{Cell, wait};
+use super::{Cell, batch::second_of_day, wait};
 use crate::report::{Series, millis, show_at_most};
 
-/// The goal counts from when the cell knows the node. This measures from the start of its agent, which is earlier.
+/// From when the cell knows the node.
 const MAX_RUNNING_S: f64 = 2.0;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
@@ -37,5 +38,21 @@ fn join(count: usize, at_once: usize) -> Result<bool> {
         })?;
     }
     println!("  {at_once} at a time, from the agent's start: median {}", millis(times.median()));
-    Ok(show_at_most("the slowest node", times.worst().as_secs_f64(), MAX_RUNNING_S, "s"))
+    println!("  the slowest, with the start and the join of its agent: {}", millis(times.worst()));
+    let events = cell.json("h1", &["events"])?;
+    let events = events["items"].as_array().map_or(&[][..], Vec::as_slice);
+    let slowest =
+        hosts.iter().map(|host| known_to_started(events, host).unwrap_or(f64::INFINITY)).fold(0.0, f64::max);
+    Ok(show_at_most("the slowest, once known", slowest, MAX_RUNNING_S, "s"))
+}
+
+/// Seconds from the first event that names a host to the start of its task. All hosts have one clock.
+fn known_to_started(events: &[Value], host: &str) -> Option<f64> {
+    let seconds = |event: &Value| {
+        let time = event["time"].as_str()?;
+        Some(f64::from(second_of_day(time)) + time.get(19..23)?.parse::<f64>().ok()?)
+    };
+    let known = events.iter().find(|event| event["about"] == host || event["node"] == host)?;
+    let started = events.iter().find(|event| event["node"] == host && event["kind"] == "started")?;
+    Some((seconds(started)? - seconds(known)?).rem_euclid(86_400.0))
 }
