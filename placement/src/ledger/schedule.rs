@@ -250,9 +250,12 @@ impl Ledger {
         let (Some(state), Some(schedule), false) =
             (&parent.schedule, parent.job()?.timing.schedule, parent.stopped)
         else {
-            let message =
-                format_args!("job {key} {}", if parent.stopped { "is stopped" } else { "has no schedule" });
-            return Err(Refusal::conflict(message, "`covey run FILE` starts it again"));
+            let (state, hint) = match (parent.stopped, parent.is_ended()) {
+                (true, _) => ("is stopped", "`covey run FILE` starts it again".into()),
+                (_, true) => ("has no schedule", "it has ended, and `covey run FILE` runs it again".into()),
+                _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
+            };
+            return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint));
         };
         if parent.count() == 0 {
             return Err(Refusal::conflict(
