@@ -76,9 +76,7 @@ fn settings(ledger: &Ledger) -> CellSettings {
     CellSettings {
         lost_after_ms: Some(ledger.settings.lost_after_ms),
         host_network: Some(ledger.settings.host_network),
-        brake_nodes: Some(ledger.settings.node_loss.brake_nodes()),
-        brake_rate: Some(ledger.settings.node_loss.brake_rate()),
-        rebalance_after_ms: Some(ledger.settings.node_loss.rebalance_after_ms()),
+        node_loss: ledger.settings.node_loss.with_defaults(),
         later: Default::default(),
     }
 }

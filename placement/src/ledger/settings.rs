@@ -29,13 +29,16 @@ pub struct Settings {
 }
 
 /// What the placer does when nodes are lost and return. None: the default; in a command, no change.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeLossSettings {
+    /// So many nodes lost within a minute turn the brake on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub brake_nodes: Option<u32>,
+    /// Tasks that are replaced in a second while it is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub brake_rate: Option<u32>,
+    /// How long a node must be back before spreads are restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance_after_ms: Option<u64>,
 }
@@ -43,6 +46,15 @@ pub struct NodeLossSettings {
 impl NodeLossSettings {
     pub fn is_empty(&self) -> bool {
         *self == NodeLossSettings::default()
+    }
+
+    /// The same with a value in each field.
+    pub fn with_defaults(&self) -> NodeLossSettings {
+        NodeLossSettings {
+            brake_nodes: Some(self.brake_nodes()),
+            brake_rate: Some(self.brake_rate()),
+            rebalance_after_ms: Some(self.rebalance_after_ms()),
+        }
     }
 
     /// The brake goes on when so many nodes are lost within a minute.

@@ -43,15 +43,8 @@ pub struct CellSettings {
     /// Who may use the network of nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_network: Option<placement::ledger::HostNetwork>,
-    /// So many nodes lost within a minute turn the brake on.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub brake_nodes: Option<u32>,
-    /// Tasks that are replaced in a second while it is on.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub brake_rate: Option<u32>,
-    /// How long a node must be back before spreads are restored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rebalance_after_ms: Option<u64>,
+    #[serde(flatten)]
+    pub node_loss: placement::ledger::NodeLossSettings,
     /// Settings that only newer versions know: shown as they are.
     #[serde(flatten)]
     pub later: BTreeMap<String, Value>,
