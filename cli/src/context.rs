@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// The name that stands for this machine's agent, which is reached by its socket.
 pub(crate) const LOCAL: &str = "local";
 /// Stored addresses of nodes. No command tries more.
-const MAX_NODES: usize = 16;
+pub(crate) const MAX_NODES: usize = 16;
 
 /// A cell that the user has logged in to.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,10 @@ use gossip::{
     client::{self, ClientError, ReplyStream},
     tls::ClientCredentials,
 };
-use tokio::{net::lookup_host, time::timeout};
+use tokio::{net::lookup_host, sync::watch, time::timeout};
 use wire::Request;
+
+use crate::context::MAX_NODES;
 
 /// For the DNS lookup of a node's name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,6 +31,8 @@ pub(crate) struct RemoteCell {
     me: ClientCredentials,
     /// `HOST:PORT`, the one that answered last first.
     nodes: Mutex<Vec<String>>,
+    /// The last node that has not accepted a request.
+    failed: watch::Sender<String>,
 }
 
 /// The nodes that were tried, each with its error.
@@ -89,6 +93,34 @@ impl Endpoint {
         }
     }
 
+    /// Adds addresses to those that are tried last.
+    pub(crate) fn add_nodes(&self, addresses: impl Iterator<Item = String>) {
+        if let Endpoint::Remote(remote) = self {
+            let mut nodes = remote.nodes();
+            let new: Vec<String> = addresses.filter(|new| !nodes.contains(new)).take(MAX_NODES).collect();
+            nodes.extend(new);
+        }
+    }
+
+    /// Returns when the node that has answered last does not accept a later request. That is long before its open connections
+    /// time out.
+    pub(crate) fn node_failure(&self) -> impl Future<Output = ()> + use<> {
+        let watched = match self {
+            Endpoint::Socket(_) => None,
+            Endpoint::Remote(remote) => remote.nodes().first().cloned().zip(Some(remote.failed.subscribe())),
+        };
+        async move {
+            if let Some((node, mut failed)) = watched {
+                while failed.changed().await.is_ok() {
+                    if *failed.borrow_and_update() == node {
+                        return;
+                    }
+                }
+            }
+            std::future::pending().await
+        }
+    }
+
     /// Moves the first node to the end, after it failed.
     pub(crate) fn try_next_first(&self) {
         if let Endpoint::Remote(remote) = self {
@@ -112,7 +144,7 @@ impl fmt::Display for Endpoint {
 impl RemoteCell {
     /// `nodes` are tried in this order.
     pub(crate) fn new(me: ClientCredentials, nodes: Vec<String>) -> Self {
-        RemoteCell { me, nodes: Mutex::new(nodes) }
+        RemoteCell { me, nodes: Mutex::new(nodes), failed: watch::Sender::default() }
     }
 
     fn nodes(&self) -> MutexGuard<'_, Vec<String>> {
@@ -131,7 +163,10 @@ impl RemoteCell {
                     order.rotate_left(at);
                     return Ok(answer);
                 }
-                Err(why) => tried.0.push((node.clone(), why)),
+                Err(why) => {
+                    self.failed.send_replace(node.clone());
+                    tried.0.push((node.clone(), why));
+                }
             }
         }
         Err(SendError::NoNodeAnswers(tried))

@@ -5,10 +5,11 @@ mod processes;
 use std::{env, io, net::Ipv4Addr, process::Stdio, sync::Arc, thread};
 
 use futures_util::{
-    StreamExt,
+    FutureExt, StreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
-use gossip::client::ReplyStream;
+use gossip::client::{ClientError, ReplyStream};
 use nix::unistd::{gethostname, getpgrp, tcgetpgrp};
 use placement::ids::Principal;
 use qrcodegen::{QrCode, QrCodeEcc};
@@ -22,11 +23,16 @@ use tokio::{
 use web::{Backend, Caller, Keys, Server};
 use wire::{
     Call, ReadCall, Reply, Request,
+    documents::{
+        List,
+        node::{Node, NodeState},
+    },
     http::{KeysEnded, Link, NewKey},
 };
 
 use crate::{
     args::Ui,
+    document,
     endpoint::{Endpoint, SendError},
     failure::Failure,
     output::{self, Output, printable},
@@ -58,7 +64,10 @@ fn system(what: &'static str) -> impl Fn(io::Error) -> Failure {
 
 async fn serve(args: &Ui, options: NewKey, session: &Session, out: &mut Output) -> Result<(), Failure> {
     // A missing agent or login is reported here, not in the browser.
-    session.ask(Call::Read(ReadCall::Cell)).await?;
+    let nodes: List<Node> = document::read(&session.ask(Call::Read(ReadCall::Nodes)).await?)?;
+    // It runs for hours, so it must also know the nodes that have joined since the login.
+    let alive = nodes.items.into_iter().filter(|node| node.state.is(NodeState::Alive));
+    session.endpoint().add_nodes(alive.filter_map(|node| node.addr));
     let port = args.port.unwrap_or(0);
     let failed = |source| Failure::Listen { port, source };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
@@ -160,11 +169,15 @@ impl Backend for Cell {
 async fn next_reply(
     endpoint: &Endpoint,
     request: &Request,
-    open: &mut Option<ReplyStream>,
+    open: &mut Option<(ReplyStream, BoxFuture<'static, ()>)>,
 ) -> Result<Reply, SendError> {
-    let replies = match open {
-        Some(replies) => replies,
-        None => open.insert(endpoint.send(request).await?),
+    let (replies, node_failure) = match open {
+        Some(open) => open,
+        None => open.insert((endpoint.send(request).await?, endpoint.node_failure().fuse().boxed())),
     };
-    Ok(replies.next().await?.unwrap_or(Reply::End))
+    // After the error, the server asks again from where the stream was, and another node answers.
+    tokio::select! {
+        reply = replies.next() => Ok(reply?.unwrap_or(Reply::End)),
+        () = node_failure => Err(ClientError::Closed.into()),
+    }
 }
