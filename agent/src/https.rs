@@ -31,8 +31,8 @@ pub struct HttpsError {
 
 /// What is needed to make keys.
 pub(crate) struct Site {
-    /// `https://HOST:PORT`
-    pub(crate) origin: String,
+    /// `HOST:PORT`
+    pub(crate) address: String,
     pub(crate) keys: Arc<Keys>,
 }
 
@@ -76,12 +76,12 @@ fn open_at(
     let listener = std::net::TcpListener::bind(listen)?;
     listener.set_nonblocking(true)?;
     let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
-    let origin = format!("https://{host}:{}", listener.local_addr()?.port());
+    let address = format!("{host}:{}", listener.local_addr()?.port());
     let path = dir.join(dir::HTTP_KEYS);
     let stored = dir::read_json(&path, "the keys of the HTTP API")?.unwrap_or_default();
     let failed = |why| Refusal::new("failed", why, Some("free some space on the node's disk, and try again"));
     let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys, 0o600).map_err(failed)));
-    Ok((Site { origin, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))
+    Ok((Site { address, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))
 }
 
 fn self_sign(names: &[&str], certificate: &Path, key: &Path) -> Result<(), Cause> {

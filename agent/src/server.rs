@@ -29,6 +29,7 @@ mod quota;
 mod reach;
 mod read;
 mod registries;
+mod remark;
 mod request_limits;
 mod route;
 pub(crate) mod self_check;

@@ -125,6 +125,20 @@ def reads():
         call("GET", path, name="huge")
 
 
+def dry_runs():
+    def would(path, body=None, **names):
+        return [(task["job"], task["change"]) for task in call("POST", path, body, {"dry_run": ""}, **names)["tasks"]]
+
+    before = call("GET", JOB)["read"]
+    assert would(JOB + "/stop") == would(TASK + "/stop") == [("web", "stop")]
+    assert would(JOB + "/restart") == would(TASK + "/restart") == [("web", "restart")]
+    assert would("/nodes/{node}/labels", {"labels": {"a": "b"}}) == would("/nodes/{node}/undrain") == []
+    call("POST", JOB + "/rollback", query={"dry_run": ""}, status=409)
+    call("POST", JOB + "/stop", name="nightly.1")
+    assert would(JOB + "/trigger", name="nightly") == [("nightly.2", "pending")]
+    assert call("GET", JOB)["read"] == before and "a" not in call("GET", "/nodes")["items"][0]["labels"]
+
+
 def changes():
     call("POST", JOB + "/scale", {"count": 0})
     once, read = {"Idempotency-Key": "once"}, call("GET", JOB)["read"]
@@ -141,6 +155,7 @@ def changes():
     task = call("GET", JOB, query={"show_env": ""})["document"]["task"]
     assert task == WEB["task"] | {"cpu": 0.25, "env": {"A": "1"}}, task
     for verb in ["pause", "resume", "abort"]:
+        call("POST", f"{JOB}/{verb}", query={"dry_run": ""})
         call("POST", f"{JOB}/{verb}")
     call("POST", JOB + "/limits", {"memory": "99MiB"})
     for path in [JOB + "/promote", JOB + "/rollback", JOB + "/restart", TASK + "/restart", TASK + "/stop", JOB + "/stop"]:
@@ -189,7 +204,7 @@ def generated():
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, kinds, reads, changes, refusals, generated]:
+for step in [submit, users, streams, kinds, reads, dry_runs, changes, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

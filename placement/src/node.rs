@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
-pub const DETECTED_LABELS: [&str; 14] = [
+pub const DETECTED_LABELS: [&str; 15] = [
     "node",
     "arch",
     "kernel",
@@ -32,7 +32,11 @@ pub const DETECTED_LABELS: [&str; 14] = [
     "net.public.ipv4",
     "net.public.ipv6",
     "gpu.model",
+    HTTPS,
 ];
+
+/// The label of a node whose agent serves the HTTP API and the page: `HOST:PORT`.
+pub const HTTPS: &str = "net.https";
 
 /// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
 pub const TAINT: &str = "taint";
@@ -66,15 +70,39 @@ pub struct NodeInfo {
     pub findings: Vec<NodeFinding>,
 }
 
-/// A problem that a node has found about itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// How serious a finding is. Worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// An operator should act.
+    #[default]
+    #[serde(rename = "wrong")]
+    Problem,
+    /// Worth knowing.
+    Note,
+    /// A possible improvement.
+    #[serde(other)]
+    Hint,
+}
+
+impl Severity {
+    pub fn is_problem(&self) -> bool {
+        *self == Severity::Problem
+    }
+}
+
+/// What a node has found about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeFinding {
+    #[serde(default, skip_serializing_if = "Severity::is_problem")]
+    pub severity: Severity,
     /// One word, as in `covey doctor --json`.
     pub kind: String,
     pub text: String,
     /// What to do.
     pub hint: String,
-    /// The node that it does not reach. The finding counts only while that node reports to the placer.
+    /// The node that it does not reach. The finding counts only while that node reports to the placer; one of the kind `clock`
+    /// only while it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<NodeId>,
     /// When it was first found, in milliseconds since 1970.

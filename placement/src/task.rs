@@ -350,6 +350,15 @@ pub struct GateReport {
     pub verdict: GateVerdict,
     /// The figure at the time of the verdict, or why there is none. For people.
     pub text: String,
+    /// The highest figure of each of the last steps that had one, in thousandths, oldest first. For graphs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub figures: Vec<i64>,
+}
+
+impl GateReport {
+    /// The length of a step of `figures`.
+    pub const STEP_MS: u64 = 10_000;
+    pub const MAX_FIGURES: usize = 30;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use crate::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId, TaskKey},
     intent::Verdict,
-    ledger::{Command, Refusal, level::LEVEL},
+    ledger::{Command, Refusal, UpdateState, UpdateVerb, level::LEVEL},
     node::{Allocations, NodeInfo, PredictedUsage},
     plan::Plan,
     resources::Resources,
@@ -93,6 +93,9 @@ pub fn whatif(
     scenario: &Scenario,
     has_time: HasTime<'_>,
 ) -> Result<Prediction, Refusal> {
+    if let Scenario::Commands(commands) = scenario {
+        commands.iter().for_each(|command| hold_update(&mut before, command));
+    }
     let old_rest = match scenario {
         Scenario::AsItIs => Plan::default(),
         _ => before.settle(has_time, |_| ()).ok_or_else(out_of_time)?,
@@ -132,7 +135,11 @@ pub fn whatif(
             {
                 Outcome::Blocked
             }
-            (Some((.., old)), Some((.., new))) if old.generation != new.generation => Outcome::Restart,
+            (Some((.., old)), Some((.., new)))
+                if (old.generation, old.restart_at) != (new.generation, new.restart_at) =>
+            {
+                Outcome::Restart
+            }
             (Some((.., old)), Some((.., new))) if old.version != new.version => Outcome::InPlace,
             (Some(_), Some(_)) => continue,
         };
@@ -150,6 +157,23 @@ pub fn whatif(
         _ => old_rest.pending.len(),
     };
     Ok(Prediction { tasks, pending: (pending_before, rest.pending.len()) })
+}
+
+/// A decision about an update is compared with the update as it is now. Otherwise the forecast without the decision would
+/// complete the update first.
+fn hold_update(cell: &mut Forecast, command: &Command) {
+    if let Command::ControlUpdate { job, verb } = command
+        && *verb != UpdateVerb::Resume
+        && cell
+            .ledger
+            .jobs
+            .get(job)
+            .and_then(|job| job.open_update())
+            .is_some_and(|update| update.state == UpdateState::Moving)
+    {
+        // If this is refused, so is the command.
+        let _ = cell.apply(Command::ControlUpdate { job: job.clone(), verb: UpdateVerb::Pause });
+    }
 }
 
 /// The answer to a question that took too long.

@@ -282,7 +282,11 @@ impl Reader {
                 .collect(),
             now,
         };
-        let summary = Survey::new(core, seen()).unwrap().summary(&|_| true);
+        let (first, begun) = (seen(), Instant::now());
+        let mut survey = Survey::new(core, first).unwrap();
+        survey.took(begun.elapsed());
+        let summary = survey.summary(&|_| true);
+        drop(survey);
         std::hint::black_box(seen());
         let frame = serde_json::to_vec(&json!(summary)).unwrap();
         self.text = serde_json::from_slice::<serde_json::Value>(&frame).unwrap().to_string();

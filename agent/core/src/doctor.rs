@@ -7,19 +7,27 @@ mod network;
 mod node;
 mod own;
 mod quota;
+mod reported;
 mod services;
 pub mod voter_loss;
 mod voters;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Borrow,
+    collections::{BTreeMap, BTreeSet},
+};
 
+pub use placement::node::Severity;
 use placement::{ids::NodeId, resources::Resources};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
 pub(crate) use self::brake::brake_text;
-pub use self::own::own_findings;
+pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
+pub(crate) use self::reported::notes_of_cell;
+
+const MAX_LISTED_NAMES: usize = 12;
 
 /// What the node that runs the checks knows about the cell.
 #[derive(Debug, Default)]
@@ -40,22 +48,12 @@ pub struct CellFacts {
     pub drained: BTreeSet<NodeId>,
     /// The reports of the nodes that answered.
     pub examined: BTreeMap<NodeId, NodeDiagnosis>,
+    /// A ledger entry that other nodes than these are known to have.
+    pub known_index: u64,
     /// The nodes that did not answer, and why.
     pub unresponsive: BTreeMap<NodeId, String>,
     /// Of these, the nodes with which a connection failed because a certificate was expired or not valid yet.
     pub clock_conflicts: BTreeSet<NodeId>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// An operator should act.
-    #[serde(rename = "wrong")]
-    Problem,
-    /// Worth knowing.
-    Note,
-    /// A possible improvement.
-    Hint,
 }
 
 /// One result, for operators.
@@ -88,7 +86,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     }
     facts.examined.values().for_each(|node| node::node_findings(facts, node, &mut found));
     facts.examined.values().for_each(|node| services::services(node, &mut found));
-    node::versions(facts, &mut found);
+    found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
     memory::killed(facts, &mut found);
@@ -116,7 +114,7 @@ impl CellFacts {
 
     /// The newest ledger entry that any node has.
     pub fn newest_ledger_index(&self) -> u64 {
-        self.examined.values().map(|node| node.applied).max().unwrap_or(0)
+        self.examined.values().map(|node| node.applied).fold(self.known_index, u64::max)
     }
 
     /// The voters, from the nodes' reports about themselves and, for the others, from this node.
@@ -145,11 +143,15 @@ fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hi
     Finding { severity: Severity::Problem, kind, nodes, text, means, hint }
 }
 
-fn list(names: &[String]) -> String {
+/// `a, b and c`. Of a long list only the first names.
+fn list<S: Borrow<str>>(names: &[S]) -> String {
     match names {
         [] => "nobody".to_owned(),
-        [one] => one.clone(),
-        [head @ .., last] => format!("{} and {last}", head.join(", ")),
+        [one] => one.borrow().to_owned(),
+        _ if names.len() > MAX_LISTED_NAMES + 1 => {
+            format!("{} and {} more", names[..MAX_LISTED_NAMES].join(", "), names.len() - MAX_LISTED_NAMES)
+        }
+        [head @ .., last] => format!("{} and {}", head.join(", "), last.borrow()),
     }
 }
 

@@ -1,6 +1,7 @@
 //! All that is wrong in a cell, grouped by cause and worst first: `covey why` without an argument. `jobs` finds the problems of one
-//! job, `nodes` those of nodes and voters.
+//! job, `nodes` those of nodes and voters, `findings` those of `covey doctor`.
 
+mod findings;
 mod jobs;
 mod nodes;
 
@@ -99,7 +100,7 @@ impl Found {
     }
 }
 
-/// All problems, worst first. `of_jobs`: the results of [`of_job`] for all `jobs`.
+/// All problems, worst first, and then the notes. `of_jobs`: the results of [`of_job`] for all `jobs`.
 pub(crate) fn of_cell(
     core: &PlacerCore,
     seen: &Seen,
@@ -137,6 +138,11 @@ fn cell_is_full(resource: &str, same: &mut [Found]) -> Option<Found> {
     all.fix("covey advise", "shows which jobs ask for more than they use");
     all.fix(format!("covey why {job}"), "shows what would make the most important of them run");
     Some(all)
+}
+
+/// The name of one node, or the number of several.
+fn subject(view: &View, nodes: &BTreeSet<NodeId>) -> String {
+    if nodes.len() == 1 { names(view, nodes).concat() } else { counted(nodes.len(), "node") }
 }
 
 /// Sorted.

@@ -5,7 +5,7 @@ mod jobs;
 mod nodes;
 mod updates;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use placement::{
     ids::{Activation, JobKey, NodeId, Uid},
@@ -15,9 +15,10 @@ use placement::{
 };
 use wire::{
     problems::{Problem, ProblemSeverity, Problems},
-    summary::{CellSummary, Condition, FoundJobs, JobFilter, JobLine, JobOverview, NodeOverview, TaskLine},
+    summary::{CellSummary, Condition, FoundJobs, JobFilter, JobOverview, NodeOverview, TaskLine},
 };
 
+use self::jobs::Tally;
 use crate::{
     api::{self, Seen, rfc3339},
     place::{PlacerCore, census::Census},
@@ -29,7 +30,9 @@ const MAX_SUMMARY_ITEMS: usize = 20;
 const MAX_PROBLEMS: usize = 100;
 const MAX_JOBS: usize = 200;
 const MAX_TASKS: usize = 100;
-/// A survey is reused for this time for each task that it has read, so that it takes a fixed share of a core in a cell of any size.
+/// A survey is reused for this multiple of the time that it took, so that it takes 0.2 % of a core in a cell of any size.
+const REUSE_FACTOR: u32 = 500;
+/// On a busy machine that time includes waits. So it is reused for at most this time for each task that it has read.
 const REUSE_US_PER_TASK: u64 = 600;
 /// A node, a job, and a task of an open update cost as much as so many tasks.
 const NODE_COST: usize = 3;
@@ -47,11 +50,11 @@ pub struct Survey {
     seen: Seen,
     activation: Option<Activation>,
     reuse_ms: u64,
-    /// Without problems and jobs.
+    /// Without problems.
     summary: CellSummary,
     /// All of them, worst first.
     problems: Vec<(Found, Problem)>,
-    jobs: Vec<JobLine>,
+    jobs: Vec<Tally>,
     /// The last lines of the [`Survey::failed_runs`]; empty for a run without output. The agent fills it.
     pub last_lines: BTreeMap<FailedRun, String>,
 }
@@ -66,9 +69,9 @@ impl Survey {
         let (mut lines, mut found, mut updates) = (Vec::new(), Vec::new(), Vec::new());
         for job in &census {
             let (row, update) = job.status();
-            let (worst, line) = jobs::line(job, &row);
-            jobs::add(&mut summary, &line, job);
-            lines.push((row.uid, worst, line));
+            let tally = Tally::new(job, row);
+            tally.add_to(&mut summary, job);
+            lines.push(tally);
             found.extend(problems::of_job(job, update.as_ref(), view, seen.now));
             updates.extend(update.map(|update| (job, update)));
         }
@@ -80,14 +83,23 @@ impl Survey {
         let updates = updates.iter().filter_map(|(job, update)| updates::progress(job, update, &seen.ledger));
         summary.updates = updates.take(MAX_SUMMARY_ITEMS).collect();
 
-        let found = problems::of_cell(core, &seen, &census, found);
+        let mut found = problems::of_cell(core, &seen, &census, found);
+        let notes = found.split_off(found.partition_point(|found| found.severity < ProblemSeverity::Note));
+        summary.notes = notes.iter().take(MAX_SUMMARY_ITEMS).map(|note| note.document(view)).collect();
         let broken = found.iter().filter(|found| found.severity == ProblemSeverity::Broken).count();
         summary.problem_counts.broken = broken as u32;
         summary.problem_counts.waiting = (found.len() - broken) as u32;
         let jobs = worst_first(lines, &found);
         summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
+        summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
         let (problems, activation) = (with_documents(found, view), core.activation());
         Some(Survey { seen, activation, reuse_ms, summary, problems, jobs, last_lines: BTreeMap::new() })
+    }
+
+    /// Sets for how long it is reused, from the time that [`Survey::new`] took.
+    pub fn took(&mut self, time: Duration) {
+        self.reuse_ms = self.reuse_ms.min((time * REUSE_FACTOR).as_millis() as u64);
+        self.summary.refresh_ms = self.reuse_ms.max(MIN_REFRESH_MS);
     }
 
     /// Whether readers of this placer still share it.
@@ -127,6 +139,7 @@ impl Survey {
             coverage,
             counts: self.summary.problem_counts,
             items: self.shown(self.problems.iter(), may_read),
+            notes: self.summary.notes.clone(),
         }
     }
 
@@ -134,26 +147,26 @@ impl Survey {
     pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
         let mut summary = self.summary.clone();
         summary.problems = self.shown(self.problems.iter().take(MAX_SUMMARY_ITEMS), may_read);
-        summary.jobs = self.jobs.iter().take(MAX_SUMMARY_ITEMS).cloned().collect();
         summary.updates.iter_mut().filter(|update| !may_read(&update.owner)).for_each(updates::redact);
         summary
     }
 
-    /// The answer to `ReadCall::FindJobs`.
-    pub fn find_jobs(&self, filter: &JobFilter) -> FoundJobs {
+    /// The answer to `ReadCall::FindJobs`. The sums of resources are from the present state.
+    pub fn find_jobs(&self, core: &PlacerCore, filter: &JobFilter) -> FoundJobs {
         let search = filter.search.as_ref().map(|text| text.to_lowercase());
-        let matches = |JobLine { job, troubled, .. }: &&JobLine| {
+        let matches = |Tally { row, troubled, .. }: &&Tally| {
             (*troubled || !filter.troubled)
-                && filter.band.is_none_or(|band| job.band.is(band))
-                && search.as_ref().is_none_or(|text| format!("{}/{}", job.owner, job.name).contains(text))
+                && filter.band.is_none_or(|band| row.band == band)
+                && search.as_ref().is_none_or(|text| row.job.to_string().contains(text))
         };
-        let found: Vec<&JobLine> = self.jobs.iter().filter(matches).collect();
+        let found: Vec<&Tally> = self.jobs.iter().filter(matches).collect();
+        let shown = found.iter().copied().take(MAX_JOBS);
         FoundJobs {
             as_of: self.summary.as_of.clone(),
             refresh_ms: self.summary.refresh_ms,
             coverage: self.summary.coverage.clone(),
             total: found.len() as u32,
-            items: found.into_iter().take(MAX_JOBS).cloned().collect(),
+            items: core.view().map(|(_, view)| jobs::lines(view, shown)).unwrap_or_default(),
         }
     }
 
@@ -180,7 +193,7 @@ impl Survey {
             as_of: rfc3339(now.wall_ms),
             refresh_ms: reuse_ms(view.nodes.len() * NODE_COST + cost(&census)).max(MIN_REFRESH_MS),
             coverage: self.summary.coverage.clone(),
-            job: JobLine { troubled: !found.is_empty(), ..jobs::line(&census, &row).1 },
+            job: Tally { troubled: !found.is_empty(), ..Tally::new(&census, row.clone()) }.line_of(&census),
             read: Some(wire::ReadVersion {
                 uid: row.uid,
                 version: row.version,
@@ -229,7 +242,7 @@ impl Survey {
             last_seen: core.last_heard_ms(id).map(|ms| rfc3339(seen.now.wall_at(ms) / 1000 * 1000)),
             problems: self
                 .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),
-            conditions: jobs::count(tasks.iter().map(|(condition, _)| (*condition, 1))).1,
+            conditions: jobs::by_name(&jobs::count(tasks.iter().map(|(condition, _)| (*condition, 1)))),
             tasks: tasks.iter().take(MAX_TASKS).map(line).collect(),
         })
     }
@@ -250,17 +263,18 @@ fn with_documents(found: Vec<Found>, view: &View) -> Vec<(Found, Problem)> {
 }
 
 /// Sorts jobs by their worst problem, then by their worst task, then by priority.
-fn worst_first(mut jobs: Vec<(Uid, Condition, JobLine)>, problems: &[Found]) -> Vec<JobLine> {
+fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
     let affected = problems
         .iter()
         .enumerate()
         .rev()
         .flat_map(|(at, found)| found.jobs.iter().map(move |uid| (*uid, at)));
     let rank: BTreeMap<Uid, usize> = affected.collect();
-    jobs.sort_by_cached_key(|(uid, worst, line)| {
+    jobs.iter_mut().for_each(|job| job.troubled = rank.contains_key(&job.row.uid));
+    jobs.sort_by_cached_key(|Tally { row, worst, .. }| {
         // A failure that is no problem any more is as unimportant as a success.
         let worst = if *worst == Condition::Failed { Condition::Succeeded } else { *worst };
-        (rank.get(uid).copied().unwrap_or(usize::MAX), worst, Reverse(line.job.priority))
+        (rank.get(&row.uid).copied().unwrap_or(usize::MAX), worst, Reverse(row.priority))
     });
-    jobs.into_iter().map(|(uid, _, line)| JobLine { troubled: rank.contains_key(&uid), ..line }).collect()
+    jobs
 }

@@ -1,4 +1,4 @@
-//! An index from time to log position, for `logs --since`. Programs' output has no timestamps, and the agent
+//! An index from time to log position, for `logs --since` and the times of pieces of output. Programs' output has no timestamps, and the agent
 //! does not parse it. So the positions are recorded every few seconds, in a file beside the log's segments. A
 //! program that has used no CPU has written nothing, and is skipped.
 
@@ -7,6 +7,7 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     path::Path,
+    time::UNIX_EPOCH,
 };
 
 use agent_core::event::RunId;
@@ -86,7 +87,10 @@ fn append_entry(path: &Path, now_ms: u64, [out, err]: StreamEnds) -> io::Result<
     fs::rename(aside, path)
 }
 
-fn entries(dir: &Path) -> Vec<(u64, StreamEnds)> {
+/// Times, and the ends of the streams then. Oldest first.
+pub(crate) type Entries = Vec<(u64, StreamEnds)>;
+
+pub(crate) fn entries(dir: &Path) -> Entries {
     let text = fs::read_to_string(dir.join(FILE)).unwrap_or_default();
     let entry = |line: &str| {
         let mut numbers = line.split(' ').map(|number| number.parse::<u64>().ok());
@@ -102,6 +106,34 @@ pub(crate) fn positions_since(dir: &Path, since_ms: u64, start: StreamEnds) -> S
     let then = entries.iter().take_while(|(at_ms, _)| *at_ms <= since_ms).last();
     let [out, err] = then.map_or([0; 2], |(_, ends)| *ends);
     [start[0].max(out), start[1].max(err)]
+}
+
+/// When the log was last written, in milliseconds since 1970.
+pub(crate) fn last_write_ms(dir: &Path) -> Option<u64> {
+    let is_segment = |file: &fs::DirEntry| {
+        let name = file.file_name();
+        [Stream::Stdout, Stream::Stderr]
+            .iter()
+            .any(|stream| stream.segment_offset(&name.to_string_lossy()).is_some())
+    };
+    let segments = fs::read_dir(dir).ok()?.flatten().filter(is_segment);
+    let newest = segments.filter_map(|file| file.metadata().ok()?.modified().ok()).max()?;
+    u64::try_from(newest.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+}
+
+/// The length of the first piece of `bytes`, which begin at `offset` of a stream, and the time at which the index saw its
+/// beginning. A piece ends with a line. No time: it is newer than the index.
+pub(crate) fn first_piece(
+    entries: &Entries,
+    stream: usize,
+    offset: u64,
+    bytes: &[u8],
+) -> (usize, Option<u64>) {
+    let next = entries.get(entries.partition_point(|(_, ends)| ends[stream] <= offset));
+    let Some((at_ms, ends)) = next else { return (bytes.len(), None) };
+    let last = usize::try_from(ends[stream].saturating_sub(offset + 1)).unwrap_or(usize::MAX);
+    let line_end = bytes.iter().skip(last).position(|byte| *byte == b'\n');
+    (line_end.map_or(bytes.len(), |more| last + more + 1), Some(*at_ms))
 }
 
 /// Output up to a mark was written before the output of the other stream after it. Marks between which only
@@ -245,6 +277,14 @@ mod tests {
         assert!(noted().ends_with("24000 1 0\n"), "{}", noted());
         marks.retain_runs([].into_iter());
         assert!(marks.0.is_empty());
+    }
+
+    #[test]
+    fn a_piece_has_the_time_of_its_first_byte_and_ends_with_a_line() {
+        let entries = vec![(1_000, [0, 0]), (2_000, [4, 0]), (3_000, [6, 9])];
+        let piece = |offset: usize| first_piece(&entries, 0, offset as u64, &b"one\ntwo\nsix\nten"[offset..]);
+        assert_eq!([piece(0), piece(4), piece(8)], [(4, Some(2_000)), (4, Some(3_000)), (7, None)]);
+        assert_eq!(first_piece(&entries, 1, 0, b"a\nb"), (3, Some(3_000)));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use wire::{
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota};
+use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota, remark::remark};
 use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -210,7 +210,7 @@ async fn run(
             force,
         },
     };
-    let remark = repetition(services, stamp);
+    let remark = remark(services, stamp);
     let (done, changed) = propose(services, stamp, command).await?;
     let done = done.or_else(|| services.cell.ledger.state().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
@@ -223,7 +223,7 @@ async fn run(
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        record_submission(services, stamp, &key, text + remark);
+        record_submission(services, stamp, &key, text + &remark);
     }
     let JobKey { owner, name } = key;
     Ok(json!(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed }))
@@ -367,7 +367,7 @@ async fn change(
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
     };
-    let text = format!("{by} {text}{}", repetition(services, stamp));
+    let text = format!("{by} {text}{}", remark(services, stamp));
     let (done, changed) = propose(services, stamp, command).await?;
     if changed {
         services.journal.by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, text) });
@@ -393,11 +393,6 @@ async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Resu
         .by(&stamp.principal, of_job("triggered", &run, format!("{} started it", stamp.principal.0)));
     let version = done.map(|(_, version)| version.number);
     Ok(json!(Changed { name: run.name, owner: run.owner, version, scheduled: false, changed }))
-}
-
-/// The remark in the event of a repeated request. It has an event, since the placer may have failed before it wrote the first.
-fn repetition(services: &Services, stamp: &RequestStamp) -> &'static str {
-    services.cell.state().previous_answer(stamp).map_or("", |_| " (a repeated request, without new effect)")
 }
 
 pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);

@@ -15,7 +15,7 @@ use placement::{
         Job,
         document::{MAX_JOB_TASKS, set_count},
     },
-    ledger::{Command, Expect, Refusal, RequestStamp, Submission},
+    ledger::{Command, Expect, Refusal, RequestStamp, RunTime, Submission},
     plan::system,
     whatif::{self, Prediction, Scenario, out_of_time},
     why,
@@ -26,7 +26,7 @@ use tokio::{
     time::timeout,
 };
 use wire::{
-    WhatIfCall,
+    JobVerb, WhatIfCall,
     documents::{
         Coverage,
         diff::Diff,
@@ -173,6 +173,18 @@ impl Question {
                 let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
                 Scenario::Commands(vec![self.submit(&cell, jobs.collect::<Result<_, _>>()?)?])
             }
+            WhatIfCall::Job { job, verb } => {
+                Scenario::Commands(vec![job_command(key(&self.stamp, job), *verb, seen.now.wall_ms)])
+            }
+            WhatIfCall::Undrain { node } => {
+                let node = member::find(&cell.ledger, node)?;
+                Scenario::Commands(vec![Command::Drain { node, on: false, leaves: false }])
+            }
+            WhatIfCall::Label { node, labels } => {
+                let node = member::find(&cell.ledger, node)?;
+                member::check_labels(labels)?;
+                Scenario::Commands(vec![Command::Label { node, labels: labels.clone() }])
+            }
             WhatIfCall::More { job } => return more(cell, &key(&self.stamp, job)),
             WhatIfCall::MoreOf { document, owner } => {
                 let mut new = self.submission(&cell, document, owner.as_ref())?;
@@ -214,6 +226,15 @@ impl Question {
         let command = Command::SubmitAll { jobs, again: false, force: false };
         cell.ledger.authorize(&self.stamp.principal, &command)?;
         Ok(command)
+    }
+}
+
+fn job_command(job: JobKey, verb: JobVerb, ms: u64) -> Command {
+    match verb {
+        JobVerb::Stop { index } => Command::Stop { job, index },
+        JobVerb::Restart { index } => Command::Restart { job, index },
+        JobVerb::Trigger => Command::Trigger { job, time: RunTime { ms, local: host::clock::rfc3339(ms) } },
+        JobVerb::Update(verb) => Command::ControlUpdate { job, verb },
     }
 }
 

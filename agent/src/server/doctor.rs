@@ -40,7 +40,7 @@ const DEAD_NODE_PING_TIMEOUT: Duration = Duration::from_millis(700);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of nodes that each node pings. In a larger cell, each node pings the nodes that follow it
 /// in the order of ids, so that every node is pinged equally often.
-const MAX_PINGED_NODES: usize = 32;
+pub(super) const MAX_PINGED_NODES: usize = 32;
 
 /// The findings of all nodes, as a `Doctor` document.
 pub(super) async fn doctor(services: &Services) -> Value {
@@ -167,16 +167,16 @@ async fn reach(peers: Peers, node: NodeId) -> Reachability {
     let (sent, before) = (clock::now().wall_ms, Instant::now());
     let answer = peers.ask_within(node, &PeerRequest::Ping, patience).await;
     let took = before.elapsed();
-    let unreached =
-        |why: String| Reachability { node, rtt_us: None, clock_offset_ms: None, error: Some(why) };
+    let unreached = |why: String| Reachability { node, error: Some(why), ..Reachability::default() };
     match answer {
-        Ok(PeerResponse::Pong { wall_ms }) => {
+        Ok(PeerResponse::Pong { wall_ms, applied }) => {
             let half = u64::try_from(took.as_millis() / 2).unwrap_or(0);
             let ahead = i128::from(wall_ms) - i128::from(sent.saturating_add(half));
             Reachability {
                 node,
                 rtt_us: u64::try_from(took.as_micros()).ok(),
                 clock_offset_ms: i64::try_from(ahead).ok(),
+                applied,
                 error: None,
             }
         }

@@ -156,7 +156,10 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
         PeerRequest::ReadHistory { query, others, copy } => Some(PeerResponse::HistoryRead(Box::new(
             past::answer_query(services, query, others, *copy).await,
         ))),
-        PeerRequest::Ping => Some(PeerResponse::Pong { wall_ms: clock::now().wall_ms }),
+        PeerRequest::Ping => Some(PeerResponse::Pong {
+            wall_ms: clock::now().wall_ms,
+            applied: Some(services.cell.state().applied),
+        }),
         PeerRequest::EndOrphans => Some(match orphans::here(services).await {
             Ok(ended) => PeerResponse::Orphans(ended),
             Err(refusal) => PeerResponse::Refused(refusal),

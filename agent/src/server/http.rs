@@ -78,7 +78,7 @@ pub(super) fn new_key(services: &Services, client: &Client, options: NewKey) -> 
     };
     check_lifetime(services, client, options.ttl_ms)?;
     let caller = Caller { user: client.principal.clone(), login: client.key.clone() };
-    Ok(json!(Link::new(&site.origin, options, site.keys.create(caller, options)?)))
+    Ok(json!(Link::new(&format!("https://{}", site.address), options, site.keys.create(caller, options)?)))
 }
 
 /// A user must not extend his login by a key.

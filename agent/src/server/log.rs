@@ -192,6 +192,8 @@ struct Reader {
     from: StreamEnds,
     /// The marks that were not reached yet.
     marks: VecDeque<StreamEnds>,
+    /// The index as it was when the reader began.
+    times: time_index::Entries,
     /// Where to stop. None: at the end of the log, however fast it grows.
     until: Option<StreamEnds>,
 }
@@ -235,8 +237,8 @@ impl Reader {
     }
 
     fn at(run: RunId, dir: PathBuf, from: StreamEnds) -> Reader {
-        let marks = time_index::order_marks(&dir);
-        Reader { run, dir, from, marks, until: None }
+        let (marks, times) = (time_index::order_marks(&dir), time_index::entries(&dir));
+        Reader { run, dir, from, marks, times, until: None }
     }
 
     /// Finds the log again if it was moved, which happens when the run has ended. Returns whether it was
@@ -255,8 +257,8 @@ impl Reader {
     /// stream that has been silent.
     fn starts(&self) -> Vec<Reply> {
         let empty = |(stream, offset)| {
-            let (text, bytes, lost) = Default::default();
-            Reply::Log { run: self.run.to_string(), stream, offset, text, bytes, lost }
+            let (text, bytes, lost, time_ms) = Default::default();
+            Reply::Log { run: self.run.to_string(), stream, offset, text, bytes, lost, time_ms }
         };
         let streams = [LogStream::Stdout, LogStream::Stderr].into_iter().zip(self.from);
         streams.filter(|(_, offset)| *offset > 0).map(empty).collect()
@@ -277,8 +279,12 @@ impl Reader {
     async fn send_some(&mut self, out: &mut Out) -> Result<bool, Stopped> {
         let (dir, from, lengths) =
             (self.dir.clone(), self.from.map(segments::Position::Offset), self.next_lengths());
-        let read = spawn_blocking(move || segments::read_both(&dir, from, lengths)).await;
-        let chunks = match read {
+        let read = spawn_blocking(move || {
+            let chunks = segments::read_both(&dir, from, lengths)?;
+            let is_new = chunks.iter().any(|chunk| !chunk.bytes.is_empty());
+            Ok::<_, segments::Error>((chunks, is_new.then(|| time_index::last_write_ms(&dir)).flatten()))
+        });
+        let (chunks, written_ms) = match read.await {
             Ok(chunks) => chunks.map_err(|e| invalid(e.to_string()))?,
             Err(_) => return Err(invalid("the reading of logs was interrupted".to_string()).into()),
         };
@@ -304,16 +310,26 @@ impl Reader {
                 continue;
             }
             some = true;
-            let (text, bytes) = match String::from_utf8(chunk.bytes) {
-                Ok(text) => (text, Vec::new()),
-                Err(error) => {
-                    let bytes = error.into_bytes();
-                    (String::from_utf8_lossy(&bytes).into_owned(), bytes)
-                }
-            };
-            let run = self.run.to_string();
-            out.send(&Reply::Log { run, stream, offset: chunk.offset, text, bytes, lost: chunk.dropped })
+            let (mut offset, mut lost, mut rest) = (chunk.offset, chunk.dropped, &chunk.bytes[..]);
+            while !rest.is_empty() || lost > 0 {
+                let (length, time_ms) = time_index::first_piece(&self.times, place, offset, rest);
+                let (piece, later) = rest.split_at(length);
+                let text = String::from_utf8_lossy(piece).into_owned();
+                let bytes = if text.as_bytes() == piece { Vec::new() } else { piece.to_vec() };
+                // The last write can be earlier than the entry that saw it.
+                let time_ms = time_ms.into_iter().chain(written_ms).min();
+                out.send(&Reply::Log {
+                    run: self.run.to_string(),
+                    stream,
+                    offset,
+                    text,
+                    bytes,
+                    lost,
+                    time_ms,
+                })
                 .await?;
+                (offset, lost, rest) = (offset + length as u64, 0, later);
+            }
         }
         Ok(some)
     }

@@ -17,7 +17,7 @@ use wire::{
     documents::node::{Drained, Labelled, Removed},
 };
 
-use super::{Services, change::propose, forward::ForwardError, invalid, leave::hand_over};
+use super::{Services, change::propose, forward::ForwardError, invalid, leave::hand_over, remark::remark};
 use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
@@ -28,12 +28,8 @@ pub(super) async fn label(
     labels: BTreeMap<String, Option<String>>,
 ) -> Result<Value, ForwardError> {
     let id = find(&services.cell.ledger.state(), node)?;
-    let parts = labels.iter().flat_map(|(key, value)| [Some(key.as_str()), value.as_deref()]);
-    if let Some(bad) = parts.flatten().find(|part| !is_node_label(part)) {
-        let message = format!("`{bad}` cannot be in a label: it is made of letters, digits and . _ - / : +");
-        return Err(invalid(message).into());
-    }
-    let by = stamp.principal.0.clone();
+    check_labels(&labels)?;
+    let (by, remark) = (&stamp.principal.0, remark(services, stamp));
     let shown: Vec<String> = labels
         .iter()
         .map(|(key, value)| match value {
@@ -48,11 +44,18 @@ pub(super) async fn label(
     if changed {
         services.journal.by(
             &stamp.principal,
-            of_node("labelled", &name, format!("{by} labelled {name}: {}", shown.join(" "))),
+            of_node("labelled", &name, format!("{by} labelled {name}: {}{remark}", shown.join(" "))),
         );
     }
     let labels = member.map(|member| member.labels.clone());
     Ok(json!(Labelled { id, name, labels, changed }))
+}
+
+pub(super) fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Result<(), Refusal> {
+    let parts = labels.iter().flat_map(|(key, value)| [Some(key.as_str()), value.as_deref()]);
+    parts.flatten().find(|part| !is_node_label(part)).map_or(Ok(()), |bad| {
+        Err(invalid(format!("`{bad}` cannot be in a label: it is made of letters, digits and . _ - / : +")))
+    })
 }
 
 /// `covey drain NODE` and `covey undrain NODE`.
@@ -68,6 +71,7 @@ pub(super) async fn drain(
         Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
         _ => Command::Drain { node: id, on, leaves },
     };
+    let remark = remark(services, stamp);
     // Read first: some tasks have moved when the answer comes.
     let tasks = if on { tasks_on(services, id).await } else { Vec::new() };
     let (_, changed) = propose(services, stamp, command).await?;
@@ -78,7 +82,7 @@ pub(super) async fn drain(
             true => ("drain", format!("{by} drains {name}: its tasks move to other nodes")),
             false => ("undrain", format!("{by} lets {name} take tasks again")),
         };
-        services.journal.by(&stamp.principal, of_node(kind, &name, text));
+        services.journal.by(&stamp.principal, of_node(kind, &name, text + &remark));
         for (job, index) in tasks {
             let event = of_job("node_drained", &job, format!("{by} drains its node {name}"));
             services.journal.by(&stamp.principal, EventRecord { index: Some(index), ..event });

@@ -1,7 +1,10 @@
 //! Reads that are answered from a survey of the cell (`agent_core::summary`). The placer keeps the last survey for all readers, and
 //! makes a new one only when a reader finds it too old: without readers, nothing runs.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use agent_core::{place::PlacerCore, summary::Survey};
 use host::clock;
@@ -51,7 +54,13 @@ pub(super) async fn as_placer(
     };
     if !is_fresh {
         let seen = seen();
-        let mut survey = services.placer.read(move |core| Survey::new(core, seen)).await??;
+        let timed = move |core: &PlacerCore| {
+            let begun = Instant::now();
+            let mut survey = Survey::new(core, seen)?;
+            survey.took(begun.elapsed());
+            Some(survey)
+        };
+        let mut survey = services.placer.read(timed).await??;
         add_last_lines(services, &mut survey, last.as_deref()).await;
         *last = Some(Arc::new(survey));
     }
@@ -88,7 +97,7 @@ fn answer(
     Ok(match part {
         Part::Problems => json!(survey.problems(may_read)),
         Part::Summary => json!(survey.summary(may_read)),
-        Part::Jobs(filter) => json!(survey.find_jobs(filter)),
+        Part::Jobs(filter) => json!(survey.find_jobs(core, filter)),
         Part::Job(job, _) if !ledger.jobs.contains_key(job) => return Err(no_such_job(ledger, job)),
         Part::Job(job, index) => {
             let overview = survey.job(core, seen, (job, *index), may_read);

@@ -32,11 +32,14 @@ pub(crate) struct LogPart {
     text: String,
     /// Bytes before `offset` that the node has deleted.
     lost: u64,
+    /// When it was written, or a few seconds later, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_ms: Option<u64>,
 }
 
 fn log_part(reply: Reply) -> Option<LogPart> {
-    let Reply::Log { run, stream, offset, text, lost, .. } = reply else { return None };
-    Some(LogPart { run, stream, offset, text, lost })
+    let Reply::Log { run, stream, offset, text, lost, time_ms, .. } = reply else { return None };
+    Some(LogPart { run, stream, offset, text, lost, time_ms })
 }
 
 fn redacted(context: &Context, mut document: Value) -> Value {

@@ -17,6 +17,8 @@ use wire::{
 
 use crate::keys::{Caller, Key, Keys, random};
 
+/// The ids of the page's requests begin with this, so that events can say where a change came from.
+pub const PAGE_ID_PREFIX: &str = "page:";
 /// Calls of one login at once; more wait. With `MAX_FOLLOWED` it is below the 64 connections that a node allows a user.
 const MAX_CALLS: usize = 12;
 /// Followed logs and events of one login.
@@ -119,7 +121,8 @@ impl Client {
         };
         let _turn =
             turn.ok_or_else(|| busy(format!("you follow {MAX_FOLLOWED} streams here, the maximum")))?;
-        let id = RequestId(id.map_or_else(random, Ok)?);
+        let prefix = if self.is_page() { PAGE_ID_PREFIX } else { "" };
+        let id = RequestId(format!("{prefix}{}", id.map_or_else(random, Ok)?));
         let stream = backend.call(caller, Request { protocol: PROTOCOL.into(), principal: None, id, call });
         Ok(Replies { stream, _turn })
     }

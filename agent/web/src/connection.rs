@@ -1,10 +1,8 @@
-//! Connections: TLS, and the limits on their number and on clients that do not send or do not read.
+//! Connections: TLS, and the limits on clients that do not send or do not read.
 
 use std::{
-    collections::BTreeMap,
     error::Error,
     io::{self, IoSlice},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -12,7 +10,12 @@ use std::{
 };
 
 use axum::Router;
-use hyper::server::conn::http1;
+use hyper::{
+    Request,
+    body::Incoming,
+    server::conn::http1,
+    service::{Service, service_fn},
+};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
@@ -26,14 +29,13 @@ use rustls::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpListener,
+    task::{AbortHandle, yield_now},
     time::{Sleep, sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 
-/// More connections are closed at once.
-const MAX_CONNECTIONS: usize = 2048;
-/// All of `covey ui`'s come from one address, and so do those behind a proxy.
-const MAX_PER_ADDRESS: usize = 768;
+use crate::admission::{Connections, Seat};
+
 /// For a handshake, the head of the next request, and a body.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection whose client takes no byte for this long is closed.
@@ -75,39 +77,28 @@ impl Tls {
 
 /// Serves the connections of a listener; does not return.
 pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Router) {
-    // Each connection holds a clone of its address's value.
-    let mut open: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
-    let connections = |of: &Arc<()>| Arc::strong_count(of) - 1;
+    let mut open: Connections<AbortHandle> = Connections::default();
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(ACCEPT_INTERVAL).await;
             continue;
         };
-        open.retain(|_, of| connections(of) > 0);
-        let counted = open.entry(source(from.ip())).or_default().clone();
-        if connections(&counted) > MAX_PER_ADDRESS
-            || open.values().map(connections).sum::<usize>() > MAX_CONNECTIONS
-        {
-            continue;
-        }
-        let _ = stream.set_nodelay(true);
-        let (stream, tls, router) = (with_write_timeout(Box::new(stream)), tls.clone(), router.clone());
-        tokio::spawn(async move {
-            let _counted = counted;
-            let Some(tls) = tls else { return serve(stream, router).await };
-            if let Ok(Ok(stream)) = timeout(READ_TIMEOUT, tls.acceptor.accept(stream)).await {
-                serve(Box::new(stream), router).await;
-            }
+        let evicted = open.admit(from.ip(), |seat| {
+            let _ = stream.set_nodelay(true);
+            let (stream, tls, router) = (with_write_timeout(Box::new(stream)), tls.clone(), router.clone());
+            let served = tokio::spawn(async move {
+                let Some(tls) = tls else { return serve(stream, router, seat).await };
+                if let Ok(Ok(stream)) = timeout(READ_TIMEOUT, tls.acceptor.accept(stream)).await {
+                    serve(Box::new(stream), router, seat).await;
+                }
+            });
+            served.abort_handle()
         });
-    }
-}
-
-/// Addresses among which a client can choose freely count as one: those of loopback, and those of an IPv6 /64.
-fn source(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address => address,
+        if let Some(task) = evicted {
+            task.abort();
+            // Lets it close its socket before the next one is opened.
+            yield_now().await;
+        }
     }
 }
 
@@ -115,13 +106,18 @@ pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Serves the requests of one connection.
-pub(crate) async fn serve(stream: Box<dyn Io>, router: Router) {
+pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: Seat) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
     // Without this, hyper would copy each answer, and the copy would not count for its login.
     http.writev(true);
+    let router = TowerToHyperService::new(router);
+    let with_seat = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(seat.clone());
+        router.call(request)
+    });
     // After an error nothing can be sent to the client.
-    let _ = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)).await;
+    let _ = http.serve_connection(TokioIo::new(stream), with_seat).await;
 }
 
 pub(crate) fn with_write_timeout(stream: Box<dyn Io>) -> Box<dyn Io> {
@@ -185,16 +181,8 @@ mod tests {
         assert!(client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.is_ok());
         let stream =
             WriteTimeout { stream: Box::new(server), limit: Duration::from_millis(1), blocked: None };
-        let served = serve(Box::new(stream), Router::new().fallback(async || "x".repeat(1 << 20)));
+        let served =
+            serve(Box::new(stream), Router::new().fallback(async || "x".repeat(1 << 20)), Seat::default());
         assert!(timeout(READ_TIMEOUT / 2, served).await.is_ok());
-    }
-
-    #[test]
-    fn a_client_gets_no_more_connections_by_changing_its_address() {
-        let same = |a: &str, b: &str| a.parse().map(source) == b.parse().map(source);
-        assert!(
-            same("127.0.0.1", "127.9.9.9") && same("::1", "::ffff:127.0.0.2") && same("fd00::1", "fd00::2")
-        );
-        assert!(!same("::ffff:10.0.0.1", "::ffff:10.0.0.2") && !same("fd00::1", "fd00:0:0:1::1"));
     }
 }

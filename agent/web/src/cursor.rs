@@ -56,7 +56,7 @@ impl Cursor {
     /// Moves behind a reply. Returns whether the reader is to get it.
     pub(crate) fn advance(&mut self, reply: &Reply, now_ms: u64) -> bool {
         match (self, reply) {
-            (Cursor::Log(position), Reply::Log { run, stream, offset, text, bytes, lost }) => {
+            (Cursor::Log(position), Reply::Log { run, stream, offset, text, bytes, lost, .. }) => {
                 if position.run != *run {
                     *position = LogPosition { run: run.clone(), stdout: 0, stderr: 0 };
                 }
@@ -187,7 +187,15 @@ mod tests {
     #[test]
     fn an_empty_part_of_a_log_only_moves_the_id() {
         let (mut cursor, (text, bytes, lost)) = (Cursor::Log(LogPosition::default()), Default::default());
-        let start = Reply::Log { run: "r".into(), stream: LogStream::Stderr, offset: 7, text, bytes, lost };
+        let start = Reply::Log {
+            run: "r".into(),
+            stream: LogStream::Stderr,
+            offset: 7,
+            text,
+            bytes,
+            lost,
+            time_ms: None,
+        };
         assert!(!cursor.advance(&start, 0));
         assert_eq!(cursor.id().unwrap(), "r,0,7");
     }

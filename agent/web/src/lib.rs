@@ -1,6 +1,7 @@
 //! The HTTP API and the files of the page (docs/api.md). A route turns an HTTP request into a `wire::Request`, and a [`Backend`]
 //! answers it. So the rights of users, their limits and the audit log stay in the agent.
 
+mod admission;
 mod answer;
 mod backend;
 mod connection;
@@ -17,7 +18,7 @@ mod server;
 mod stream;
 
 pub use self::{
-    backend::Backend,
+    backend::{Backend, PAGE_ID_PREFIX},
     connection::Tls,
     keys::{Caller, Keys, StoredKeys},
     server::Server,

@@ -7,7 +7,10 @@ use placement::ledger::Refusal;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use wire::{Call, ChangeCall, JobName, ReadCall};
+use wire::{
+    Call, ChangeCall, JobName, ReadCall, WhatIfCall,
+    documents::{Single, whatif::WhatIf},
+};
 
 use crate::{backend::Client, input::Input};
 
@@ -117,6 +120,11 @@ impl Route {
         self.flag("dry_run", "Changes nothing, and answers with what would happen.")
     }
 
+    /// A change that the page may make. With `dry_run` its call is replaced by that of `covey whatif`.
+    pub(crate) fn with_whatif(self) -> Route {
+        self.dry_run::<Single<WhatIf>>().for_page()
+    }
+
     /// The handler looks at `Context::follow`, and the call then sends items of `T`.
     pub(crate) fn follows<T: JsonSchema>(mut self) -> Route {
         self.events = Some(SchemaGenerator::subschema_for::<T>);
@@ -203,7 +211,14 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) async fn plan(&self) -> Result<Plan, Refusal> {
-        (self.handler)(self).await
+        let plan = (self.handler)(self).await?;
+        if let (true, Plan::Call(call)) = (self.dry_run, &plan)
+            && let Call::Change(change) = &**call
+        {
+            let missing = || Refusal::new("internal", "this change has no dry run", None);
+            return Ok(ReadCall::WhatIf(WhatIfCall::of(change.clone()).ok_or_else(missing)?).into());
+        }
+        Ok(plan)
     }
 
     /// A parameter in the path.

@@ -28,6 +28,7 @@ use tokio::{
 use wire::parsed_bytes;
 
 use crate::{
+    admission::Seat,
     answer,
     backend::{Account, Backend, Client},
     connection::{self, READ_TIMEOUT, Tls},
@@ -66,7 +67,11 @@ impl Server {
 
     /// Serves one connection without keys. The caller has checked that its peer is root.
     pub fn serve_root(&self, stream: UnixStream) -> BoxFuture<'static, ()> {
-        Box::pin(connection::serve(connection::with_write_timeout(Box::new(stream)), self.0.clone()))
+        Box::pin(connection::serve(
+            connection::with_write_timeout(Box::new(stream)),
+            self.0.clone(),
+            Seat::default(),
+        ))
     }
 
     /// Serves requests that have a key; does not return. Without `tls` the listener must be on loopback.
@@ -120,6 +125,7 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
         (shared.client(Some(shared.keys.exchange(&body.get::<String>("code", None)?)?)), body, None)
     } else {
         let client = shared.authenticate(&head.headers)?;
+        head.extensions.get().into_iter().for_each(Seat::confirm);
         let (body, memory) = read_counted(&client.account, &head.headers, body).await?;
         (client, body, Some(memory))
     };

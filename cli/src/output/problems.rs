@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use wire::{
     documents::Coverage,
-    problems::{Problem, ProblemCounts, Problems},
+    problems::{Problem, ProblemCounts, ProblemSeverity, Problems},
 };
 
 use super::{full_name, notes, printable, table::paragraph, text, units::age};
@@ -22,6 +22,10 @@ pub(crate) fn problems(all: &Problems, now: SystemTime) -> String {
     if more > 0 {
         lines.push_str(&format!("\nand {more} more; `covey jobs` lists all jobs\n"));
     }
+    // Hints hold for most machines, and would be printed each time. `covey doctor` has them.
+    lines.extend(
+        all.notes.iter().filter(|note| note.severity.is(ProblemSeverity::Note)).map(|one| problem(one, now)),
+    );
     // The problems name the nodes that do not answer.
     lines + &notes(&Coverage { missing: Vec::new(), ..all.coverage.clone() })
 }

@@ -36,6 +36,7 @@ const CALLS: &str = r#"
 {"read": {"node_overview": {"node": "n1"}}}
 {"read": {"what_if": {"crash": {"nodes": ["n1"]}}}}
 {"read": {"what_if": {"more": {JOB}}}}
+{"read": {"what_if": {"job": {JOB, "verb": "trigger"}}}}
 {"read": {"what_if": {"run": {"owner": "ann", "documents": [DOCUMENT]}}}}
 {"read": {"what_if": {"more_of": {"document": {"name": "a", "task": {"image": "file:///none"}}}}}}
 {"read": {"diff": {"owner": "ann", "documents": [DOCUMENT]}}}

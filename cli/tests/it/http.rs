@@ -17,7 +17,7 @@ use serde_json::Value;
 use wire::http::Link;
 
 use crate::{
-    access::{User, done},
+    access::{self, User, done},
     cell, support,
 };
 
@@ -103,6 +103,7 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     let node = start();
     node.together(&["n1"]);
     let (root, mut root_ui) = (on_node(node.command(&UI)), Ui::start(node.command(&UI)));
+    access::until("the page is listed", || send(&root, "summary", &[])["pages"]["n1"] == "127.0.0.1:7412");
     assert_eq!(error(&root, "jobs", &["-H", "Host: evil.example"]), "denied");
     assert_eq!(error(&root, "jobs", &["-H", "Host: n1:7412"]), Value::Null);
     assert_eq!(error(&root, "images/load", &["--json", r#"{"path": "/etc"}"#]), "denied");
@@ -134,4 +135,26 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     done(node.command(&["user", "rm", "ann"]));
     assert_eq!(error(&ann, "jobs", &[]), "denied");
     node.end(Signal::SIGTERM);
+}
+
+#[test]
+fn covey_ui_with_a_login_continues_a_stream_through_another_node() {
+    own_network();
+    let temp = tempfile::tempdir().unwrap();
+    let (mut nodes, addresses) = access::cell(temp.path(), &["n1", "n2", "n3"]);
+    let token = nodes[0].json(&["token", "--role", "admin", "--name", "ann", "--json"]);
+    let user = User::login(temp.path().join("ann"), &addresses[2], token["token"].as_str().unwrap());
+    let ui = Ui::start(user.command(&UI));
+    let mut curl = curl();
+    curl.args(["--no-buffer", "--max-time", "120", "--oauth2-bearer", ui.1.key.as_ref().unwrap()]);
+    curl.arg(format!("{}/v1/stream?of=/v1/summary&of=/v1/events?follow", ui.1.url));
+    let mut curl = Ui(curl.stdout(Stdio::piped()).spawn().unwrap(), Link::default());
+    let mut lines = BufReader::new(curl.0.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let mut is_sent = |label: &str, by: &cell::Node<'_>| {
+        access::until("a label is set", || by.covey(&["label", "n1", label]).status.success());
+        lines.any(|line| line.contains(&format!("labelled n1: {label}")))
+    };
+    assert!(is_sent("step=before", &nodes[0]));
+    nodes.remove(2).end(Signal::SIGKILL);
+    assert!(is_sent("step=after", &nodes[0]));
 }

@@ -50,7 +50,10 @@ fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent
         Call::Logs { previous: true, .. } => {
             let text = "1\n2\n3\n4\n5\nno database\n".to_owned();
             let (run, stream) = ("r".to_owned(), LogStream::Stderr);
-            vec![Step::Say(Reply::Log { run, stream, offset: 0, text, bytes: vec![], lost: 0 }), end()]
+            vec![
+                Step::Say(Reply::Log { run, stream, offset: 0, text, bytes: vec![], lost: 0, time_ms: None }),
+                end(),
+            ]
         }
         other => panic!("{other:?}"),
     })

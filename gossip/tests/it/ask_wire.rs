@@ -99,6 +99,7 @@ fn told() -> Vec<PeerResponse> {
         volumes: Default::default(),
         failures: Vec::new(),
         findings: vec![placement::node::NodeFinding {
+            severity: Default::default(),
             kind: "no_connection".into(),
             text: "n1 does not reach n2".into(),
             hint: "let UDP through".into(),

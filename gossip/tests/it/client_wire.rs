@@ -80,6 +80,15 @@ pub(crate) fn requests() -> Vec<Request> {
             owner: None,
         })),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::More { job: name() })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Job {
+            job: name(),
+            verb: wire::JobVerb::Stop { index: Some(1) },
+        })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Undrain { node: "n2".into() })),
+        Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Label {
+            node: "n2".into(),
+            labels: [("rack".into(), None)].into(),
+        })),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::MoreOf {
             document: json!({"name": "web"}),
             owner: None,
@@ -192,6 +201,7 @@ pub(crate) fn replies() -> Vec<Reply> {
         Reply::Item(json!({"name": "web"})),
         Reply::Progress { what: "loading".into(), done: 1, total: 2 },
         Reply::Log {
+            time_ms: Some(1_790_000_000_000),
             run: "1.7.2-1.3.5-0".into(),
             stream: LogStream::Stderr,
             offset: 7,

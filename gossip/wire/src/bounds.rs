@@ -271,7 +271,11 @@ impl WhatIfCall {
             WhatIfCall::Run { documents: _, owner } | WhatIfCall::MoreOf { document: _, owner } => {
                 job_documents(self.documents(), owner)
             }
-            WhatIfCall::More { job } => job.check(),
+            WhatIfCall::More { job } | WhatIfCall::Job { job, verb: _ } => job.check(),
+            WhatIfCall::Undrain { node } => text("node", node, MAX_NAME),
+            WhatIfCall::Label { node, labels } => {
+                text("node", node, MAX_NAME).and_then(|()| check_labels(labels))
+            }
         }
     }
 }

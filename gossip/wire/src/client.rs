@@ -422,6 +422,9 @@ pub enum Reply {
         /// Number of bytes before `offset` that were deleted because the log reached its maximum size.
         #[serde(default)]
         lost: u64,
+        /// When it was written, or a few seconds later, in milliseconds since 1970.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        time_ms: Option<u64>,
     },
     End,
     Error(Refusal),

@@ -10,7 +10,7 @@ use placement::{
 use serde::{Deserialize, Serialize};
 
 /// The diagnosis of one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeDiagnosis {
     pub node: NodeId,
     pub name: String,
@@ -140,7 +140,7 @@ pub struct DiskState {
 }
 
 /// Whether a node reaches another one: the round-trip time, or an error.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reachability {
     pub node: NodeId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -148,6 +148,9 @@ pub struct Reachability {
     /// How far the other node's wall clock is ahead, in milliseconds. Accurate to half the round-trip time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
+    /// Index of the last ledger entry that the other node has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -42,7 +42,7 @@ pub use self::{
         AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,
         UpdateRefusal, Welcome,
     },
-    whatif::WhatIfCall,
+    whatif::{JobVerb, WhatIfCall},
 };
 
 /// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC.

@@ -155,6 +155,9 @@ pub enum PeerResponse {
     },
     Snapshot(Box<NodeSnapshot>),
     Pong {
+        /// Index of the last ledger entry that it has applied.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        applied: Option<u64>,
         wall_ms: u64,
     },
     Diagnosis(Box<NodeDiagnosis>),

@@ -18,6 +18,8 @@ pub struct Problems {
     pub counts: ProblemCounts,
     /// Worst first, at most 100.
     pub items: Vec<Problem>,
+    /// The notes and hints of `covey doctor`: nothing is wrong, so they are not counted. At most 20.
+    pub notes: Vec<Problem>,
 }
 
 /// The number of problems of each severity.
@@ -68,6 +70,10 @@ pub enum ProblemSeverity {
     Broken,
     /// Something waits for resources, for time or for a decision, or is at risk.
     Waiting,
+    /// Worth knowing. Only in `notes`.
+    Note,
+    /// A possible improvement. Only in `notes`.
+    Hint,
 }
 
 /// In the order in which problems of the same severity and band are listed.

@@ -40,6 +40,10 @@ pub struct CellSummary {
     pub problem_counts: ProblemCounts,
     /// Worst first, at most 20.
     pub problems: Vec<Problem>,
+    /// As in `Problems`.
+    pub notes: Vec<Problem>,
+    /// By the names of live nodes that serve the page: their `HOST:PORT`. At most 8.
+    pub pages: BTreeMap<String, String>,
     /// The tasks of all jobs that have not ended.
     pub tasks: Conditions,
     /// Of the nodes that are not gone.
@@ -212,8 +216,23 @@ pub struct UpdateProgress {
     pub verbs: Vec<String>,
     /// The gate's figure and limit, from the task with the worst verdict. Only for users who may read the job.
     pub gate: Option<String>,
+    /// The gate's recent figures. Only for users who may read the job.
+    pub gate_series: Option<GateSeries>,
     /// The job's stages, and one for the remaining tasks. Empty if the update has ended.
     pub progress: Vec<StageProgress>,
+}
+
+/// The figure of a gate over time, in thousandths.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct GateSeries {
+    /// The highest figure of all new tasks in each step, oldest first. Steps without a figure are left out.
+    pub figures: Vec<i64>,
+    pub step_ms: u64,
+    /// The limit.
+    pub above: u64,
+    /// The figures and the limit are percentages.
+    pub percent: bool,
 }
 
 /// One stage of an open update.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use placement::resources::Resources;
+use placement::{ledger::UpdateVerb, resources::Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::JobName;
+use crate::{ChangeCall, JobName};
 
 /// A change that is not made. Each of `nodes` is a name, or `LABEL=VALUE` for all nodes with that label.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -39,6 +39,29 @@ pub enum WhatIfCall {
         document: Value,
         owner: Option<String>,
     },
+    /// A change of a job that has no document.
+    Job {
+        job: JobName,
+        verb: JobVerb,
+    },
+    Undrain {
+        node: String,
+    },
+    /// As `ChangeCall::Label`.
+    Label {
+        node: String,
+        labels: BTreeMap<String, Option<String>>,
+    },
+}
+
+/// As the variants of `ChangeCall` with these names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobVerb {
+    Stop { index: Option<u32> },
+    Restart { index: Option<u32> },
+    Trigger,
+    Update(UpdateVerb),
 }
 
 impl WhatIfCall {
@@ -50,7 +73,24 @@ impl WhatIfCall {
             WhatIfCall::Crash { .. }
             | WhatIfCall::Drain { .. }
             | WhatIfCall::Add { .. }
-            | WhatIfCall::More { .. } => &[],
+            | WhatIfCall::More { .. }
+            | WhatIfCall::Job { .. }
+            | WhatIfCall::Undrain { .. }
+            | WhatIfCall::Label { .. } => &[],
         }
+    }
+
+    /// The dry run of a change. None: it has a `ReadCall::Diff`, or does not concern running tasks.
+    pub fn of(change: ChangeCall) -> Option<WhatIfCall> {
+        Some(match change {
+            ChangeCall::Stop { job, index } => WhatIfCall::Job { job, verb: JobVerb::Stop { index } },
+            ChangeCall::Restart { job, index } => WhatIfCall::Job { job, verb: JobVerb::Restart { index } },
+            ChangeCall::Trigger { job } => WhatIfCall::Job { job, verb: JobVerb::Trigger },
+            ChangeCall::Update { job, verb } => WhatIfCall::Job { job, verb: JobVerb::Update(verb) },
+            ChangeCall::Drain { node, on: true, .. } => WhatIfCall::Drain { nodes: vec![node] },
+            ChangeCall::Drain { node, on: false, .. } => WhatIfCall::Undrain { node },
+            ChangeCall::Label { node, labels } => WhatIfCall::Label { node, labels },
+            _ => return None,
+        })
     }
 }

@@ -23,7 +23,7 @@ fn task(world: &mut World, index: u32) -> &mut Report {
 }
 
 fn judge(world: &mut World, index: u32, verdict: GateVerdict, text: &str) {
-    task(world, index).gate = Some(GateReport { verdict, text: text.into() });
+    task(world, index).gate = Some(GateReport { verdict, text: text.into(), figures: Vec::new() });
 }
 
 /// The first task has the new version, and was ready for the whole watch.

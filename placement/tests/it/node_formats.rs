@@ -68,7 +68,11 @@ fn what_a_node_is_given_and_reports() {
         waits_for: Vec::new(),
         preempted_by: None,
         alloc: None,
-        gate: Some(GateReport { verdict: GateVerdict::Above, text: "errors is 9, above 3".into() }),
+        gate: Some(GateReport {
+            verdict: GateVerdict::Above,
+            text: "errors is 9, above 3".into(),
+            figures: Vec::new(),
+        }),
     };
     let written = frozen("report", &report);
     with_later_fields(&written, &["", "/job", "/version"], &report);

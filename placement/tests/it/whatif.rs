@@ -43,6 +43,28 @@ fn the_tasks_of_a_crashed_node_evict_lower_ones() {
 }
 
 #[test]
+fn an_abort_concerns_only_the_tasks_that_the_update_has_reached() {
+    let mut world = cell();
+    let version =
+        |value| json!({"count": 3, "task.memory": "64MiB", "task.env": {"V": value}, "require": ["node=n2"]});
+    let mut step = |value, stages: bool| {
+        world.submit("me", "api", version(value));
+        let mut cell = world.forecast();
+        // With stages: until the first task has the new version.
+        let plans = std::cell::Cell::new(0);
+        cell.settle(&|| !stages || plans.get() == 0, |plan| plans.set(plan.offers.len()));
+        (world.ledger, world.view) = (cell.ledger, cell.view);
+    };
+    step("1", false);
+    step("2", true);
+    let job = placement::ids::JobKey { owner: "me".into(), name: "api".into() };
+    let abort = Command::ControlUpdate { job: job.clone(), verb: placement::ledger::UpdateVerb::Abort };
+    assert_eq!(shown(&world, &Scenario::Commands(vec![abort])), ["me/api/0 Restart n2 n2"]);
+    let restart = Command::Restart { job, index: Some(2) };
+    assert_eq!(shown(&world, &Scenario::Commands(vec![restart])).len(), 1);
+}
+
+#[test]
 fn what_blocks_a_drain_is_shown_also_once_it_has_begun() {
     let mut world = cell();
     for draining in [false, true] {

@@ -46,13 +46,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
             .map(|other| other.node)
             .collect();
         found.push(if facts.clock_conflicts.contains(node) {
-            finding(
-                "clock",
-                vec![name.clone()],
-                format!("the clock of {name} is probably wrong: a certificate was refused as expired or not valid yet"),
-                &format!("no node reaches its agent; {moves}"),
-                SET_CLOCK,
-            )
+            clock_conflict(&name, moves)
         } else if !reached.is_empty() {
             let text = format!(
                 "{name} answers {}, but not {}: {why}",
@@ -75,16 +69,25 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
                 "check its agent's log and restart the agent: containers are not affected",
             )
         } else {
-            let hint = format!("start its agent or repair its network; if it never comes back: covey node rm {name}");
-            finding(
-                "gone",
-                vec![name.clone()],
-                format!("{name} is gone: no node reaches it"),
-                moves,
-                &hint,
-            )
+            let hint = format!(
+                "start its agent or repair its network; if it never comes back: covey node rm {name}"
+            );
+            finding("gone", vec![name.clone()], format!("{name} is gone: no node reaches it"), moves, &hint)
         });
     }
+}
+
+/// `moves`: what happens to the node's tasks.
+pub(super) fn clock_conflict(name: &str, moves: &str) -> Finding {
+    finding(
+        "clock",
+        vec![name.to_owned()],
+        format!(
+            "the clock of {name} is probably wrong: a certificate was refused as expired or not valid yet"
+        ),
+        &format!("no node reaches its agent; {moves}"),
+        SET_CLOCK,
+    )
 }
 
 /// Broken connections between two nodes that both answer.

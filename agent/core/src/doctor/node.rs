@@ -8,7 +8,7 @@ use wire::diagnosis::NodeDiagnosis;
 use super::{CellFacts, Finding, Severity, approximate_duration, finding, list};
 
 /// A copy of the ledger that lacks more entries than this does not follow.
-const MAX_LEDGER_LAG: u64 = 100;
+pub(super) const MAX_LEDGER_LAG: u64 = 100;
 /// A disk will soon be full if less than both is free: bytes, and the size divided by this.
 const MIN_FREE_BYTES: u64 = 512 << 20;
 const MIN_FREE_DIVISOR: u64 = 20;
@@ -96,21 +96,20 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
     }
 }
 
-pub(super) fn versions(facts: &CellFacts, found: &mut Vec<Finding>) {
-    let mut by: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    facts.examined.values().for_each(|node| by.entry(&node.version).or_default().push(node.name.clone()));
-    if by.len() > 1 {
-        let each: Vec<String> =
-            by.iter().map(|(version, nodes)| format!("{version} on {}", list(nodes))).collect();
-        found.push(Finding {
-            severity: Severity::Note,
-            kind: "versions",
-            nodes: Vec::new(),
-            text: format!("versions differ: {}", each.join("; ")),
-            means: "this is normal during an upgrade of the cell, node by node".to_owned(),
-            hint: "finish the upgrade".to_owned(),
-        });
-    }
+/// `nodes`: the name and the version of each.
+pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Finding> {
+    let mut by: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    nodes.for_each(|(name, version)| by.entry(version).or_default().push(name));
+    let each: Vec<String> =
+        by.iter().map(|(version, nodes)| format!("{version} on {}", list(nodes))).collect();
+    (by.len() > 1).then(|| Finding {
+        severity: Severity::Note,
+        kind: "versions",
+        nodes: Vec::new(),
+        text: format!("versions differ: {}", each.join("; ")),
+        means: "this is normal during an upgrade of the cell, node by node".to_owned(),
+        hint: "finish the upgrade".to_owned(),
+    })
 }
 
 /// The agents' own warnings. Nodes with the same warning share one finding.

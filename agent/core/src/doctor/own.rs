@@ -1,46 +1,98 @@
-//! The findings that a node reports about itself (`NodeInfo::findings`).
+//! The findings that a node reports about itself (`NodeInfo::findings`), and when and with which nodes it checks them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{ids::NodeId, ledger::truncate, node::NodeFinding};
 use wire::diagnosis::NodeDiagnosis;
 
-use super::{CellFacts, Finding, Severity, network, node, services};
+use super::{CellFacts, Finding, memory, network, node, services};
 
 const MAX_FINDINGS: usize = 16;
 const MAX_TEXT_BYTES: usize = 400;
+const CHECK_INTERVAL_MS: u64 = 60_000;
+/// After the agent's start, and while something is wrong.
+const RECHECK_INTERVAL_MS: u64 = 15_000;
+/// In each check. Two other clocks show whether this one is wrong.
+const PINGED_NODES: usize = 2;
 
-/// The problems that a node finds without the diagnoses of others. `peers`: the names of the live nodes that it has pinged.
-/// Findings that were there `before` keep their time. `now_ms`: milliseconds since 1970.
-pub fn own_findings(
-    mut own: NodeDiagnosis,
-    mut peers: BTreeMap<NodeId, String>,
-    before: &[NodeFinding],
-    now_ms: u64,
-) -> Vec<NodeFinding> {
-    own.peers.retain(|peer| !own.removed && peers.contains_key(&peer.node));
-    peers.insert(own.node, own.name.clone());
-    let examined = [(own.node, own.clone())].into();
-    let facts = CellFacts { this_node: own.node, now_ms, roster: peers, examined, ..CellFacts::default() };
-    let mut found = Vec::new();
-    if !network::own_clock(&facts, &mut found) {
-        network::clocks(&facts, &mut found);
+/// The checks of one node, one after the other.
+#[derive(Debug, Default)]
+pub struct SelfCheck {
+    findings: Vec<NodeFinding>,
+    checks: usize,
+    /// The newest ledger entry of the nodes that the last check has pinged, and whether this node was far behind it.
+    seen_index: u64,
+    was_behind: bool,
+}
+
+impl SelfCheck {
+    /// The time until the next check.
+    pub fn pause_ms(&self) -> u64 {
+        let is_wrong = self.findings.iter().any(|finding| finding.severity.is_problem());
+        if self.checks == 0 || is_wrong || self.was_behind { RECHECK_INTERVAL_MS } else { CHECK_INTERVAL_MS }
     }
-    node::node_findings(&facts, &own, &mut found);
-    services::services(&own, &mut found);
-    found.retain(|finding| finding.severity == Severity::Problem && finding.nodes.contains(&own.name));
-    let unreached = own.peers.iter().filter_map(|peer| {
-        Some((network::no_connection(&facts, own.node, peer.node, peer.error.as_ref()?), Some(peer.node)))
-    });
-    let report = |(Finding { kind, text, hint, .. }, peer)| NodeFinding {
-        kind: kind.to_owned(),
-        text: truncate(text, MAX_TEXT_BYTES),
-        hint: truncate(hint, MAX_TEXT_BYTES),
-        peer,
-        since_ms: before
-            .iter()
-            .find(|old| old.kind == kind && old.peer == peer)
-            .map_or(now_ms, |old| old.since_ms),
-    };
-    found.into_iter().map(|finding| (finding, None)).chain(unreached).take(MAX_FINDINGS).map(report).collect()
+
+    /// The nodes for the next check: two of `neighbours` in turn, and those that the last check did not reach.
+    pub fn peers(&self, neighbours: &[NodeId]) -> BTreeSet<NodeId> {
+        let first = (self.checks * PINGED_NODES).checked_rem(neighbours.len()).unwrap_or(0);
+        let next = neighbours.iter().cycle().skip(first).take(PINGED_NODES).copied();
+        next.chain(self.findings.iter().filter_map(|finding| finding.peer)).collect()
+    }
+
+    /// Judges a diagnosis, and returns the findings if they have changed. Those that were there before keep their time.
+    /// `alive`: the names of the live nodes that it has pinged. `clock_conflicts`: nodes whose certificates are refused by the
+    /// clocks. `now_ms`: milliseconds since 1970.
+    pub fn judge(
+        &mut self,
+        mut own: NodeDiagnosis,
+        mut alive: BTreeMap<NodeId, String>,
+        clock_conflicts: &BTreeMap<NodeId, String>,
+        now_ms: u64,
+    ) -> Option<Vec<NodeFinding>> {
+        own.peers.retain(|peer| !own.removed && alive.contains_key(&peer.node));
+        alive.insert(own.node, own.name.clone());
+        // In a busy cell each copy is a moment behind. So only entries count that others had at the check before.
+        let seen_index = own.peers.iter().filter_map(|peer| peer.applied).max().unwrap_or(0);
+        let known_index = std::mem::replace(&mut self.seen_index, seen_index);
+        self.was_behind = seen_index.saturating_sub(own.applied) > node::MAX_LEDGER_LAG;
+        self.checks += 1;
+        let examined = [(own.node, own.clone())].into();
+        let facts = CellFacts {
+            this_node: own.node,
+            now_ms,
+            roster: alive,
+            examined,
+            known_index,
+            ..CellFacts::default()
+        };
+        let unreached = own.peers.iter().filter_map(|peer| {
+            Some((network::no_connection(&facts, own.node, peer.node, peer.error.as_ref()?), Some(peer.node)))
+        });
+        let conflicts =
+            clock_conflicts.iter().map(|(id, name)| (network::clock_conflict(name, ""), Some(*id)));
+        let mut all: Vec<_> = about_itself(&facts, &own).map(|found| (found, None)).collect();
+        all.extend(unreached.chain(conflicts));
+        all.sort_by_key(|(finding, _)| finding.severity);
+        let report = |(Finding { severity, kind, text, hint, .. }, peer)| {
+            let before = self.findings.iter().find(|old| old.kind == kind && old.peer == peer);
+            let (text, hint) = (truncate(text, MAX_TEXT_BYTES), truncate(hint, MAX_TEXT_BYTES));
+            let since_ms = before.map_or(now_ms, |old| old.since_ms);
+            NodeFinding { severity, kind: kind.to_owned(), text, hint, peer, since_ms }
+        };
+        let found: Vec<NodeFinding> = all.into_iter().take(MAX_FINDINGS).map(report).collect();
+        (std::mem::replace(&mut self.findings, found) != self.findings).then(|| self.findings.clone())
+    }
+}
+
+fn about_itself(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
+    let mut found = Vec::new();
+    if !network::own_clock(facts, &mut found) {
+        network::clocks(facts, &mut found);
+    }
+    node::node_findings(facts, own, &mut found);
+    services::services(own, &mut found);
+    memory::killed(facts, &mut found);
+    node::warnings(facts, &mut found);
+    node::disks(facts, &mut found);
+    found.into_iter().filter(|finding| finding.nodes.contains(&own.name))
 }

@@ -35,13 +35,19 @@ fn well() -> CellFacts {
         peers: ids
             .into_iter()
             .filter(|other| *other != id)
-            .map(|node| Reachability { node, rtt_us: Some(300), clock_offset_ms: Some(1), error: None })
+            .map(|node| Reachability {
+                node,
+                rtt_us: Some(300),
+                clock_offset_ms: Some(1),
+                ..Default::default()
+            })
             .collect(),
         removed: false,
         orphans: Vec::new(),
         services: None,
     };
     CellFacts {
+        known_index: 0,
         this_node: NodeId(1),
         ledger_level: 1,
         promised: Resources::default(),
@@ -322,20 +328,57 @@ fn quotas_that_promise_more_than_the_cell_has_are_a_problem() {
     assert_eq!(text, "cpu: the quotas of production promise 10, and the nodes that answer have 9");
 }
 
+/// The findings of n1 if they have changed: their kinds, peers and times.
+fn judge(check: &mut SelfCheck, facts: &CellFacts, later_ms: u64) -> Option<Vec<(String, Option<u64>, u64)>> {
+    let (own, alive) = (facts.examined[&NodeId(1)].clone(), facts.roster.clone());
+    let found = check.judge(own, alive, &BTreeMap::new(), NOW + later_ms)?;
+    Some(
+        found
+            .into_iter()
+            .map(|found| (found.kind, found.peer.map(|id| id.0), found.since_ms - NOW))
+            .collect(),
+    )
+}
+
 #[test]
 fn a_node_reports_only_its_own_problems_and_keeps_their_times() {
-    let mut facts = well();
-    let own = |facts: &CellFacts, before: &[_], now_ms| {
-        own_findings(facts.examined[&NodeId(1)].clone(), facts.roster.clone(), before, now_ms)
-    };
+    let (mut facts, check) = (well(), &mut SelfCheck::default());
     facts.node(1).peers[0].clock_offset_ms = Some(9_000);
-    assert_eq!(own(&facts, &[], NOW), [], "the clock of n2 is wrong");
+    assert_eq!(judge(check, &facts, 0), None, "the clock of n2 is wrong");
     facts.node(1).peers[1].clock_offset_ms = Some(9_000);
-    let first = own(&facts, &[], NOW);
+    judge(check, &facts, 0);
     facts.node(1).min_free_disk = Some(1);
     facts.node(1).peers[1].error = Some("timeout".into());
-    let later = own(&facts, &first, NOW + 5);
-    let later: Vec<_> =
-        later.iter().map(|found| (found.kind.as_str(), found.peer, found.since_ms - NOW)).collect();
-    assert_eq!(later, [("clock", None, 0), ("disk", None, 5), ("no_connection", Some(NodeId(3)), 5)]);
+    let expected =
+        [("clock".into(), None, 0), ("disk".into(), None, 5), ("no_connection".into(), Some(3), 5)];
+    assert_eq!(judge(check, &facts, 5).unwrap(), expected);
+}
+
+#[test]
+fn a_ledger_is_behind_if_it_lacks_what_others_had_at_the_check_before() {
+    let (mut facts, check) = (well(), &mut SelfCheck::default());
+    for index in [1_000, 2_000] {
+        (facts.node(1).applied, facts.node(1).peers[0].applied) = (index - 500, Some(index));
+        assert_eq!((judge(check, &facts, 0), check.pause_ms()), (None, 15_000), "it follows a busy cell");
+    }
+    assert_eq!(judge(check, &facts, 0).unwrap(), [("ledger_behind".into(), None, 0)]);
+    facts.node(1).applied = 2_000;
+    assert_eq!(judge(check, &facts, 0), Some(vec![]));
+}
+
+#[test]
+fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
+    let (mut facts, check) = (well(), &mut SelfCheck::default());
+    facts.node(1).warnings.push(NodeWarning { text: "it is dark".into(), at_ms: NOW });
+    let (neighbours, mut pinged): (Vec<_>, BTreeSet<_>) = ((2..9).map(NodeId).collect(), BTreeSet::new());
+    for round in 0..4 {
+        assert_eq!(check.peers(&neighbours).len(), 2);
+        pinged.extend(check.peers(&neighbours));
+        let changed = judge(check, &facts, round * 60_000);
+        assert_eq!(
+            (changed, check.pause_ms()),
+            ((round == 0).then(|| vec![("warning".into(), None, 0)]), 60_000)
+        );
+    }
+    assert_eq!((Vec::from_iter(pinged), check.peers(&[]).len()), (neighbours, 0));
 }

@@ -22,7 +22,24 @@ pub(crate) struct GateState {
     from_start: bool,
     /// Monotonic time since which the figure has been above the limit.
     above_since: Option<u64>,
+    /// Monotonic time at which the last step of the report's figures began.
+    step_since: u64,
     report: GateReport,
+}
+
+impl GateState {
+    /// Returns whether the figure begins a new step.
+    fn add_figure(&mut self, figure: i64, now: u64) -> bool {
+        let figures = &mut self.report.figures;
+        if let Some(highest) = figures.last_mut().filter(|_| now < self.step_since + GateReport::STEP_MS) {
+            *highest = figure.max(*highest);
+            return false;
+        }
+        self.step_since = now;
+        figures.push(figure);
+        figures.drain(..figures.len().saturating_sub(GateReport::MAX_FIGURES));
+        true
+    }
 }
 
 impl Default for GateState {
@@ -31,7 +48,8 @@ impl Default for GateState {
         GateState {
             from_start: false,
             above_since: None,
-            report: GateReport { verdict: GateVerdict::Unknown, text },
+            step_since: 0,
+            report: GateReport { text, ..GateReport::default() },
         }
     }
 }
@@ -89,13 +107,16 @@ impl NodeCore {
                 }
             }
         };
-        // The placer needs no other figures than the first one of each verdict.
+        // The placer gets a report for each step and for each verdict, not for each figure.
+        if figure.as_ref().is_ok_and(|figure| run.gate.add_figure(*figure, now)) {
+            self.dirty.insert(copy.key);
+        }
         let before = &run.gate.report;
         if verdict == before.verdict && figure.as_ref().err().is_none_or(|why| *why == before.text) {
             return;
         }
         let text = figure.map_or_else(|why| why, |figure| gate.describe(figure));
-        run.gate.report = GateReport { verdict, text: text.clone() };
+        (run.gate.report.verdict, run.gate.report.text) = (verdict, text.clone());
         self.dirty.insert(copy.key);
         if verdict == GateVerdict::Failed {
             self.record_event(copy, "gate_failed", text);

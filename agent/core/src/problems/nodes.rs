@@ -1,10 +1,9 @@
-//! The problems of nodes: no majority, nodes that do not answer, blocked drains, and the findings of `covey doctor`.
+//! The problems of nodes: no majority, nodes that do not answer, blocked drains, the brake, and quotas that they cannot keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
     ids::NodeId,
-    node::NodeFinding,
     resources::Resources,
     view::{NodeStatus, NodeView, View},
 };
@@ -16,7 +15,7 @@ use wire::{
     summary::Condition,
 };
 
-use super::{Found, MAX_SEPARATE, counted, jobs::main_obstacle, names};
+use super::{Found, MAX_SEPARATE, counted, findings, jobs::main_obstacle, names};
 use crate::{
     api::Seen,
     doctor,
@@ -45,7 +44,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
         tasks.filter(|(_, task)| matches!(task.condition, Condition::Lost | Condition::Unknown)).collect();
     missing.sort_by_key(|(job, _)| std::cmp::Reverse(job.wanted.job.as_ref().map_or(0, |job| job.priority)));
     let cell = Cell { core, view, seen, missing };
-    let mut found = cell.findings();
+    let mut found = findings::of_nodes(view, seen);
     if seen.stale {
         found.push(cell.no_placer());
         return found;
@@ -77,7 +76,7 @@ impl Cell<'_> {
     }
 
     fn subject(&self, nodes: &BTreeSet<NodeId>) -> String {
-        if nodes.len() == 1 { self.list(nodes) } else { counted(nodes.len(), "node") }
+        super::subject(self.view, nodes)
     }
 
     /// Groups nodes by their likely common cause: a zone or a rack of which they are more than half. The others are one group if
@@ -218,29 +217,6 @@ impl Cell<'_> {
         }
         found.fix(format!("covey undrain {}", node.name), "ends the drain");
         Some(found)
-    }
-
-    /// What the nodes have found about themselves: one problem for each kind.
-    fn findings(&self) -> Vec<Found> {
-        let is_live =
-            |id: &NodeId| self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Live);
-        let mut kinds: BTreeMap<&str, (&NodeFinding, BTreeSet<NodeId>)> = BTreeMap::new();
-        for (id, node) in self.view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
-            let findings = node.info.iter().flat_map(|info| &info.findings);
-            for finding in findings.filter(|finding| finding.peer.as_ref().is_none_or(is_live)) {
-                kinds.entry(&finding.kind).or_insert((finding, BTreeSet::new())).1.insert(*id);
-            }
-        }
-        let problem = |(finding, nodes): (&NodeFinding, BTreeSet<NodeId>)| {
-            let mut found =
-                Found::new(Broken, ProblemKind::Finding, self.subject(&nodes), finding.text.clone());
-            if nodes.len() > 1 {
-                found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
-            }
-            found.fix("covey doctor", &finding.hint);
-            Found { nodes, since_ms: Some(finding.since_ms), ..found }
-        };
-        kinds.into_values().map(problem).collect()
     }
 
     fn brake(&self) -> Option<Found> {

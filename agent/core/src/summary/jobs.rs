@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use placement::{
+    ids::Uid,
     ledger::{JobRecord, Ledger},
     task::Report,
+    view::{NodeStatus, View},
 };
 use wire::{
     documents::{OpenEnum, job::HistoryItem},
@@ -16,60 +18,88 @@ use crate::{
     place::{JobRow, census::Census},
 };
 
-/// Adds up numbers of tasks. Also returns the worst condition.
-pub(super) fn count(tasks: impl Iterator<Item = (Condition, u32)>) -> (Condition, Conditions) {
-    let mut counts: BTreeMap<Condition, u32> = BTreeMap::new();
+/// Numbers of tasks, the worst condition first.
+pub(super) type Counts = BTreeMap<Condition, u32>;
+
+/// A job with its tasks counted. Summing their resources costs several times as much, so that is done only for jobs that are shown.
+#[derive(Debug)]
+pub(super) struct Tally {
+    pub(super) row: JobRow,
+    pub(super) counts: Counts,
+    /// The condition by which it is sorted.
+    pub(super) worst: Condition,
+    /// A problem affects it.
+    pub(super) troubled: bool,
+}
+
+/// Adds up numbers of tasks.
+pub(super) fn count(tasks: impl Iterator<Item = (Condition, u32)>) -> Counts {
+    let mut counts = Counts::new();
     tasks
         .filter(|(_, count)| *count > 0)
         .for_each(|(condition, count)| *counts.entry(condition).or_default() += count);
-    let worst = counts.keys().next().copied().unwrap_or(Condition::Stopped);
-    (
-        worst,
-        counts
-            .into_iter()
-            .map(|(condition, count)| (OpenEnum::Known(condition).to_string(), count))
-            .collect(),
-    )
+    counts
 }
 
-fn add_tasks(sums: &mut Sums, census: &Census<'_>, selects: impl Fn(&Report) -> bool) {
-    let copies = census.tasks.iter().filter_map(|task| task.copy);
-    for copy in copies.filter(|copy| copy.holds_resources() && selects(copy.report)) {
-        sums.usage += (&copy.report.usage).into();
-        sums.reservation += (&copy.report.reservation).into();
-        sums.limit += (&copy.report.limit).into();
+pub(super) fn by_name(counts: &Counts) -> Conditions {
+    counts.iter().map(|(condition, count)| (OpenEnum::Known(*condition).to_string(), *count)).collect()
+}
+
+fn add_copy(sums: &mut Sums, report: &Report) {
+    sums.usage += (&report.usage).into();
+    sums.reservation += (&report.reservation).into();
+    sums.limit += (&report.limit).into();
+}
+
+impl Tally {
+    pub(super) fn new(census: &Census<'_>, row: JobRow) -> Tally {
+        let record = &census.wanted.record;
+        // The census does not list the tasks of a job that is stopped, or of which only a summary is kept.
+        let (succeeded, failed) =
+            record.summary.as_ref().map_or((0, 0), |ended| (ended.succeeded, ended.failed));
+        let listed: u32 = census.tasks.iter().map(|task| task.count).sum();
+        let own = if record.schedule.is_some() { 0 } else { row.count };
+        let stopped = own.saturating_sub(listed + succeeded + failed);
+        let ended =
+            [(Condition::Succeeded, succeeded), (Condition::Failed, failed), (Condition::Stopped, stopped)];
+        let counts = count(census.tasks.iter().map(|task| (task.condition, task.count)).chain(ended));
+        let worst = counts.keys().next().copied().unwrap_or(Condition::Stopped);
+        // A schedule is listed before the jobs that have ended.
+        let worst = if own == 0 && !record.is_ended() { worst.min(Condition::Running) } else { worst };
+        Tally { row, counts, worst, troubled: false }
+    }
+
+    /// Adds the job to the numbers of the cell.
+    pub(super) fn add_to(&self, cell: &mut CellSummary, census: &Census<'_>) {
+        cell.job_counts.all += 1;
+        *cell.job_counts.bands.entry(self.row.band.to_string()).or_default() += 1;
+        for (condition, count) in self.counts.iter().filter(|_| !census.wanted.record.is_ended()) {
+            *cell.tasks.entry(OpenEnum::Known(*condition).to_string()).or_default() += count;
+        }
+    }
+
+    fn line(&self, sums: Sums) -> JobLine {
+        JobLine { job: api::job(&self.row), conditions: by_name(&self.counts), sums, troubled: self.troubled }
+    }
+
+    pub(super) fn line_of(&self, census: &Census<'_>) -> JobLine {
+        let (copies, mut sums) = (census.tasks.iter().filter_map(|task| task.copy), Sums::default());
+        copies.filter(|copy| copy.holds_resources()).for_each(|copy| add_copy(&mut sums, copy.report));
+        self.line(sums)
     }
 }
 
-/// Also returns the condition of its worst task.
-pub(super) fn line(census: &Census<'_>, row: &JobRow) -> (Condition, JobLine) {
-    let mut sums = Sums::default();
-    add_tasks(&mut sums, census, |_| true);
-    // The census does not list the tasks of a job that is stopped, or of which only a summary is kept.
-    let (succeeded, failed) =
-        census.wanted.record.summary.as_ref().map_or((0, 0), |ended| (ended.succeeded, ended.failed));
-    let listed: u32 = census.tasks.iter().map(|task| task.count).sum();
-    let own = if census.wanted.record.schedule.is_some() { 0 } else { row.count };
-    let stopped = own.saturating_sub(listed + succeeded + failed);
-    let ended =
-        [(Condition::Succeeded, succeeded), (Condition::Failed, failed), (Condition::Stopped, stopped)];
-    let (worst, conditions) =
-        count(census.tasks.iter().map(|task| (task.condition, task.count)).chain(ended));
-    // A schedule is listed before the jobs that have ended.
-    let worst =
-        if own == 0 && !census.wanted.record.is_ended() { worst.min(Condition::Running) } else { worst };
-    (worst, JobLine { job: api::job(row), conditions, sums, troubled: false })
-}
-
-/// Adds a job to the totals of the cell.
-pub(super) fn add(cell: &mut CellSummary, line: &JobLine, census: &Census<'_>) {
-    cell.job_counts.all += 1;
-    *cell.job_counts.bands.entry(line.job.band.to_string()).or_default() += 1;
-    // The report of an alloc includes its tasks.
-    add_tasks(&mut cell.sums, census, |report| report.alloc.is_none());
-    for (condition, count) in line.conditions.iter().filter(|_| !census.wanted.record.is_ended()) {
-        *cell.tasks.entry(condition.clone()).or_default() += count;
+/// The lines of some jobs, from one pass over the keys of all tasks.
+pub(super) fn lines<'a>(view: &View, jobs: impl Iterator<Item = &'a Tally> + Clone) -> Vec<JobLine> {
+    let mut sums: BTreeMap<Uid, Sums> = jobs.clone().map(|job| (job.row.uid, Sums::default())).collect();
+    for (key, report) in
+        view.nodes.values().filter(|node| node.status != NodeStatus::Gone).flat_map(|node| &node.tasks)
+    {
+        if let Some(sums) = sums.get_mut(&key.uid).filter(|_| report.state.holds_resources()) {
+            add_copy(sums, report);
+        }
     }
+    jobs.map(|job| job.line(sums.remove(&job.row.uid).unwrap_or_default())).collect()
 }
 
 /// At most `most` tasks, worst first. The one with the index `wanted` is among them.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use placement::{
     ids::NodeId,
+    node::HTTPS,
     view::{NodeStatus, NodeView, View},
 };
 use wire::{
@@ -11,7 +12,7 @@ use wire::{
         Coverage,
         node::{Node, NodeState},
     },
-    summary::{Amounts, CellSummary, NodeMap, Rack},
+    summary::{Amounts, CellSummary, NodeMap, Rack, Sums},
 };
 
 use crate::{
@@ -20,6 +21,7 @@ use crate::{
 };
 
 const MAX_NODES: usize = 60;
+const MAX_PAGES: usize = 8;
 
 /// Worst first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,8 +53,18 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
     let mut entries: Vec<Entry<'_>> = view.nodes.iter().map(|(id, node)| entry(*id, node, seen)).collect();
     // Shorter names first, so that `r2` comes before `r10`.
     entries.sort_unstable_by_key(|node| (node.zone, node.rack.len(), node.rack, node.name.len(), node.name));
-    let (map, mut capacity) = (map(&entries), Amounts::default());
+    let (map, mut capacity, mut sums) = (map(&entries), Amounts::default(), Sums::default());
     entries.iter().for_each(|node| capacity += node.capacity);
+    for node in view.nodes.values().filter(|node| node.status != NodeStatus::Gone) {
+        sums.usage += (&node.usage).into();
+        for band in node.allocations.bands.values() {
+            sums.reservation += (&band.reservation).into();
+            sums.limit += (&band.limit).into();
+        }
+    }
+    let live = view.nodes.values().filter(|node| node.status == NodeStatus::Live);
+    let pages =
+        live.filter_map(|node| node.label(HTTPS).map(|address| (node.name.clone(), address.to_owned())));
     entries.sort_by_key(|node| (node.state, Reverse(node.cpu_percent)));
     let rows = entries.iter().take(MAX_NODES).filter_map(|node| core.node(node.id));
     CellSummary {
@@ -62,6 +74,8 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
         placer: seen.placer.as_ref().and_then(name),
         voters: seen.voters.iter().filter_map(name).collect(),
         capacity,
+        sums,
+        pages: pages.take(MAX_PAGES).collect(),
         nodes: rows.map(|row| Node { volumes: Vec::new(), ..api::node(&row, &seen.about(row.id)) }).collect(),
         map,
         ..CellSummary::default()

@@ -3,11 +3,16 @@
 use std::cmp::Ordering;
 
 use placement::{
-    job::{Job, update::Stage},
+    job::{
+        Job,
+        update::{Gate, Stage},
+    },
     ledger::{Ledger, Update, UpdateState},
-    task::GateVerdict,
+    task::{GateReport, GateVerdict},
 };
-use wire::summary::{Condition, StageProgress, StageState, StageTask, StageTaskState, UpdateProgress};
+use wire::summary::{
+    Condition, GateSeries, StageProgress, StageState, StageTask, StageTaskState, UpdateProgress,
+};
 
 use crate::{
     api::{self, rfc3339},
@@ -25,7 +30,7 @@ pub(super) fn needs_decision(status: &UpdateStatus) -> bool {
 
 /// Removes what only those see who may read the job.
 pub(super) fn redact(update: &mut UpdateProgress) {
-    (update.by, update.gate) = (None, None);
+    (update.by, update.gate, update.gate_series) = (None, None, None);
 }
 
 pub(super) fn progress(
@@ -53,6 +58,7 @@ pub(super) fn progress(
     };
     let gates = census.tasks.iter().filter_map(|task| task.copy?.report.gate.as_ref());
     let worst_first = [GateVerdict::Failed, GateVerdict::Above, GateVerdict::Within, GateVerdict::Unknown];
+    let series = job.update.gate.as_ref().and_then(|gate| gate_series(gate, gates.clone()));
     let gate = gates.min_by_key(|gate| worst_first.iter().position(|verdict| *verdict == gate.verdict));
     let is_open = update.state.is_open();
     Some(UpdateProgress {
@@ -65,9 +71,32 @@ pub(super) fn progress(
         needs_decision: needs_decision(status),
         on_deadline: is_open.then_some(on_deadline),
         verbs: verbs.iter().map(ToString::to_string).collect(),
-        gate: gate.map(|gate| gate.text.clone()),
+        gate: gate.map(|report| {
+            let latest =
+                series.as_ref().and_then(|series| series.figures.last()).zip(job.update.gate.as_ref());
+            let latest = latest.filter(|_| report.verdict != GateVerdict::Unknown);
+            latest.map_or_else(|| report.text.clone(), |(figure, gate)| gate.describe(*figure))
+        }),
+        gate_series: series,
         progress: if is_open { stages(census, job, update, needs_decision(status)) } else { Vec::new() },
     })
+}
+
+/// The figures of all tasks end at about the same time, so they are aligned at their ends. None: there are none.
+fn gate_series<'a>(gate: &Gate, reports: impl Iterator<Item = &'a GateReport>) -> Option<GateSeries> {
+    let mut figures: Vec<i64> = Vec::new();
+    for report in reports {
+        for (age, figure) in report.figures.iter().rev().take(GateReport::MAX_FIGURES).enumerate() {
+            match figures.get_mut(age) {
+                Some(highest) => *highest = (*highest).max(*figure),
+                None => figures.push(*figure),
+            }
+        }
+    }
+    figures.reverse();
+    let series =
+        GateSeries { figures, step_ms: GateReport::STEP_MS, above: gate.above, percent: gate.percent };
+    (!series.figures.is_empty()).then_some(series)
 }
 
 /// Gives each stage as many tasks as it releases, beginning with those that are furthest.

@@ -214,6 +214,7 @@ pub(crate) fn task(task: &Report) -> String {
     }
     if let Some(gate) = &task.gate {
         text += &format!(", gate {:?}: {}", gate.verdict, gate.text);
+        text.extend((!gate.figures.is_empty()).then(|| format!(" {:?}", gate.figures)));
     }
     for victim in &task.waits_for {
         text += &format!(", after {}{}", victim.key, if victim.deferred { " (deferred)" } else { "" });

@@ -55,7 +55,7 @@ impl NodeModel {
 
     pub(crate) fn books(&self) -> Allocations {
         let mut books = Allocations { reserved_for_prod: self.short.clone(), ..Allocations::default() };
-        for task in self.tasks.values().filter(|t| t.state.holds_resources()) {
+        for task in self.tasks.values().filter(|t| t.state.holds_resources() && t.alloc.is_none()) {
             books.add(task.band, &task.limit, &task.limit);
         }
         books

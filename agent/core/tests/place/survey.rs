@@ -7,7 +7,7 @@ use placement::{
     ids::NodeId,
     job::Band,
     ledger::{Command, UpdateVerb},
-    node::NodeFinding,
+    node::{NodeFinding, Severity},
     resources::Resources,
     task::{Cause, Exit},
 };
@@ -33,6 +33,7 @@ fn a_healthy_cell_has_no_problems_and_its_tasks_are_summed() {
         [summary.sums.usage, summary.sums.limit, summary.capacity].map(|sum| sum.cpu_milli),
         [300, 4000, 24_000]
     );
+    assert_eq!(summary.jobs[0].sums, summary.sums);
     assert_eq!((summary.map.racks.len(), summary.map.tasks.iter().sum::<u32>()), (3, 4));
     let node = cell.survey().node(&cell.core, &cell.seen(), node, ALL).unwrap();
     assert_eq!((node.tasks[0].task.index, node.last_seen), (0, None));
@@ -131,7 +132,7 @@ fn many_jobs_that_wait_for_one_resource_are_one_problem_and_lists_are_cut() {
     let survey = cell.survey();
     assert_eq!((survey.summary(ALL).jobs.len(), survey.summary(ALL).job_counts.all), (20, 31));
     let found = |search: &str, band| {
-        survey.find_jobs(&JobFilter { search: Some(search.into()), band, troubled: true }).total
+        survey.find_jobs(&cell.core, &JobFilter { search: Some(search.into()), band, troubled: true }).total
     };
     assert_eq!([found("Ann/j1", None), found("", Some(Band::Batch))], [11, 1]);
     let job = cell.job("large", Some(2), ALL);
@@ -176,9 +177,8 @@ fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
     let finding = |kind: &str, peer| NodeFinding {
         kind: kind.into(),
         text: format!("bad {kind}"),
-        hint: String::new(),
         peer,
-        since_ms: 0,
+        ..NodeFinding::default()
     };
     for index in 0..2 {
         cell.change("web", index, |node, _| {
@@ -191,6 +191,30 @@ fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
     );
     cell.entry(Command::Drain { node: NodeId(1), on: true, leaves: false });
     assert!(cell.problems()[1].ends_with("=> covey drain n1 --deadline 10m"));
+}
+
+#[test]
+fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
+    let mut cell = Cell::new(3);
+    cell.submit("web", 3, "2", json!({}));
+    for (index, text) in [(0, "cold"), (1, "cold"), (2, "dark")] {
+        cell.change("web", index, |node, _| {
+            let (severity, text) = (Severity::Note, format!("{} warns: {text}", node.info.name));
+            let clock = NodeFinding { kind: "clock".into(), peer: Some(NodeId(2)), ..NodeFinding::default() };
+            node.info.findings = vec![NodeFinding { severity, text, ..NodeFinding::default() }, clock];
+            node.info.version = format!("0.{}", index / 2);
+        });
+    }
+    let all = cell.survey().problems(ALL);
+    let notes: Vec<&str> = all.notes.iter().map(|note| note.cause.as_str()).collect();
+    assert_eq!((all.items.len(), all.counts.waiting, notes.len()), (0, 0, 3), "{notes:?}");
+    assert!(
+        notes[0].ends_with("warns: cold; likewise 1 more node") && notes[2].starts_with("versions differ")
+    );
+    cell.kill(2..3);
+    let all = cell.survey().problems(ALL);
+    assert!(all.items[0].kind.is(wire::problems::ProblemKind::Finding) && all.items[0].nodes == ["n2"]);
+    assert!(all.notes.iter().any(|note| note.cause == "1 of 3 voters do not answer: n2"));
 }
 
 #[test]

@@ -113,19 +113,15 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,
-        ) -> Drained, |c| match (c.dry_run, c.path("node")?) {
-            (true, node) => Call::Read(ReadCall::WhatIf(WhatIfCall::Drain { nodes: vec![node] })),
-            (false, node) => Call::Change(ChangeCall::Drain { node, on: true, leaves: false, deadline_ms }),
-        })
-        .dry_run::<Single<WhatIf>>()
-        .for_page(),
+        ) -> Drained, |c| ChangeCall::Drain { node: c.path("node")?, on: true, leaves: false, deadline_ms })
+        .with_whatif(),
         route!(POST "/v1/nodes/{node}/undrain", "Lets a node take tasks again", () -> Drained,
             |c| ChangeCall::Drain { node: c.path("node")?, on: false, leaves: false, deadline_ms: None })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/nodes/{node}/labels", "Sets labels of a node; null removes one",
             (labels: BTreeMap<String, Option<String>>) -> Labelled,
             |c| ChangeCall::Label { node: c.path("node")?, labels })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
             |c| Call::NodePrune { node: c.path("node")? }),
         route!(DELETE "/v1/nodes/{node}", "Removes a dead node for good", (

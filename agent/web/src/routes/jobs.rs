@@ -102,36 +102,36 @@ pub(super) fn changes() -> Vec<Route> {
     vec![
         route!(POST "/v1/jobs/{owner}/{name}/stop", "Stops a job", () -> Changed,
             |c| ChangeCall::Stop { job: c.job()?, index: None })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/restart", "Restarts the tasks of a job", () -> Changed,
             |c| ChangeCall::Restart { job: c.job()?, index: None })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/stop", "Stops a task", () -> Changed,
             |c| ChangeCall::Stop { job: c.job()?, index: Some(c.path("index")?) })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| ChangeCall::Restart { job: c.job()?, index: Some(c.path("index")?) })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
             |c| ChangeCall::Trigger { job: c.job()? })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/pause", "Pauses an update or a schedule", () -> Changed,
             |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Pause })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/resume", "Resumes an update or a schedule", () -> Changed,
             |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Resume })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/promote", "Approves the stage of an update", () -> Changed,
             |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Promote })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/abort", "Undoes an open update", () -> Changed,
             |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Abort })
-        .for_page(),
+        .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/rollback", "Goes back to an earlier version", (
             /// The number of the version. By default the last one before.
             to: Option<u64>,
         ) -> Changed, |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Rollback { to } })
-        .for_page(),
+        .with_whatif(),
         route!(DELETE "/v1/jobs/{owner}/{name}", "Removes a job that has ended", () -> Changed,
             |c| ChangeCall::Delete { job: c.job()? }),
         route!(DELETE "/v1/jobs/{owner}/{name}/tasks/{index}/volumes", "Deletes the volumes of a task", (

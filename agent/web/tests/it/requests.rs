@@ -19,7 +19,7 @@ async fn wrong_and_foreign_requests_never_reach_the_agent() {
         ("GET /v1/jobs\nAuthorization:", "", 401, "no header"),
         ("GET /v1/job", "", 404, "no route GET /v1/job"),
         ("GET /v1/jobs/-/a/stop", "", 405, "no route GET"),
-        ("POST /v1/jobs/-/a/stop?dry_run", "", 400, "no parameter `dry_run`"),
+        ("DELETE /v1/jobs/-/a?dry_run", "", 400, "no parameter `dry_run`"),
         ("POST /v1/jobs/-/a/tasks/null/stop", "", 400, "`index` is not valid"),
         ("POST /v1/jobs/-/a/scale?dry_run=1", r#"{"count": 1}"#, 400, "`dry_run` is not valid"),
         ("POST /v1/jobs/-/a/scale", r#"{"count": 1, "dry_run": true}"#, 400, "no field `dry_run`"),

@@ -50,3 +50,18 @@ async fn a_stream_ends_with_its_key() {
     stream.bytes().await;
     site.script.open.closed().await;
 }
+
+#[tokio::test]
+async fn connections_without_a_key_keep_nobody_out_and_end_no_stream() {
+    let (site, mut idle) = (Site::start(FULL).await, Vec::new());
+    let mut stream = site.send(&format!("GET {LOG}"), "").await;
+    for _ in 0..800 {
+        idle.push(tokio::net::TcpStream::connect(site.address).await.unwrap());
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(site.status("GET /v1/jobs").await, 200);
+    // More than the buffers of the connection hold.
+    for _ in 0..1_000 {
+        stream.event().await;
+    }
+}

@@ -37,6 +37,7 @@ impl Backend for Script {
             text: "x".repeat(10_000),
             bytes: vec![],
             lost: 0,
+            time_ms: None,
         };
         let job = json!({"name": "a", "task": {"image": "a", "env": {"A": "s3cret"}}});
         let replies = match &request.call {
@@ -60,7 +61,7 @@ pub(crate) struct Site {
     pub(crate) keys: Arc<Keys>,
     /// What requests are sent with.
     pub(crate) key: String,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 pub(crate) fn ann() -> Caller {

@@ -48,7 +48,7 @@ impl ReplyReader for Follower<'_, '_> {
     }
 
     fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        let Reply::Log { run, stream, offset, text, bytes, lost } = part else {
+        let Reply::Log { run, stream, offset, text, bytes, lost, time_ms } = part else {
             return Ok(ControlFlow::Continue(()));
         };
         let raw = if bytes.is_empty() { text.as_bytes() } else { &bytes };
@@ -59,6 +59,9 @@ impl ReplyReader for Follower<'_, '_> {
             let text = String::from_utf8_lossy(raw);
             let mut document =
                 json!({"stream": stream, "offset": offset, "text": text, "run": run, "lost": lost});
+            if let Some(time_ms) = time_ms {
+                document["time_ms"] = json!(time_ms);
+            }
             if self.lines.is_some() {
                 document["index"] = json!(self.task.index);
             }

@@ -122,9 +122,12 @@ impl Asker<'_> {
             ReadCall::Why { job, index } => self.on(Verb::Why, job, *index),
             ReadCall::Fit | ReadCall::Problems => self.asks(Verb::Why),
             ReadCall::WhatIf(call) => match call {
-                WhatIfCall::Crash { .. } | WhatIfCall::Drain { .. } | WhatIfCall::Add { .. } => {
-                    self.asks(Verb::WhatIf)
-                }
+                WhatIfCall::Crash { .. }
+                | WhatIfCall::Drain { .. }
+                | WhatIfCall::Add { .. }
+                | WhatIfCall::Undrain { .. }
+                | WhatIfCall::Label { .. } => self.asks(Verb::WhatIf),
+                WhatIfCall::Job { job, .. } => self.on(Verb::Diff, job, None),
                 WhatIfCall::More { job } => self.on(Verb::WhatIfMore, job, None),
                 WhatIfCall::Run { owner, .. } | WhatIfCall::MoreOf { owner, .. } => {
                     self.submits(Verb::WhatIfRun, owner.as_deref(), call.documents().iter())

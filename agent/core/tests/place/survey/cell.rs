@@ -109,7 +109,9 @@ impl Cell {
         let (task, model) =
             self.nodes.iter_mut().find_map(|(model, _)| Some((model.key(&key(job), index)?, model))).unwrap();
         change(model, task);
-        let (node, delta) = (model.info.id, Delta { node: Some(model.info.clone()), ..model.delta(&[task]) });
+        let (node, mut delta) =
+            (model.info.id, Delta { node: Some(model.info.clone()), ..model.delta(&[task]) });
+        model.tasks.values().for_each(|task| delta.usage.add(&task.usage));
         let report = self.report(node, AgentReport::Delta(delta));
         self.handle(report);
         node
@@ -142,7 +144,7 @@ impl Cell {
         Seen {
             ledger: Arc::new(self.ledger.clone()),
             stale: self.stale,
-            placer: None,
+            placer: (!self.stale).then_some(NodeId(0)),
             voters: (0..3).map(NodeId).collect(),
             alive: self.alive.clone(),
             addresses: Default::default(),
@@ -153,7 +155,7 @@ impl Cell {
     /// Also checks that it says the same of each job as `covey job`.
     pub(super) fn survey(&self) -> Survey {
         let survey = Survey::new(&self.core, self.seen()).unwrap();
-        for line in survey.find_jobs(&Default::default()).items {
+        for line in survey.find_jobs(&self.core, &Default::default()).items {
             assert_eq!(line.job, api::job(&self.core.job(&key(&line.job.name)).unwrap()));
         }
         survey

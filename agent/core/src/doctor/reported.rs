@@ -1,0 +1,45 @@
+//! The checks that compare nodes, from what the nodes report to the placer.
+
+use placement::{
+    ids::NodeId,
+    node::NodeInfo,
+    view::{NodeStatus, NodeView, View},
+};
+use wire::diagnosis::NodeDiagnosis;
+
+use super::{CellFacts, Finding, node, voters};
+use crate::api::Seen;
+
+/// The checks of voters only ask whether there are other nodes that could vote. More than these make no difference.
+const MAX_OTHER_NODES: usize = 16;
+
+/// Notes and hints about versions and voters. What is wrong with voters is a problem of its own kind.
+pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
+    fn live<'a>((id, node): (&NodeId, &'a NodeView)) -> Option<(NodeId, &'a NodeInfo)> {
+        node.info.as_ref().filter(|_| node.status == NodeStatus::Live).map(|info| (*id, info))
+    }
+    let nodes = || view.nodes.iter().filter_map(live);
+    let diagnosis = |(node, info): (NodeId, &NodeInfo)| {
+        let (voter, is_placer) = (seen.voters.contains(&node), seen.placer == Some(node));
+        (
+            node,
+            NodeDiagnosis { node, ledger_level: info.ledger_level, voter, is_placer, ..Default::default() },
+        )
+    };
+    let voting = || seen.voters.iter().filter_map(|id| view.nodes.get_key_value(id));
+    let named = voting().chain(view.nodes.iter().take(MAX_OTHER_NODES));
+    let facts = CellFacts {
+        ledger_level: seen.ledger.level,
+        roster: named.map(|(id, node)| (*id, node.name.clone())).collect(),
+        voters: seen.voters.clone(),
+        drained: voting().filter(|(_, node)| node.draining).map(|(id, _)| *id).collect(),
+        examined: voting().filter_map(live).chain(nodes().take(MAX_OTHER_NODES)).map(diagnosis).collect(),
+        ..CellFacts::default()
+    };
+    let mut found = Vec::from_iter(node::versions(nodes().map(|(_, info)| (&*info.name, &*info.version))));
+    voters::quorum(&facts, &mut found);
+    voters::votes_at_risk(&facts, &mut found);
+    voters::ledger_level(&facts, &mut found);
+    found.retain(|finding| !finding.severity.is_problem());
+    found
+}

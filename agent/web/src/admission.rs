@@ -1,0 +1,107 @@
+//! Which connections are accepted. Those that have not shown a key have a small share of their own, and give way to new ones. So
+//! clients without a key cannot fill the port.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+/// Of connections that have shown a key. More are closed at once.
+const MAX_CONNECTIONS: usize = 2048;
+/// All of `covey ui`'s come from one address, and so do those behind a proxy.
+const MAX_PER_ADDRESS: usize = 768;
+/// Of the others.
+const MAX_WITHOUT_KEY: usize = 512;
+
+/// Held by a connection while it is open.
+#[derive(Clone, Default)]
+pub(crate) struct Seat(Arc<AtomicBool>);
+
+impl Seat {
+    /// A request of the connection had a valid key.
+    pub(crate) fn confirm(&self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// The open connections, oldest first: the address, whether it has shown a key, and what closes it.
+pub(crate) struct Connections<T>(Vec<(IpAddr, Weak<AtomicBool>, T)>);
+
+impl<T> Default for Connections<T> {
+    fn default() -> Self {
+        Connections(Vec::new())
+    }
+}
+
+impl<T> Connections<T> {
+    /// Calls `open` if the connection is accepted. Returns one that is to be closed for it: the oldest without a key, of the address
+    /// that has most of those.
+    pub(crate) fn admit(&mut self, from: IpAddr, open: impl FnOnce(Seat) -> T) -> Option<T> {
+        let from = source(from);
+        let (mut with_key, mut own, mut without) = (0, 0, BTreeMap::<IpAddr, Vec<usize>>::new());
+        self.0.retain(|(_, seat, _)| seat.strong_count() > 0);
+        for (at, (address, seat, _)) in self.0.iter().enumerate() {
+            if seat.upgrade().is_some_and(|has_key| has_key.load(Relaxed)) {
+                (with_key, own) = (with_key + 1, own + usize::from(*address == from));
+            } else {
+                without.entry(*address).or_default().push(at);
+            }
+        }
+        if with_key >= MAX_CONNECTIONS || own >= MAX_PER_ADDRESS {
+            return None;
+        }
+        let most = without.values().min_by_key(|all| (std::cmp::Reverse(all.len()), all[0]));
+        let evicted =
+            most.filter(|_| self.0.len() - with_key >= MAX_WITHOUT_KEY).map(|all| self.0.remove(all[0]).2);
+        let seat = Seat::default();
+        self.0.push((from, Arc::downgrade(&seat.0), open(seat)));
+        evicted
+    }
+}
+
+/// Addresses among which a client can choose freely count as one: those of loopback, and those of an IPv6 /64.
+fn source(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_without_a_key_close_only_their_own_connections() {
+        let (mut open, mut seats) = (Connections::default(), Vec::new());
+        let mut connect = |host: u8, has_key: bool| {
+            let before = seats.len();
+            let evicted = open.admit([10, 0, 0, host].into(), |seat| {
+                has_key.then(|| seat.confirm());
+                seats.push(seat);
+                (host, has_key)
+            });
+            (seats.len() > before, evicted)
+        };
+        assert_eq!([connect(0, true), connect(9, false)], [(true, None); 2]);
+        let evicted: Vec<_> =
+            (0..=255).cycle().take(2_500).filter_map(|n: u8| connect(n % 3, false).1).collect();
+        assert_eq!(evicted.len(), 2_501 - MAX_WITHOUT_KEY);
+        assert!(evicted.iter().all(|(host, has_key)| *host != 9 && !has_key));
+        assert_eq!((0..1_000).filter(|_| connect(0, true).0).count(), MAX_PER_ADDRESS - 1);
+    }
+
+    #[test]
+    fn a_client_gets_no_more_connections_by_changing_its_address() {
+        let same = |a: &str, b: &str| a.parse().map(source) == b.parse().map(source);
+        assert!(
+            same("127.0.0.1", "127.9.9.9") && same("::1", "::ffff:127.0.0.2") && same("fd00::1", "fd00::2")
+        );
+        assert!(!same("::ffff:10.0.0.1", "::ffff:10.0.0.2") && !same("fd00::1", "fd00:0:0:1::1"));
+    }
+}
