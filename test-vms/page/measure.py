@@ -18,6 +18,9 @@ window.nextRender = () => new Promise(resolve => new PerformanceObserver((list, 
     resolve({ duration, end: startTime + duration });
 }).observe({ type: 'measure' }));
 window.firstRender = nextRender();
+window.durations = [];
+new PerformanceObserver(list => durations.push(...list.getEntries().map(entry => entry.duration)))
+    .observe({ type: 'measure' });
 """
 FIRST_PAINT = """new Promise(resolve => new PerformanceObserver(list => {
     list.getEntriesByName('first-contentful-paint').forEach(entry => resolve(entry.startTime));
@@ -55,15 +58,16 @@ def main(socket, summary, count):
                 samples["verdict_ms"].append(page.evaluate("firstRender")["end"])
                 samples["paint_ms"].append(page.evaluate(FIRST_PAINT))
                 samples["kilobytes"].append(page.evaluate(PAGE_BYTES) / 1000)
-        with covey_ui(socket) as link, new_context(browser, 1600, 1000) as context:
-            change_summaries(context, f"data => Object.assign(data, window.large ??= {Path(summary).read_text()})")
-            page = open_page(context, link)
-            samples["first_render_ms"].append(page.evaluate("firstRender")["duration"])
-            page.wait_for_selector(".map .cursor", state="attached")
-            for _ in range(int(count)):
+            with covey_ui(socket) as link, new_context(browser, 1600, 1000) as context:
+                change_summaries(context, f"data => Object.assign(data, window.large ??= {Path(summary).read_text()})")
+                page = open_page(context, link)
+                # The first view is drawn in several renders. Nothing else runs in the page until they are over.
+                page.evaluate("firstRender.then(nextRender).then(nextRender)")
+                samples["first_render_ms"].append(max(page.evaluate("durations")))
+                assert page.locator(".map .cursor, table.jobs").count() == 2
                 samples["render_ms"].append(page.evaluate(REBUILD)["duration"])
                 samples["update_ms"].append(page.evaluate(UPDATE)["duration"])
-            samples["elements"].append(page.locator("*").count())
+                samples["elements"].append(page.locator("*").count())
     print(json.dumps(samples))
 
 

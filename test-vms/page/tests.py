@@ -33,7 +33,8 @@ def setUpModule():
     global browser
     talker = {"image": "file:///bin/busybox", "command": ["/busybox", "sh", "-c", TALK.replace("$", "$$")]}
     LAB.run(service("talker", talker | {"env": {"MARKUP": HOSTILE, "TOKEN": "secret-value"}}), "--wait")
-    LAB.run(service("web", count=2, update={"stages": [1, "approve"], "watch": "0s"}), "--wait")
+    gate = {"http": "/metrics", "port": "http", "metric": "http_requests_total", "above": 1_000_000, "for": "1s"}
+    LAB.run(service("web", count=2, update={"stages": [1, "approve"], "watch": "2s", "gate": gate}), "--wait")
     LAB.run(service("picky", require=["disk=ssd"]))
     LAB.covey("set", "web", "task.env.NEW=yes")
     # So that the view of h1 has the name of talker, wherever that runs.
@@ -109,6 +110,7 @@ class Step1Reading(PageTest):
         page.get_by_role("searchbox").fill("")
         page.get_by_role("link", name="stderr").click()
         expect(lines).to_have_text(["ERROR on stderr"])
+        expect(lines).to_have_attribute("data-time", re.compile(r"\d\d:\d\d:\d\d"))
         expect(region(page, "Facts")).to_contain_text("TOKEN")
         self.assertNotIn("secret-value", page.content())
 
@@ -122,7 +124,7 @@ class Step1Reading(PageTest):
             expect(page.locator("main").get_by_text(HOSTILE).filter(visible=True).first).to_be_visible()
             self.assertEqual(page.locator("img, [onerror]").count(), 0, view)
         search(page, "restart img")
-        expect(page.locator("dialog")).to_contain_text("1 task will start again")
+        expect(page.locator("dialog")).to_contain_text("1 task would restart")
         self.assertEqual(shlex.split(page.locator(".equal").inner_text()), ["covey", "restart", HOSTILE])
         self.assertEqual(page.locator("img, [onerror]").count(), 0)
 
@@ -185,6 +187,21 @@ class Step1Reading(PageTest):
         page.locator(".map .sized").click(position={"x": int(rack.get_attribute("x")) + 5, "y": 5})
         expect(page.locator("h1")).to_have_text(node)
 
+    def test_an_update_shows_its_gate_and_what_an_abort_would_do(self):
+        page = self.open()
+        go(page, "updates")
+        expect(page.locator(".spark title")).to_contain_text("the limit is 1000000")
+        expect(page.locator(".spark circle")).to_have_count(1)
+        press(page, "Abort…")
+        expect(page.locator("dialog")).to_contain_text("1 task would restart.")
+
+    def test_notes_of_doctor_are_no_problems(self):
+        change_summaries(self.context, """cell => cell.notes = [
+            { ...cell.problems[0], kind: 'finding', severity: 'note', cause: 'versions differ' }]""")
+        page = self.open()
+        page.get_by_role("link", name="1 note of covey doctor").click()
+        expect(page.get_by_role("list", name="Notes")).to_contain_text("Versions differ")
+
     def test_two_nodes_show_the_same(self):
         pages = [self.open("h2"), self.open("h3")]
         # Without what changes from second to second.
@@ -217,6 +234,7 @@ class Step2Changing(PageTest):
         expect(dialog).to_contain_text("covey scale picky 1")
         press(dialog, "Do it")
         expect(page.locator(".toast")).to_contain_text("Done")
+        expect(region(page, "Events")).to_contain_text("root scaled it to 1 (from the page, through h1)")
         self.assertEqual(LAB.covey("job", "picky")["count"], 1)
 
     def test_fixes_solve_the_problems(self):
@@ -253,11 +271,13 @@ class Step3Faults(PageTest):
     def test_the_page_outlasts_a_restart_an_upgrade_and_the_loss_of_the_majority(self):
         busy = [LAB.covey("task", "talker/0")["node"], LAB.covey("cell")["placer"]]
         host, *others = sorted(["h1", "h2", "h3"], key=busy.count)
+        change_summaries(self.context, "cell => cell.pages = { other: 'other.example:7412', bad: 'x/#@y:1' }")
         page = self.open(host)
         go(page, "task/root/talker/0")
         expect_more_lines(page)
         LAB.control("kill", host)
         expect(page.locator("main.offline .notice")).to_contain_text("keeps trying")
+        expect(page.locator(".notice a")).to_have_attribute("href", "https://other.example:7412/#/task/root/talker/0")
         expect(page.get_by_role("button", name="Restart…")).to_be_disabled()
         LAB.control("start", host)
         expect(page.locator(".fresh")).to_have_text("live")

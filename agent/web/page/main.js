@@ -36,6 +36,10 @@ const VIEWS = new Map([
   ['updates', updatesView],
 ]);
 
+/** Invisible. The browser loads the fonts while it waits for the first summary, and not when it draws that. */
+const FONT_SAMPLES = html`<div class="fonts" aria-hidden="true">${['sans', 'mono'].map(font => ['', 'w5', 'w6'].map(
+  weight => html`<p class="${font} ${weight}">Task 1\u202f000 – … × ’ →</p>`))}</div>`;
+
 let sessionError = null;
 
 const message = (heading, text, help) => html`<div class="empty">
@@ -45,7 +49,7 @@ function body({ view, args, query }, cell) {
   if (session.ended) {
     return message('This page needs a new link', 'Its link was used before, or its session has ended.', 'covey ui');
   }
-  if (!cell) return placeholder();
+  if (!cell) return [placeholder(), FONT_SAMPLES];
   const draw = VIEWS.get(view + '/*'.repeat(args.length));
   try {
     return draw ? draw(args, query) : message('There is no such page', 'Search finds jobs, tasks and nodes.');

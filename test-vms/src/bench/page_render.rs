@@ -16,7 +16,7 @@ const FIGURES: [(&str, &str, &str, Option<f64>); 7] = [
     ("verdict_ms", "  until the verdict is drawn", "ms", None),
     ("render_ms", "2,000 nodes: one render", "ms", Some(50.0)),
     ("update_ms", "  of a changed summary", "ms", Some(50.0)),
-    ("first_render_ms", "  the first after loading", "ms", None),
+    ("first_render_ms", "  the slowest while loading", "ms", Some(50.0)),
     ("elements", "  size of the document", "elements", Some(2000.0)),
 ];
 

@@ -50,7 +50,7 @@ function rollbackEffect({ update, versions, version }, { body }) {
 
 /**
  * By verb: `of` is what it applies to (a job by default; `task`: a job or one task), `route` the end of its path,
- * `input` the label of its arguments. `effect(overview, command)` describes the verbs that have no dry run.
+ * `input` the label of its arguments. `effect(overview, command)` says what the dry run does not show.
  */
 export const VERBS = {
   scale: { body: number('count'), input: 'Number of tasks', checksVersion: true },

@@ -39,9 +39,12 @@ class EventList {
 
 /** `{items, error}` with the latest events, oldest first. `filter` has the parameters of `/v1/events`. */
 export function events(filter, last = 500) {
-  const { data, error } = summary().map.name.length > MAX_FOLLOWED_NODES
-    ? polled(api(['events'], { ...filter, last }), POLL_INTERVAL_MS)
-    : followed(api(['events'], { ...filter, last, follow: true }), EventList);
+  const stream = summary().map.name.length <= MAX_FOLLOWED_NODES
+    && followed(api(['events'], { ...filter, last, follow: true }), EventList);
+  // A login can follow only so many streams. Its other pages poll.
+  const { data, error } = stream && stream.error?.code !== 'busy'
+    ? stream
+    : polled(api(['events'], { ...filter, last }), POLL_INTERVAL_MS);
   return { items: data?.items ?? [], error };
 }
 

@@ -39,10 +39,10 @@ class Change {
     const present = await get(overview);
     // If somebody changes the job after this preview, the agent refuses the request.
     this.body = verb.checksVersion ? { ...body, read: present.read } : body;
-    const ofUpdate = present.update && isOpen(present.update) && note('This includes the rest of the open update.');
-    this.preview = verb.effect
-      ? html`<p class="note">${verb.effect(present, this.command) ?? 'The job has no update.'}</p>`
-      : [forecast(await post(`${path}?dry_run`, this.body)), ofUpdate];
+    const answer = await post(`${path}?dry_run`, this.body);
+    const remark = verb.effect?.(present, this.command)
+      ?? (answer.jobs && present.update && isOpen(present.update) && 'This includes the rest of the open update.');
+    this.preview = [remark && html`<p class="note">${remark}</p>`, forecast(answer)];
   }
 
   async send(dialog) {

@@ -84,9 +84,10 @@ export const zoneOffset = time => (clock.utc ? 0 : -60_000 * new Date(time).getT
 
 const inZone = time => new Date(+new Date(time) + zoneOffset(time)).toJSON() ?? '';
 export const timeOfDay = time => inZone(time).slice(11, 19);
-export const day = time => inZone(time).slice(5, 10);
+export const weekday = time => 'Sun Mon Tue Wed Thu Fri Sat'.split(' ')[new Date(inZone(time)).getUTCDay()];
+const day = time => inZone(time).slice(5, 10);
 export const dayAndTime = time => (day(time) === day(clock.now) ? '' : `${day(time)} `) + timeOfDay(time);
-const exact = time => `${inZone(time).slice(0, 10)} ${timeOfDay(time)}${clock.utc ? ' UTC' : ''}`;
+export const exact = time => `${inZone(time).slice(0, 10)} ${timeOfDay(time)}${clock.utc ? ' UTC' : ''}`;
 
 export function ago(time) {
   return time ? html`<time title="${exact(time)}">${duration(clock.now - new Date(time))}</time>` : '–';

@@ -3,6 +3,8 @@ import { html, patch } from './html.js';
 
 let draw = () => {};
 let scheduled = false;
+/** A render has left out the parts that can wait. */
+let hasPostponed = false;
 const afterwards = [];
 /** By key: the last width in pixels, and the function that draws for a width. */
 const widths = new Map();
@@ -25,6 +27,14 @@ export function redraw() {
 
 /** Calls `action` after each render. */
 export const afterRender = action => afterwards.push(action);
+
+/** True once, and a second render follows. The first is slow, so it leaves out what can wait. */
+export function postpones() {
+  if (hasPostponed) return false;
+  hasPostponed = true;
+  redraw();
+  return true;
+}
 
 /** A block whose content depends on its width: `paint(width)` returns the markup. */
 export function sized(key, paint) {

@@ -7,6 +7,7 @@ import { errorText, icon } from './layout.js';
 import { glyph } from './state.js';
 
 const PARENTS = { job: 'jobs', task: 'jobs', node: 'nodes' };
+const HOST_AND_PORT = /^(?:[\w.-]+|\[[\da-f:]+\]):\d+$/;
 const ICON_COLOURS = { bad: '#c62f28', wait: '#a96200', well: '#1d7a4a', lost: '#8b939b' };
 const BIRD = 'M0 5.5C2.5 5.5 3.5 1 7 1c2.2 0 3 1.6 5 1.6C11 5.8 8.8 7 6.2 7 3.6 7 1.6 6.8 0 5.5z';
 const LOGO = html`<svg width="20" height="16" aria-hidden="true" fill="currentColor"><path d="${BIRD}"/>
@@ -36,12 +37,21 @@ function freshness(cell, error) {
   return [cell.stale ? 'no placer' : 'live', silent.length > 0 && `, without ${someNodes(silent)}`];
 }
 
+/** The same view on other nodes. Their keys are their own, so this page's key is never sent there. */
+function otherPages(cell) {
+  const others = Object.entries(cell?.pages ?? {})
+    .filter(([, address]) => HOST_AND_PORT.test(address) && ![location.host, `${location.host}:443`].includes(address));
+  if (others.length === 0) return html`<code>covey ui</code> works through any node.`;
+  return html`It is also on ${others.map(([name, address], i) => html`${i > 0 && ', '}<a class="quiet"
+    href="https://${address}/${link.with({})}">${name}</a>`)}; <code>covey ui --on-node</code> signs you in.`;
+}
+
 function notice(view, cell, error) {
   const box = (state, text) => html`<p class="notice ${state === 'suspect' && 'wait'}" role="status">
     ${glyph(state)}<span>${text}</span></p>`;
   if (error) {
     return box('suspect', html`${errorText(error)} The page shows what it last knew, and keeps trying.
-      <code>covey ui</code> works through any node.`);
+      ${otherPages(cell)}`);
   }
   if (!cell || view === 'cell') return null;
   if (cell.stale) {

@@ -1,5 +1,5 @@
 // A graph of one resource. Usage, reservation and limit share a scale; all graphs share the pointer's time.
-import { day, dayAndTime, timeOfDay, zoneOffset } from '../lib/format.js';
+import { dayAndTime, timeOfDay, weekday, zoneOffset } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { afterRender, sized } from '../lib/render.js';
 
@@ -11,7 +11,7 @@ const MIN_TICK_DISTANCE = 64;
 const MIN_MARK_DISTANCE = 9;
 const MAX_MARK_LINES = 12;
 const DAY_MS = 86_400_000;
-const TICK_INTERVALS_MS = [2, 5, 10, 15, 30, 180, 360, 720, 1440, 2880].map(minutes => minutes * 60_000);
+const TICK_INTERVALS_MS = [2, 5, 10, 15, 30, 180, 360].map(minutes => minutes * 60_000);
 
 const graphs = new Map();
 let pointedTime = null;
@@ -70,14 +70,20 @@ function plot(spec, width, floor) {
     ${eventMarks(spec.marks, x, width, floor)}`;
 }
 
+/** Times of day stand at their lines, and the names of days between them. */
 function ticks(spec, x, width, floor) {
-  const interval = TICK_INTERVALS_MS.find(ms => x(spec.start + ms) >= MIN_TICK_DISTANCE) ?? TICK_INTERVALS_MS.at(-1);
-  const first = spec.start + interval - ((spec.start + zoneOffset(spec.start)) % interval);
-  const times = [];
-  for (let time = first; x(time) < width - 10; time += interval) times.push(time);
-  return times.map(time => html`<path class="grid" d="M${x(time)} 4V${floor}"/>
-    <text class="tick" x="${Math.max(16, x(time))}" y="${floor + 14}" text-anchor="middle">
-      ${interval >= DAY_MS ? day(time) : timeOfDay(time).slice(0, 5)}</text>`);
+  const isWeek = lengthOf(spec) > 2 * DAY_MS;
+  const fitting = TICK_INTERVALS_MS.find(ms => x(spec.start + ms) >= MIN_TICK_DISTANCE) ?? TICK_INTERVALS_MS.at(-1);
+  const interval = isWeek ? DAY_MS : fitting;
+  const marks = [];
+  for (let time = spec.start - ((spec.start + zoneOffset(spec.start)) % interval); x(time) < width; time += interval) {
+    const middle = isWeek ? x(time + DAY_MS / 2) : x(time);
+    if (x(time) > 0) marks.push(html`<path class="grid" d="M${x(time)} 4V${floor}"/>`);
+    if (middle < 12 || middle > width - (isWeek ? 0 : 10)) continue;
+    marks.push(html`<text class="tick" x="${middle}" y="${floor + 14}" text-anchor="middle">
+      ${isWeek ? weekday(time + DAY_MS / 2) : timeOfDay(time).slice(0, 5)}</text>`);
+  }
+  return marks;
 }
 
 /** The last value of each line at the right end, moved apart so that none covers another. */

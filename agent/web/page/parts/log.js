@@ -2,7 +2,7 @@
 import { api } from '../data/api.js';
 import { covey, nameOf } from '../data/commands.js';
 import { followed, polled } from '../data/store.js';
-import { grouped, printable, timeOfDay } from '../lib/format.js';
+import { exact, grouped, printable, timeOfDay } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
 import { afterRender, redraw } from '../lib/render.js';
 import { route } from '../lib/route.js';
@@ -23,12 +23,12 @@ class Lines {
   /** By stream: the line whose end has not come yet. */
   open = {};
 
-  add({ run, stream, text, lost }) {
+  add({ run, stream, text, lost, time_ms: time }) {
     if (this.run && run !== this.run) this.remark('the task started again');
     if (lost > 0) this.remark(`${grouped(lost)} bytes were deleted: the log reached its maximum size`);
     this.run = run;
     for (const part of text.match(/[^\n]*\n|[^\n]+/g) ?? []) {
-      const line = this.open[stream] ?? this.push(stream, '');
+      const line = this.open[stream] ?? this.push(stream, '', time);
       line.text = (line.text + part.replace('\n', '')).slice(0, MAX_LINE_LENGTH);
       this.open[stream] = part.endsWith('\n') ? null : line;
     }
@@ -40,8 +40,8 @@ class Lines {
     this.push('remark', text);
   }
 
-  push(stream, text) {
-    this.items.push({ number: this.count++, stream, text });
+  push(stream, text, time) {
+    this.items.push({ number: this.count++, stream, text, time });
     return this.items.at(-1);
   }
 }
@@ -64,10 +64,11 @@ function readLines({ owner, job, index, node, state }, previous) {
 const LINE = /^(?:(\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)) +)?(DEBUG|INFO|WARN(?:ING)?|ERROR|FATAL|PANIC)?(.*)/s;
 const TONES = { WARN: 'wait', WARNING: 'wait', ERROR: 'bad', FATAL: 'bad', PANIC: 'bad' };
 
-function lineRow({ number, stream, text }) {
-  const [, time, level, rest] = LINE.exec(printable(text));
+/** A line without a time of its own gets that of its piece, which can be a few seconds late. */
+function lineRow({ number, stream, text, time: ofPiece }) {
+  const [, time = ofPiece, level, rest] = LINE.exec(printable(text));
   return html`<div data-key="${number}" class="${stream} ${TONES[level]}"
-    ${time && html`data-time="${timeOfDay(time)}"`}
+    ${time && html`data-time="${timeOfDay(time)}" title="${exact(time)}"`}
     >${level && html`<b>${level}</b>`}${rest}${text.length === MAX_LINE_LENGTH && '…'}</div>`;
 }
 

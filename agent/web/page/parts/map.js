@@ -71,12 +71,15 @@ function paint(map, shares, width) {
   const { blocks, headings, pitch, height } = drawn;
   const paths = {};
   let crosses = '';
-  for (const block of blocks) {
-    for (let i = 0; i < block.nodes; i++) {
-      const [x, y] = [block.x + (i % block.columns) * pitch, block.y + Math.floor(i / block.columns) * pitch];
-      const sign = SIGNS[map.state[block.first + i]];
-      const tone = sign?.tone ?? `s${Math.floor((shares[block.first + i] * SHADES.length) / 101)}`;
-      paths[tone] = (paths[tone] ?? '') + (sign?.shape ?? square)(x, y, pitch - 1);
+  // This loop runs for each node before the browser has optimized it, so it only joins prepared texts.
+  const [tones, outline] = [SHADES.map(shade => `s${shade}`), square(0, 0, pitch - 1).slice('M0 0'.length)];
+  for (const { x: left, y: top, columns, nodes, first } of blocks) {
+    for (let i = 0; i < nodes; i++) {
+      const x = left + (i % columns) * pitch;
+      const y = top + Math.floor(i / columns) * pitch;
+      const sign = SIGNS[map.state[first + i]];
+      const tone = sign?.tone ?? tones[Math.floor((shares[first + i] * SHADES.length) / 101)];
+      paths[tone] = (paths[tone] ?? '') + (sign ? sign.shape(x, y, pitch - 1) : `M${x} ${y}${outline}`);
       if (sign === SIGNS.g) crosses += cross(x, y, pitch - 1);
     }
   }

@@ -17,7 +17,8 @@ const AT_RISK = ['unhealthy', 'restarting', 'nodes_suspect', 'finding'];
 /** For these kinds the task's log says more than the job's view. */
 const SEE_LOG = ['failing', 'failed', 'restarting', 'unhealthy'];
 
-const keyOf = problem => `${problem.kind} ${problem.owner} ${problem.subject}`;
+const keyOf = problem => [problem.kind, problem.owner, problem.subject, problem.kind === 'finding' && problem.cause]
+  .join();
 
 function addressOf(problem) {
   if (!problem.job) return problem.node_count === 1 ? link.node(problem.nodes[0]) : link.page('nodes');
@@ -51,6 +52,10 @@ export function problemList(problems, maxFixes = 3) {
   return problems.length > 0 && html`<ol class="problems" aria-label="Problems">
     ${steady('problems', problems, keyOf).map(problem => problemRow(problem, maxFixes))}</ol>`;
 }
+
+/** The notes and hints of `covey doctor`. */
+export const noteList = notes => html`<ol class="problems notes" aria-label="Notes">
+  ${notes.map(note => problemRow(note, 1))}</ol>`;
 
 /** All obstacles of a task without a node, and the fixes that the placer has found: `covey why`. */
 export function obstacles({ owner, job, index }) {

@@ -17,7 +17,7 @@ const LOOKS = [
   ['failing failed gone blocked halted broken', 'bad',
     html`<rect class="m" x=".8" y=".8" width="10.4" height="10.4" rx="2"/><path class="cut" d="M4 4l4 4m0-4L4 8"/>`],
   ['unknown lost', 'lost', html`${RING}<path d="M3 9 9 3"/>`],
-  ['info', 'done', html`<circle class="m" cx="6" cy="6" r="2"/>`],
+  ['info note hint', 'done', html`<circle class="m" cx="6" cy="6" r="2"/>`],
 ];
 const BY_STATE = new Map(LOOKS.flatMap(([names, ...look]) => names.split(' ').map(name => [name, look])));
 const lookOf = state => BY_STATE.get(state) ?? BY_STATE.get('unknown');

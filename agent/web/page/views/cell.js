@@ -5,12 +5,13 @@ import { events } from '../data/events.js';
 import { live, summary } from '../data/store.js';
 import { grouped, plural, sum } from '../lib/format.js';
 import { html } from '../lib/html.js';
+import { postpones } from '../lib/render.js';
 import { link } from '../lib/route.js';
 import { eventFeed } from '../parts/events.js';
 import { usageSection } from '../parts/history.js';
 import { columns, command, icon, note, section } from '../parts/layout.js';
 import { MAX_LISTED_NODES, countNodes, mapSection } from '../parts/map.js';
-import { problemList } from '../parts/problems.js';
+import { noteList, problemList } from '../parts/problems.js';
 import { strip } from '../parts/state.js';
 import { jobTable, shortNodeTable } from '../parts/tables.js';
 
@@ -42,6 +43,14 @@ function problems(cell, showsAll) {
     && note(showsAll ? more : html`<a class="quiet" href="${link.with({ problems: 'all' })}">${more}</a>`)];
 }
 
+function notes(list = [], isOpen) {
+  return list.length > 0 && [
+    note(html`<a class="quiet" href="${link.with({ notes: isOpen ? null : 'all' })}" aria-expanded="${String(isOpen)}"
+      >${plural(list.length, 'note')} of covey doctor</a>`),
+    isOpen && noteList(list),
+  ];
+}
+
 const welcome = ({ map, nodes }) => html`<div class="welcome">
   <h1>Nothing runs here yet</h1><p class="lead">The cell has ${plural(map.name.length, 'node')}.</p>
   <h2>Run a job</h2><pre class="file">${FIRST_JOB}</pre>${command('covey run web.toml --wait')}
@@ -51,9 +60,14 @@ const welcome = ({ map, nodes }) => html`<div class="welcome">
 export function cellView(_, query) {
   const cell = summary();
   if (cell.job_counts.all === 0 && cell.problems.length === 0) return welcome(cell);
-  return columns([
-    html`<section>${verdict(cell)}${problems(cell, query.problems === 'all')}</section>`,
+  const first = [
+    html`<section>${verdict(cell)}${problems(cell, query.problems === 'all')}
+      ${notes(cell.notes, query.notes === 'all')}</section>`,
     mapSection(cell.map),
+  ];
+  if (postpones()) return columns(first, null, '');
+  return columns([
+    first,
     cell.job_counts.all === 0 ? welcome(cell) : section('Jobs', jobTable(cell.jobs.slice(0, MAX_JOBS)),
       html`<a class="more" href="#/jobs">all ${grouped(cell.job_counts.all)}</a>`),
   ], [
