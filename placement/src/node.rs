@@ -13,7 +13,7 @@ use crate::{
     ids::{Generation, NodeId, TaskKey, Version},
     job::Band,
     ledger::level::{first, is_first},
-    resources::Resources,
+    resources::{CPU, Resources},
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
@@ -182,6 +182,10 @@ pub struct PredictedUsage {
     /// The peak within the prediction horizon. Less than the sum of the reservations, since the tasks' peaks do not
     /// coincide.
     pub peak: Resources,
+    /// The part of the CPU in `peak` that prod does not use now, in thousandths of a core. Batch and free tasks that fit on no
+    /// node beside the peak get it, and are throttled while prod needs it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub idle_cpu: u64,
     /// The highest usage that was measured. `peak` is above it by a margin.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     pub measured: Resources,
@@ -197,6 +201,10 @@ pub struct PredictedUsage {
     /// Headroom that the node keeps free in addition, for sudden demand of production.
     #[serde(default)]
     pub kept: Resources,
+}
+
+fn is_zero(amount: &u64) -> bool {
+    *amount == 0
 }
 
 impl Allocations {
@@ -230,6 +238,7 @@ impl Allocations {
         if let Some(predicted) = &self.predicted {
             let mut held = predicted.peak.clone();
             held.add(&predicted.kept);
+            held.decrease(CPU, predicted.idle_cpu);
             free.set_predicted(&held);
         }
         free
@@ -243,6 +252,9 @@ impl Allocations {
         }
         if let Some(predicted) = self.predicted.as_mut() {
             predicted.peak.sub(reservation);
+            if band.is_prod() {
+                predicted.idle_cpu = predicted.idle_cpu.saturating_sub(reservation.get(CPU));
+            }
         }
     }
 }

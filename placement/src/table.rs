@@ -5,6 +5,7 @@
 //! hand.
 
 mod labels;
+mod peak;
 mod row_set;
 mod score;
 mod victims;
@@ -127,6 +128,8 @@ pub(crate) struct Column {
     pub(crate) capacity: Vec<i64>,
     /// By side. Below 0 where more is allocated than there is.
     pub(crate) free: [Vec<i64>; 2],
+    /// See `peak`. Empty until a row has any.
+    idle: Vec<i64>,
     /// By side and block: the greatest of `free`, and its row.
     pub(crate) most_free: [Vec<(i64, usize)>; 2],
     /// See `score`.
@@ -194,6 +197,7 @@ impl Column {
             weight: 1.0 / capacity.iter().map(|amount| *amount as f64).sum::<f64>(),
             capacity,
             free: core::array::from_fn(|_| vec![0; rows]),
+            idle: Vec::new(),
             most_free: core::array::from_fn(|_| blocks.iter().map(|block| (0, block.rows.start)).collect()),
             stranded: core::array::from_fn(|_| vec![0.0; rows]),
             scarcest_on: [rows; 3],
@@ -283,6 +287,7 @@ impl Table {
                 column.free[side][row] = column.capacity[row] - amount(held);
             }
         }
+        self.read_idle(row, node);
         let is_here = node.status != NodeStatus::Gone;
         set(&mut self.blocks[block].known, is_here && node.info.is_some());
         set(&mut self.blocks[block].expected, is_here && node.info.is_none());
@@ -349,8 +354,9 @@ impl Table {
         demand
     }
 
-    /// Those of `rows` in a block that have the amounts free on this side.
-    pub(crate) fn fitting(&self, block: usize, mut rows: u64, demand: &Demand, side: Side) -> u64 {
+    /// Those of `rows` in a block that have the amounts free.
+    pub(crate) fn fitting(&self, block: usize, mut rows: u64, demand: &Demand) -> u64 {
+        let side = demand.side;
         if demand.asked().any(|(at, wanted)| self.columns[at].most_free[side][block].0 < wanted) {
             return 0;
         }

@@ -171,6 +171,12 @@ impl Estimator {
         }))
     }
 
+    /// The CPU that a task has used in the last half minute, in thousandths of a core. None while it counts with its limit.
+    pub fn present_cpu(&self, task: &str) -> Option<f64> {
+        let task = self.state.tasks.get(task).filter(|task| task.usage.is_some())?;
+        (task.age_ms(self.state.now_ms) > self.settings.hold_ms as f64).then_some(task.now[CPU].into())
+    }
+
     fn need(&self, series: &Series, untested: f64, limit: f64, age_ms: f64) -> Need {
         let margin = self.settings.margin(series.deviation(), age_ms);
         Need { seen: series.peak(), margin, untested, limit, age_ms }

@@ -21,6 +21,8 @@ pub struct Settings {
     pub hold_ms: u64,
     /// Standard deviations in the margin.
     pub deviations: f64,
+    /// Whether batch and free tasks can request the CPU that prod does not use now, but will at its peak.
+    pub lends_idle_cpu: bool,
 }
 
 const HOLD_MS: u64 = 300_000;
@@ -32,7 +34,8 @@ impl Settings {
             Preset::Normal => 3.0,
             Preset::Aggressive => 1.5,
         };
-        Settings { horizon_ms: horizon_ms.max(60_000), hold_ms: HOLD_MS, deviations }
+        let lends_idle_cpu = preset != Preset::Conservative;
+        Settings { horizon_ms: horizon_ms.max(60_000), hold_ms: HOLD_MS, deviations, lends_idle_cpu }
     }
 
     /// The second part.

@@ -203,6 +203,7 @@ impl Seen {
                 measured: basis.map(|basis| basis.measured.clone()),
                 untested: basis.map(|basis| basis.untested.clone()),
                 observed_s: basis.map(|basis| basis.observed_s),
+                idle_cpu_milli: basis.map(|basis| basis.idle_cpu).filter(|idle| *idle > 0),
             }
         };
         let mut parts: Vec<&NodeSnapshot> = self.parts.iter().collect();

@@ -117,7 +117,15 @@ fn predictions(nodes: &[NodeUsage]) -> String {
         };
         let both =
             [("CPU", CPU, cpu as Format), ("memory", MEMORY, bytes)].iter().map(one).collect::<Vec<_>>();
-        Some(format!("{} expects at most {}\n", optional(node.node.as_ref()), both.join(", ")))
+        let idle = node.idle_cpu_milli.map(|idle| {
+            format!("  {} of that CPU is idle now, and available to batch and free tasks\n", cpu(idle))
+        });
+        Some(format!(
+            "{} expects at most {}\n{}",
+            optional(node.node.as_ref()),
+            both.join(", "),
+            idle.unwrap_or_default()
+        ))
     };
     nodes.iter().filter(|node| node.share.tasks > 0).filter_map(line).collect()
 }

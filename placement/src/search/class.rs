@@ -5,7 +5,7 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 use super::obstacles::KnownObstacles;
 use crate::{
     job::Constraint,
-    table::{Demand, EvictionCost, Labels, NON_PROD, PROD, RowSet, Scored, Scorer, Table, least},
+    table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, least},
 };
 
 /// What the tasks of a class have in common.
@@ -48,7 +48,7 @@ pub(super) enum Mode {
 /// 1. A task of the job has failed there repeatedly.
 /// 2. The highest priority of the victims, then their number.
 /// 3. The weights of the constraints of `prefer` that the node does not satisfy.
-/// 4. Prod may have to reclaim from other tasks there.
+/// 4. The task does not fit beside the predicted peak, so prod may have to reclaim there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tier(u32);
 
@@ -195,7 +195,7 @@ impl Class {
     ) -> Option<(Tier, u64)> {
         let (demand, rows) = (&self.shape.demand, rows & self.usable(table, block));
         let (cost, rows) = match mode {
-            Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand, demand.side)),
+            Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand)),
             Mode::Preempt => table.least_eviction(block, rows, self.shape.preemptor())?,
         };
         let preferred = || self.preferred.iter().map(|(rows, weight)| (rows.0[block], *weight));
@@ -210,8 +210,7 @@ impl Class {
             })?,
             with_all => (0, with_all),
         };
-        let may_reclaim = demand.side == PROD && mode == Mode::Room;
-        Some(match if may_reclaim { table.fitting(block, rows, demand, NON_PROD) } else { rows } {
+        Some(match if mode == Mode::Room { table.fitting_at_peak(block, rows, demand) } else { rows } {
             0 => (Tier::new(cost, unmet, true), rows),
             rows => (Tier::new(cost, unmet, false), rows),
         })

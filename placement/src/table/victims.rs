@@ -136,7 +136,7 @@ impl Table {
     ) -> Option<(EvictionCost, [u64; 2])> {
         let mut level = (priority > 0).then(|| level_below(priority))?;
         let possible = self.fitting_without(block, rows, demand, level);
-        let possible = possible & !self.fitting(block, possible, demand, demand.side);
+        let possible = possible & !self.fitting(block, possible, demand);
         let mut cheapest = possible;
         while level > 0 {
             match self.fitting_without(block, cheapest, demand, level - 1) {

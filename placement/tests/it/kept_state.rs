@@ -62,7 +62,8 @@ fn change_node(node: &mut NodeView, random: &mut Random) {
         5 => node.info.as_mut().unwrap().capacity.increase(CPU, 1000),
         _ => {
             let peak = Resources::new(random.below(4000), random.below(16 << 30));
-            node.allocations.predicted = Some(PredictedUsage { peak, ..Default::default() });
+            node.allocations.predicted =
+                Some(PredictedUsage { peak, idle_cpu: random.below(2000), ..Default::default() });
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::world::{DIGEST, World, indexes, job, pending, three};
 use placement::ids::NodeId;
 use placement::ledger::{Command, Expect};
+use placement::node::PredictedUsage;
 use placement::resources::Resources;
 use placement::view::{NodeRefusal, NodeStatus};
 use serde_json::json;
@@ -223,6 +224,17 @@ fn fills_the_fuller_node_first() {
     world.submit("me", "big", json!({"task.cpu": 2, "task.memory": "2GiB"})).settle();
     world.submit("me", "web", json!({})).settle();
     assert_eq!(world.at("me", "web"), world.at("me", "big"));
+}
+
+#[test]
+fn idle_cpu_is_used_only_when_no_node_has_room_at_its_peak() {
+    let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4)]);
+    for (node, peak, idle_cpu) in [(1, 4000, 2000), (2, 2000, 0)] {
+        let usage = PredictedUsage { peak: Resources::new(peak, 0), idle_cpu, ..Default::default() };
+        world.node(node).allocations.predicted = Some(usage);
+    }
+    let plan = world.submit("me", "work", json!({"count": 5, "task.cpu": 1})).plan();
+    assert_eq!(plan.offers.iter().map(|offer| offer.node.0).collect::<Vec<_>>(), [2, 2, 1, 1]);
 }
 
 #[test]

@@ -20,8 +20,9 @@ const SAMPLE_INTERVAL_MS: u64 = 10_000;
 pub(super) const DECREASE_DELAY_MS: u64 = 60_000;
 /// Smaller changes are ignored: the limit, or the capacity, divided by this.
 const MIN_CHANGE_DIVISOR: u64 = 100;
-/// A decrease of the predicted peak by the capacity divided by this is reported at once, so that others can use it.
-const LARGE_DECREASE_DIVISOR: u64 = 20;
+/// A decrease of the predicted peak by the capacity divided by this is reported at once, so that others can use it. So is
+/// such a change of the idle CPU, which follows the load.
+const LARGE_CHANGE_DIVISOR: u64 = 20;
 /// The estimator's settings and saved state.
 #[derive(Debug, Clone)]
 pub struct EstimatorConfig {
@@ -265,7 +266,7 @@ impl NodeCore {
         let Some(own) = self.estimation.active.as_mut() else { return };
         let forecast = own.estimator.forecast();
         let (mut peak, mut measured) = (forecast.map(|need| need.total()), forecast.map(|need| need.seen));
-        let mut used = 0;
+        let (mut used, mut present_cpu) = (0, 0.0);
         let mut changed: Vec<TaskKey> = Vec::new();
         for (copy, task) in &mut self.tasks {
             if !task.is_allocated() {
@@ -273,6 +274,12 @@ impl NodeCore {
             }
             let limit = amounts(&task.held());
             let known = if task.is_estimated() { own.estimator.reservation(&task.id) } else { None };
+            // Prod takes its CPU back at once. The others compete with each other, so they count with their peaks.
+            let prod_cpu = known
+                .filter(|_| task.record.spec.band.is_prod())
+                .and_then(|_| own.estimator.present_cpu(&task.id));
+            present_cpu +=
+                prod_cpu.unwrap_or(known.map_or(limit[estimate::CPU] as f64, |need| need[estimate::CPU]));
             match known {
                 Some(estimate) => {
                     used += task.need.now[estimate::MEMORY].min(limit[estimate::MEMORY]);
@@ -293,8 +300,10 @@ impl NodeCore {
         // Memory that is in use now is never available, whatever the forecast says.
         peak[estimate::MEMORY] = peak[estimate::MEMORY].max(used as f64);
         let confidence = |at: usize| (1000.0 * own.estimator.confidence()[at]) as u64;
+        let idle_cpu = if own.settings.lends_idle_cpu { peak[estimate::CPU] - present_cpu } else { 0.0 };
         let predicted = PredictedUsage {
             peak: both(peak),
+            idle_cpu: idle_cpu as u64,
             measured: both(measured),
             untested: both(forecast.map(|need| need.untested)),
             observed_s: forecast.iter().map(|need| need.age_ms / 1000.0).fold(f64::MAX, f64::min) as u64,
@@ -305,7 +314,7 @@ impl NodeCore {
         };
         let late = now_ms >= own.predicted_ms + DECREASE_DELAY_MS;
         let worth = match &own.predicted {
-            Some(told) if !at_once => is_news(&told.peak, &predicted.peak, &self.config.node.capacity, late),
+            Some(told) if !at_once => is_news(told, &predicted, &self.config.node.capacity, late),
             told => told.as_ref() != Some(&predicted),
         };
         if worth {
@@ -321,11 +330,13 @@ impl NodeCore {
 }
 
 /// Whether the change must be reported.
-fn is_news(told: &Resources, now: &Resources, capacity: &Resources, late: bool) -> bool {
+fn is_news(told: &PredictedUsage, now: &PredictedUsage, capacity: &Resources, late: bool) -> bool {
     let moved = |name| {
-        let (told, now, capacity) = (told.get(name), now.get(name), capacity.get(name));
-        let least = if late { capacity / 1000 } else { capacity / LARGE_DECREASE_DIVISOR };
+        let (told, now, capacity) = (told.peak.get(name), now.peak.get(name), capacity.get(name));
+        let least = if late { capacity / 1000 } else { capacity / LARGE_CHANGE_DIVISOR };
         now > told + capacity / MIN_CHANGE_DIVISOR || (late && now > told + least) || told > now + least
     };
-    moved(CPU) || moved(MEMORY)
+    moved(CPU)
+        || moved(MEMORY)
+        || told.idle_cpu.abs_diff(now.idle_cpu) > capacity.get(CPU) / LARGE_CHANGE_DIVISOR
 }

@@ -205,6 +205,25 @@ fn the_others_may_have_what_is_predicted_to_be_left_and_prod_counts_limits() {
     assert!(node.reservation(7)[0] < LIMIT[0] / 4, "{:?}", node.reservation(7));
 }
 
+/// Row B05. Prod has all of the CPU as its limits, and uses it by day.
+#[test]
+fn batch_tasks_get_the_cpu_that_prod_leaves_at_night() {
+    let mut node = Node::new(None, 0);
+    for index in 0..5 {
+        node.offer("web", index, Band::Production, true);
+    }
+    let load = |cpu| move |at, _| Resources::new(if at < 5 { cpu } else { LIMIT[0] }, 10 * MIB);
+    node.run(12 * HOUR, load(190));
+    node.offer("batch", 0, Band::Batch, true);
+    assert_eq!(node.refused.len(), 1, "no room by day");
+    node.run(5 * MINUTE, load(50));
+    assert!(node.peak()[0] >= 950, "{:?}", node.peak());
+    for index in 1..5 {
+        node.offer("batch", index, Band::Batch, true);
+    }
+    assert_eq!((node.refused.len(), node.runs.len()), (2, 8), "three fit beside 250m: {:?}", node.refused);
+}
+
 #[test]
 fn without_estimation_a_task_counts_with_its_limit() {
     let mut node = Node::new(None, 0);

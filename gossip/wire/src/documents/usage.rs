@@ -181,6 +181,9 @@ pub struct NodeUsage {
     pub untested: Option<Resources>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_s: Option<u64>,
+    /// The part of the predicted CPU that prod does not use now, in thousandths of a core. It counts as available.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idle_cpu_milli: Option<u64>,
 }
 
 /// Runs that the cell ended for its own reasons.
