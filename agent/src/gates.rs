@@ -11,11 +11,8 @@ use agent_core::{
     eviction::snapshot::GateSource,
     gate::Meter,
 };
-use host::clock;
-use tokio::{
-    task::{JoinSet, spawn_blocking},
-    time::{MissedTickBehavior, interval},
-};
+use host::{clock, ticks::tick};
+use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::{
     eviction::Snapshots,
@@ -34,10 +31,8 @@ type Measured = (RunId, Option<Result<i64, String>>, Option<Meter>);
 /// Runs until the node's loop ends.
 pub(crate) async fn run(tasks: Snapshots, address_of: AddressOf, node: NodeHandle) {
     let mut meters: BTreeMap<RunId, Meter> = BTreeMap::new();
-    let mut timer = interval(READ_INTERVAL);
-    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while tasks.has_changed().is_ok() {
-        timer.tick().await;
+        tick(READ_INTERVAL).await;
         let tasks = tasks.borrow().clone();
         meters.retain(|run, _| tasks.gates.iter().any(|source| source.run == *run));
         for sources in tasks.gates.chunks(MAX_AT_ONCE) {

@@ -20,7 +20,7 @@ use agent_core::{
     event::{Event, RunEvent, RunId},
     node::NodeCore,
 };
-use host::clock;
+use host::{clock, ticks::tick};
 use oci::{
     bundle::Bundle,
     cgroup::{KernelLog, Placement, Tree},
@@ -30,7 +30,7 @@ use placement::{
     resources::{CPU, DISK, MEMORY, Resources},
     task::ResourcePressure,
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
 
 use self::{
     disk::Disks,
@@ -110,7 +110,7 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: 
     let mut known = Known { runs: BTreeMap::new(), bands, disks, marks: TimeIndex::default(), machine, told };
     let mut pause = MEASURE_INTERVAL;
     loop {
-        sleep(pause).await;
+        tick(pause).await;
         let look = |core: &NodeCore| (core.running_containers(), core.has_allocs());
         let Some((running, has_allocs)) = node.read(look).await else { return };
         let limited = running.iter().any(|(.., disk)| disk.is_some());

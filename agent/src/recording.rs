@@ -9,7 +9,7 @@ use std::{
 
 use agent_core::node::NodeCore;
 use history::{History, SpareBytes, sampler::Sampler};
-use host::clock;
+use host::{clock, ticks::tick};
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::time::{Instant, sleep, timeout};
 use wire::{
@@ -45,7 +45,7 @@ pub(crate) fn spare_bytes(dir: &Path) -> SpareBytes {
 pub(crate) async fn sample(node: NodeHandle, history: History) {
     let mut sampler = Sampler::default();
     loop {
-        sleep(SAMPLE_INTERVAL).await;
+        tick(SAMPLE_INTERVAL).await;
         let Some(tasks) = node.read(NodeCore::measured_tasks).await else { return };
         if let Some(slot) = sampler.add(clock::now().wall_ms, tasks) {
             history.add_slot(slot);

@@ -5,3 +5,4 @@ pub mod clock;
 pub mod compact;
 pub mod private_files;
 pub mod supervision;
+pub mod ticks;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use host::clock;
+use host::{clock, ticks::tick};
 use placement::ids::NodeId;
 use tokio::{task::JoinSet, time::sleep};
 use wire::peer_request::{PeerRequest, PeerResponse};
@@ -34,7 +34,7 @@ pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     loop {
         tokio::select! {
             _ = written.changed() => complete.clear(),
-            () = sleep(CHECK_INTERVAL) => {}
+            () = tick(CHECK_INTERVAL) => {}
         }
         let keepers = keepers(&cell);
         if keepers != known {

@@ -10,7 +10,7 @@ use agent_core::place::{
     node_liveness::NodeLiveness,
 };
 use gossip::transport::StreamKind;
-use host::clock;
+use host::{clock, ticks::next_tick};
 use ledger::Role;
 use placement::{
     ids::{Activation, NodeId},
@@ -112,7 +112,7 @@ impl PlacerLoop {
             }
             let now = Instant::now();
             let next = match self.lease.activation() {
-                Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(now + QUORUM_CHECK_INTERVAL),
+                Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(next_tick(QUORUM_CHECK_INTERVAL)),
                 None => self.patience.unwrap_or(now + IDLE_TIMEOUT),
             };
             let mut messages = Vec::new();

@@ -7,7 +7,7 @@ use agent_core::{
     cell::{VoterChange, may_campaign, may_drop_authority, next_voter_change},
     place::node_liveness::NodeLiveness,
 };
-use host::clock;
+use host::{clock, ticks::tick};
 use placement::{
     ids::NodeId,
     ledger::{Command, Entry, Ledger},
@@ -67,7 +67,7 @@ pub(super) async fn run(cell: Cell, placer: PlacerHandle, who: IdentityHandle, j
         }
         note_addresses(&cell).await;
         tokio::select! {
-            () = sleep(pause) => {}
+            () = tick(pause) => {}
             // A node may have joined.
             changed = applied.changed(), if alone => if changed.is_err() { return },
         }
@@ -92,7 +92,7 @@ pub(super) async fn stand(cell: Cell) {
             changed = members.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
             // The Raft instance may have been restarted, or the voters may have changed.
-            () = sleep(SINGLE_NODE_CHECK_INTERVAL / 2) => {}
+            () = tick(SINGLE_NODE_CHECK_INTERVAL / 2) => {}
         }
     }
 }

@@ -16,9 +16,9 @@ use agent_core::{
     },
 };
 use history::History;
-use host::clock;
+use host::{clock, ticks::tick};
 use oci::bundle::Bundle;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
 
 use super::Snapshots;
 use crate::{
@@ -46,7 +46,7 @@ pub(crate) async fn run(containers: Arc<Containers>, tasks: Snapshots, node: Nod
     let mut reported = false;
     let mut pause = Duration::from_millis(0);
     loop {
-        sleep(pause).await;
+        tick(pause).await;
         if evictor.tasks.has_changed().is_err() {
             return;
         }

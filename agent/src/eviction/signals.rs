@@ -12,13 +12,13 @@ use agent_core::{
     },
     metrics::series,
 };
-use host::clock;
+use host::{clock, ticks::tick};
 use oci::cgroup::Tree;
 use placement::{
     job::signal::{self, PressureResource},
     resources::MEMORY,
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
 
 use super::{Snapshots, by_memory};
 use crate::{
@@ -60,7 +60,7 @@ impl Signals {
         let mut victims = VictimSelector::default();
         let mut announced = false;
         while self.tasks.has_changed().is_ok() {
-            sleep(CHECK_INTERVAL).await;
+            tick(CHECK_INTERVAL).await;
             let tasks = self.tasks.borrow().clone();
             let high = self.read(&tasks.signals, &mut readings).await;
             let for_memory = |source: &SignalSource| {

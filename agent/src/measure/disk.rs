@@ -19,7 +19,7 @@ use crate::volumes::anonymous::AnonymousVolumes;
 
 /// Shortest pause after a walk in milliseconds, with a limit and without one.
 const MIN_LIMITED_INTERVAL_MS: u64 = 1_000;
-const MIN_UNLIMITED_INTERVAL_MS: u64 = 10_000;
+const MIN_UNLIMITED_INTERVAL_MS: u64 = 30_000;
 /// The pause as a multiple of the walk's duration: with a limit, with a limit that may be exceeded, and
 /// without one.
 const LIMITED_PAUSE_FACTOR: u64 = 20;

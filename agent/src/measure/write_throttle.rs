@@ -6,11 +6,12 @@
 use std::{collections::BTreeMap, fs, future::pending, mem, sync::Arc, time::Duration};
 
 use agent_core::event::{Event, RunEvent, RunId};
+use host::ticks::{next_tick, tick};
 use oci::cgroup::{Placement, Tree};
 use placement::job::container::Io;
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, timeout_at},
 };
 
 use crate::{machine::cgroup_band, node_handle::NodeHandle, runner::Containers};
@@ -46,6 +47,10 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle) {
         let seconds = before.elapsed().as_secs_f64();
         before = Instant::now();
         let limited_starts = &containers.limited_starts;
+        if limited.is_empty() && accounts.is_empty() {
+            let _ = timeout_at(next_tick(IDLE_CHECK_INTERVAL), limited_starts.notified()).await;
+            continue;
+        }
         let containers = containers.clone();
         let looked = spawn_blocking(move || {
             let held = look(&containers.tree, limited, &mut accounts, seconds);
@@ -59,7 +64,7 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle) {
         let close = accounts.values().any(|account| account.told && !account.frozen);
         let pause = if close { EXCEEDED_CHECK_INTERVAL } else { CHECK_INTERVAL };
         tokio::select! {
-            () = sleep(if accounts.is_empty() { IDLE_CHECK_INTERVAL } else { pause }) => {}
+            () = tick(pause) => {}
             () = limited_starts.notified() => {}
         }
     }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use agent_core::event::RunId;
+use host::ticks::tick;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
     bundle::Bundle,
@@ -176,7 +177,7 @@ impl Containers {
     /// Restarts the fork server when it has ended, so that the next start does not wait for it.
     pub async fn keep_server(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tick(CHECK_INTERVAL).await;
             let containers = self.clone();
             if let Ok(Err(error)) = spawn_blocking(move || containers.server.ensure_running()).await {
                 tracing::warn!("{error}");

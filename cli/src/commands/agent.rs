@@ -2,7 +2,7 @@
 
 mod config;
 
-use std::{env, io, path::PathBuf, thread};
+use std::{env, io, path::PathBuf, thread, time::Duration};
 
 use agent::{
     config::Config,
@@ -39,6 +39,8 @@ pub(super) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failu
         .worker_threads(threads)
         // For starts and removals of containers. They wait for the disk and the kernel, so more at once are not faster.
         .max_blocking_threads(32)
+        // Idle threads take turns. With tokio's 10 s, the periodic checks would keep all of them alive.
+        .thread_keep_alive(Duration::from_secs(3))
         .enable_all()
         .build()
         .map_err(|source| Failure::System { what: "start the event loop", source })?;

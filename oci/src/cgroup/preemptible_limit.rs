@@ -12,6 +12,8 @@ use super::{Band, Error, PREEMPTIBLE, Tree, UNIFIED, read_number};
 
 /// The granularity of the limit.
 const STEP_BYTES: u64 = 1 << 20;
+/// A limit is raised only by more than itself divided by this: the free memory of a machine changes all the time.
+const MIN_RAISE_DIVISOR: u64 = 256;
 /// The kernel drops page cache above a new limit while it is written: at most this much per step, which takes
 /// milliseconds.
 const MAX_RECLAIM_BYTES: u64 = 32 << 20;
@@ -51,7 +53,7 @@ impl PreemptibleLimit {
     pub fn set(&mut self, both: u64, free_band: u64) -> Result<(), Error> {
         for ((dir, now), bytes) in self.limits.iter_mut().zip([both, free_band]) {
             let mut bytes = bytes & !(STEP_BYTES - 1);
-            if *now == Some(bytes) {
+            if now.is_some_and(|now| (now..=now.saturating_add(now / MIN_RAISE_DIVISOR)).contains(&bytes)) {
                 continue;
             }
             if now.is_none_or(|now| bytes < now) {

@@ -231,7 +231,8 @@ impl Tree {
                 if key == UNIFIED || key == "cpu" {
                     capacity.cpu_milli = capacity.cpu_milli.min(cpu_limit(dir).unwrap_or(u64::MAX));
                 }
-                for file in ["memory.max", "memory.limit_in_bytes"] {
+                if key == UNIFIED || key == "memory" {
+                    let file = if key == UNIFIED { "memory.max" } else { "memory.limit_in_bytes" };
                     capacity.memory_bytes =
                         capacity.memory_bytes.min(read_number(&dir.join(file)).unwrap_or(u64::MAX));
                 }
