@@ -8,6 +8,7 @@ use std::{
 };
 
 use agent_core::place::{TaskRow, preview_job};
+use gossip::frame::MAX_FRAME_BYTES;
 use placement::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId, Principal},
@@ -50,6 +51,8 @@ pub(super) const COMPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds of an answer of `whatif`: its tasks, and the bytes of the text of each.
 const MAX_LISTED_TASKS: usize = 5_000;
 const MAX_TEXT_BYTES: usize = 400;
+/// About the size of a task in the answer of `diff`, without its text.
+const TASK_DIFF_BYTES: usize = 100;
 
 /// Limits the computations of a node. A user has one at a time, so others do not wait behind all his questions.
 pub(crate) struct Turns {
@@ -139,6 +142,7 @@ impl Question {
                 Ok(list(seen, coverage, why::fits(&cell.view).into_iter().map(item).collect()))
             }
             Topic::Diff { documents, owner } => {
+                let mut bytes = 0;
                 let diff = |document| {
                     let new = self.submission(&cell, document, owner.as_ref())?;
                     // Who may only read the job can still compare it with a file.
@@ -146,7 +150,9 @@ impl Question {
                         self.submit(&cell, vec![new.clone()])?;
                     }
                     has_time().then_some(()).ok_or_else(out_of_time)?;
-                    Ok(api::diff(&preview_job(&cell, &new.job, document, &new.images)?))
+                    let diff = api::diff(&preview_job(&cell, &new.job, document, &new.images)?);
+                    bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
+                    (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
                 };
                 Ok(json!(Diff { jobs: documents.iter().map(diff).collect::<Result<_, Refusal>>()? }))
             }
@@ -236,6 +242,11 @@ fn job_command(job: JobKey, verb: JobVerb, ms: u64) -> Command {
         JobVerb::Trigger => Command::Trigger { job, time: RunTime { ms, local: host::clock::rfc3339(ms) } },
         JobVerb::Update(verb) => Command::ControlUpdate { job, verb },
     }
+}
+
+fn too_many_tasks() -> Refusal {
+    let message = "cannot compare these jobs: they have too many tasks for one answer";
+    Refusal::new("invalid", message, Some("compare fewer jobs at a time, or ask `covey whatif run FILE`"))
 }
 
 fn has_majority(seen: &Seen, lost: &BTreeSet<NodeId>) -> bool {

@@ -119,3 +119,16 @@ fn a_snapshot_answers_as_the_cell_did() {
     std::fs::write(&saved, text.replace("\"format\":1", "\"format\":2")).unwrap();
     assert_says(&node, &as_it_is, "newer format");
 }
+
+#[test]
+fn a_diff_of_too_many_tasks_is_refused_before_its_answer_is_made() {
+    let node = Node::start("cpu=2,memory=1GiB,gpu=3");
+    let file = |number: u32| {
+        let path = node.dir.path().join(format!("j{number}.toml"));
+        let zone = "z".repeat(240);
+        let head = format!("count = 10000\nrequire = [\"zone in (a{zone},b{zone})\"]\n");
+        std::fs::write(&path, head + &job(&format!("j{number}"), 150)).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    assert_says(&node, &format!("diff {} {}", file(0), file(1)), "too many tasks for one answer");
+}

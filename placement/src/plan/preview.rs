@@ -17,11 +17,15 @@ use crate::{
     change::Change,
     ids::{JobKey, NodeId},
     intent::{Intent, Verdict},
+    ledger::truncate,
     obstacle::Obstacle,
     preemption::Victim,
     search::Nodes,
     view::View,
 };
+
+/// An obstacle may quote a long constraint, and each task has its own text.
+const MAX_OBSTACLE_BYTES: usize = 400;
 
 /// What happens to a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +95,7 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
 }
 
 fn first(obstacles: &[Obstacle]) -> Option<String> {
-    obstacles.first().map(ToString::to_string)
+    obstacles.first().map(|obstacle| truncate(obstacle.to_string(), MAX_OBSTACLE_BYTES))
 }
 
 impl TaskEffect {

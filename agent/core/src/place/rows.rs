@@ -17,9 +17,9 @@ use placement::{
 use super::{Active, PlacerCore};
 use crate::usage_summary::Allocatable;
 
-/// A list has so many rows for tasks that wait for a node, which is all of one job. Beyond that,
-/// those that wait for the same share one row.
-const MAX_PENDING_ROWS: u32 = 10_000;
+/// A list has so many rows for tasks that wait for a node or have finished, which is all of one job. Beyond that,
+/// those that wait for the same share one row, and so do the succeeded and the failed tasks of a job.
+const MAX_ROWS_WITHOUT_COPY: u32 = 10_000;
 /// Bounds of the reason of each, so that they fit in one answer. `covey why` has all obstacles.
 const MAX_REASON_OBSTACLES: usize = 6;
 pub(super) const MAX_REASON_BYTES: usize = 240;
@@ -44,7 +44,7 @@ pub struct TaskRow {
     pub digest: String,
     /// The last report of the copy, also if it has ended or its node is disconnected.
     pub report: Option<Report>,
-    /// The number of further pending tasks that this row stands for.
+    /// The number of further tasks that this row stands for.
     pub unlisted: u32,
 }
 
@@ -156,7 +156,7 @@ impl Active {
         for (name, seen) in &newest {
             rows.insert((name.0.clone(), name.1), self.row_of_copy(*seen));
         }
-        let mut pending_rows = MAX_PENDING_ROWS;
+        let mut rows_left = MAX_ROWS_WITHOUT_COPY;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
             let listed = if wanted.record.stopped || wanted.record.schedule.is_some() {
                 0
@@ -167,14 +167,16 @@ impl Active {
             // Ranges of indexes, and how many tasks after each are left out.
             let (mut parts, mut start) = (Vec::new(), 0);
             for (indexes, _) in self.plan.pending.ranges_of(wanted.uid()) {
-                let end = indexes.end.min(indexes.start + pending_rows.max(1));
-                pending_rows = pending_rows.saturating_sub(end - indexes.start);
+                let end = indexes.end.min(indexes.start + rows_left.max(1));
+                rows_left = rows_left.saturating_sub(end - indexes.start);
                 if end < indexes.end {
                     let lost = newest.range((&wanted.key, end)..(&wanted.key, indexes.end)).count() as u32;
                     parts.push((start..end, indexes.end - end - lost));
                     start = indexes.end;
                 }
             }
+            // For failed and for succeeded tasks: the index whose row stands for others, and their number.
+            let mut shared: [Option<(u32, u32)>; 2] = [None; 2];
             for index in
                 parts.iter().flat_map(|(indexes, _)| indexes.clone()).chain(start..listed).chain(ended)
             {
@@ -182,14 +184,26 @@ impl Active {
                     continue;
                 }
                 let copy = newest.get(&(&wanted.key, index)).filter(|s| s.report.key.uid == wanted.uid());
+                if let (None, Some(done)) = (copy, wanted.record.finished.get(&index)) {
+                    match &mut shared[usize::from(done.success)] {
+                        _ if rows_left > 0 => rows_left -= 1,
+                        Some((_, unlisted)) => {
+                            *unlisted += 1;
+                            continue;
+                        }
+                        first => *first = Some((index, 0)),
+                    }
+                }
                 let row = self.row_of_index(wanted, index, copy.copied());
                 rows.insert((wanted.key.clone(), index), row);
             }
-            for (indexes, unlisted) in parts.into_iter().filter(|(_, unlisted)| *unlisted > 0) {
-                rows.entry((wanted.key.clone(), indexes.end - 1)).and_modify(|row| {
-                    let why = row.reason.take().unwrap_or_default();
+            let pending = parts.into_iter().map(|(indexes, unlisted)| (indexes.end - 1, unlisted));
+            for (index, unlisted) in pending.chain(shared.into_iter().flatten()).filter(|(_, more)| *more > 0)
+            {
+                rows.entry((wanted.key.clone(), index)).and_modify(|row| {
+                    let why = row.reason.take().map(|why| format!(": {why}")).unwrap_or_default();
                     (row.unlisted, row.reason) =
-                        (unlisted, Some(format!("and {unlisted} more, not listed: {why}")));
+                        (unlisted, Some(format!("and {unlisted} more, not listed{why}")));
                 });
             }
         }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent};
 use placement::{
     ids::{CellId, JobKey, NodeId, TaskKey},
-    ledger::{Answer, Command, Entry, Expect, Ledger, UpdateState},
-    task::State,
+    ledger::{Answer, Command, Completion, Entry, Expect, Ledger, UpdateState},
+    task::{Cause, Exit, State},
     time::Now,
 };
 use serde_json::json;
@@ -256,4 +256,23 @@ fn a_job_that_starts_after_another_passes_as_soon_as_it_is_ready() {
         cell.step();
         assert!(cell.now < late, "an update would have no version to go back to");
     }
+}
+
+#[test]
+fn lists_count_finished_tasks_that_they_leave_out() {
+    let mut cell = Cell::new();
+    for name in ["a", "b"] {
+        let task = json!({"image": "hello:1", "cpu": 100});
+        cell.submit_document(json!({"name": name, "kind": "batch", "count": 10_000, "task": task}));
+        let uid = cell.ledger.jobs[&JobKey { name: name.into(), ..web() }].uid;
+        let exit = Exit { code: Some(0), signal: None, cause: Cause::Exited };
+        let done = |index| Completion { uid, index, exit: exit.clone(), success: index != 7, restart_at: 0 };
+        cell.entry(Command::Complete { done: (0..10_000).map(done).collect() });
+    }
+    cell.event(PlacerEvent::Ledger(Arc::new(cell.ledger.clone())));
+    let rows = cell.core.tasks();
+    let of_b = rows[10_000..].iter().map(|row| (row.key.index, row.state, row.reason.as_deref()));
+    let wanted = [(0, State::Succeeded, Some("and 9998 more, not listed")), (7, State::Failed, None)];
+    assert_eq!(of_b.collect::<Vec<_>>(), wanted);
+    assert_eq!(cell.core.job_tasks(&rows[10_000].job).len(), 10_000);
 }
