@@ -6,6 +6,9 @@ use core::cmp::Reverse;
 use super::{Plan, PlannedStop, budgets::Budgets, copies::Copy, disruption::Purpose};
 use crate::{ids::TaskKey, preemption::Victim, view::NodeView};
 
+/// The longest wait for a `max_unavailable`. The victims' owner chooses their checks and deadlines, so those cannot be the bound.
+const MAX_WAIT_MS: u64 = 600_000;
+
 /// Stops the next victims of the tasks that wait for room, and defers those of new offers that must not end yet.
 pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
     let mut waiting: Vec<Copy<'_>> = budgets.open.iter().flat_map(|now| &now.preempting).copied().collect();
@@ -54,6 +57,10 @@ fn spend(
         let Some(job) = wanted.job.as_ref().ok().filter(|job| job.max_unavailable.is_some()) else {
             continue;
         };
+        let until_forced_ms = MAX_WAIT_MS.saturating_sub(waited_ms.unwrap_or(0));
+        if until_forced_ms == 0 {
+            break;
+        }
         // It may be ready again when the order arrives. Only a stop can say that it must stay then (PROTOCOL 72).
         if waited_ms.is_none() && down.contains(key.index) {
             return false;
@@ -62,7 +69,8 @@ fn spend(
         let left_ms = job.update.deadline_ms.saturating_sub(waited_ms.unwrap_or(0));
         let purpose = Purpose::Preemption { counts_ill: left_ms > 0 };
         if !cell.knows_copies(wanted) || down.blocker(key.index, purpose, job.disruption_limit()).is_some() {
-            *wake_in_ms = (*wake_in_ms).into_iter().chain(Some(left_ms).filter(|ms| *ms > 0)).min();
+            *wake_in_ms =
+                (*wake_in_ms).into_iter().chain([left_ms, until_forced_ms]).filter(|ms| *ms > 0).min();
             return false;
         }
     }

@@ -3,7 +3,8 @@
 use crate::world::{World, ended, indexes, job, pending, report, three};
 use placement::ids::{NodeId, Uid};
 use placement::ledger::Command;
-use placement::task::State;
+use placement::preemption::Victim;
+use placement::task::{Report, State};
 use placement::view::NodeStatus;
 use serde_json::json;
 
@@ -337,4 +338,23 @@ fn a_task_that_is_ending_for_a_drain_keeps_its_place() {
     let stop = world.plan().stops.remove(0);
     world.node(1).stops.insert(stop.key, stop.generation);
     assert_eq!(world.submit("me", "new", json!({"task.memory": "3GiB"})).plan().offers, []);
+}
+
+#[test]
+fn a_job_that_is_never_ready_holds_up_a_preemptor_for_ten_minutes_at_most() {
+    let mut world = World::new(&[("n1", 4, 4)]).at_newest_level();
+    let keys = json!({"count": 2, "priority": 100, "max_unavailable": 1, "update": {"deadline": "720h"}});
+    world.submit("eve", "low", keys).settle();
+    let [unready, key] = [0, 1].map(|index| world.key("eve", "low", index));
+    world.node(1).tasks.get_mut(&unready).unwrap().state = State::Starting;
+    let victim = Victim { key, generation: world.node(1).tasks[&key].generation, deferred: true };
+    let key = world.submit("me", "high", json!({})).key("me", "high", 0);
+    let waiting =
+        Report { waits_for: vec![victim], ..report(&world, key, &job("me", "high"), 9, State::Starting) };
+    world.node(1).unready.insert(key, (waiting.generation, 0));
+    world.put(1, waiting);
+    for (now_ms, stops) in [(599_000, 0), (600_000, 1)] {
+        world.view.now_ms = now_ms;
+        assert_eq!(world.plan().stops.len(), stops);
+    }
 }
