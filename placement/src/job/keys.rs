@@ -208,7 +208,11 @@ pub static TASK: Keys = Keys {
             Form::Choice(&["cell", "host"]),
             "`host`: the node's resolver, without the names of jobs. Default `cell`.",
         ),
-        key("grace", Form::Time, "Time between SIGTERM and SIGKILL. Default `10s`."),
+        key(
+            "grace",
+            Form::Time,
+            "Time between SIGTERM and SIGKILL. More than `5m` needs the right `grace.long`. Default `10s`.",
+        ),
         key(
             "settle",
             Form::Time,

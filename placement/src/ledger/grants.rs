@@ -38,6 +38,9 @@ pub const HOST_USERS: &str = "kernel.host_users";
 pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Reserve the full limits of tasks, whatever they use.
 pub const NO_ESTIMATE: &str = "estimate.off";
+/// Give tasks a `grace` above [`MAX_GRACE_MS`]. Tasks that stop hold their resources, but count for no quota.
+const LONG_GRACE: &str = "grace.long";
+const MAX_GRACE_MS: u64 = 300_000;
 /// Prefix, followed by the name of a capability in lower case, or `*`.
 const CAPABILITY: &str = "kernel.cap.";
 /// Prefix, followed by the path of a device.
@@ -46,13 +49,14 @@ const DEVICE: &str = "kernel.device:";
 pub const HOST_PATH: &str = "host.path:";
 
 /// Every right that can be granted, and what it allows. The help of `covey grant` and the documentation are made from it.
-pub const RIGHTS: [(&str, &str); 11] = [
+pub const RIGHTS: [(&str, &str); 12] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
     ("band.production", "run jobs in the band production without quota"),
     ("band.monitoring", "run jobs in the band monitoring without quota"),
     ("estimate.off", "reserve the full limits of tasks, whatever they use"),
+    ("grace.long", "let tasks take more than 5 minutes to stop"),
     ("kernel.host_users", "run containers without a user namespace: root inside is root on the node"),
     ("kernel.host_network", "use the network of nodes if the cell has host-network=granted"),
     ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
@@ -80,6 +84,7 @@ fn is_right(text: &str) -> bool {
         || text.strip_prefix(BAND).is_some_and(band)
         || text == HOST_USERS
         || text == NO_ESTIMATE
+        || text == LONG_GRACE
         || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
         || text.strip_prefix(DEVICE).is_some_and(|dev| path(dev) && dev.starts_with("/dev/"))
         || text.strip_prefix(HOST_PATH).is_some_and(path)
@@ -91,6 +96,9 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
     let mut needed: BTreeSet<String> = templates().flat_map(|task| of_container(&task.container)).collect();
     if templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
+    }
+    if templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
+        needed.insert(LONG_GRACE.to_string());
     }
     needed
 }
