@@ -20,6 +20,14 @@ use crate::{
 /// Nodes assign ports from 20000 to 31999.
 pub const MAX_PORTS_PER_NODE: u32 = 12_000;
 
+/// The name of this bound in obstacles and refusals.
+pub const TASKS: &str = "tasks";
+
+/// A node that has so many tasks and allocs takes none of this band: each slows its agent down, however small its limits are.
+pub fn max_tasks_per_node(band: Band) -> usize {
+    if band.is_prod() { 2_000 } else { 1_000 }
+}
+
 /// A node with its free capacity. It answers questions about one node; the planner searches all nodes in a `table`.
 #[derive(Debug, Clone)]
 pub struct CandidateNode<'a> {
@@ -65,6 +73,15 @@ impl<'a> CandidateNode<'a> {
     pub fn unavailable(&self, band: Band) -> Option<Infeasible> {
         match self.node.status {
             NodeStatus::Live if self.node.draining => Some(Infeasible::Draining),
+            NodeStatus::Live if self.has_most_tasks(band) => {
+                let capacity = max_tasks_per_node(band) as u64;
+                Some(Infeasible::InsufficientResource {
+                    resource: TASKS.into(),
+                    wanted: 1,
+                    free: 0,
+                    capacity,
+                })
+            }
             NodeStatus::Live => {
                 let (resource, reserved) = self.free.reserved_from(band)?;
                 Some(Infeasible::ReservedForProd { resource: resource.to_string(), reserved })
@@ -73,6 +90,13 @@ impl<'a> CandidateNode<'a> {
             NodeStatus::Disconnected => Some(Infeasible::Disconnected),
             NodeStatus::Gone => Some(Infeasible::Gone),
         }
+    }
+
+    /// One plan may offer more. The node refuses those.
+    fn has_most_tasks(&self, band: Band) -> bool {
+        let (tasks, most) =
+            (&self.node.tasks, max_tasks_per_node(band).saturating_sub(self.node.offers.len()));
+        tasks.len() >= most && tasks.values().filter(|copy| copy.state.holds_resources()).count() >= most
     }
 
     /// Whether the node accepts tasks of the job now, if it has enough free capacity.

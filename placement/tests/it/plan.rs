@@ -238,6 +238,16 @@ fn idle_cpu_is_used_only_when_no_node_has_room_at_its_peak() {
 }
 
 #[test]
+fn a_node_with_a_thousand_tasks_takes_only_prod() {
+    let mut world = World::new(&[("n1", 4, 64)]);
+    world.submit("eve", "tiny", json!({"count": 1000, "task.cpu": "1m", "task.memory": "16MiB"})).settle();
+    let plan =
+        world.submit("me", "low", json!({})).submit("me", "high", json!({"band": "production"})).plan();
+    assert_eq!(plan.offers.iter().map(|offer| &offer.spec.job.name).collect::<Vec<_>>(), ["high"]);
+    assert_eq!(pending(&plan, world.key("me", "low", 0)), ["tasks: needs 1, 0 of 1000 free on n1"]);
+}
+
+#[test]
 fn higher_priority_first_then_owners_in_turn() {
     let mut world = World::new(&[("n1", 4, 4)]);
     world.submit("a", "many", json!({"count": 100, "task.memory": "1GiB"}));

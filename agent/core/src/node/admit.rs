@@ -1,6 +1,7 @@
 //! Admission of offers: the node decides by its own allocations (PROTOCOL 2, 7, 17, 19, 20, 24).
 
 use placement::{
+    feasible::{TASKS, max_tasks_per_node},
     ids::Generation,
     task::{Cause, Exit, State, TaskSpec},
 };
@@ -156,6 +157,10 @@ impl NodeCore {
         });
         if let Some(task) = namesake {
             return Err(OfferRefusal::Busy { generation: task.record.generation });
+        }
+        let tasks = self.tasks.values().filter(|task| task.holds_resources());
+        if tasks.count() >= max_tasks_per_node(spec.band) {
+            return Err(OfferRefusal::Short { resource: TASKS.into(), wanted: 1, free: 0 });
         }
         self.admit_to_alloc(key, spec)
     }

@@ -1,5 +1,7 @@
 //! Allocs: tasks without a process, which hold resources for the tasks in them (PROTOCOL 100 to 103).
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use placement::{
     ids::TaskKey,
     job::Kind,
@@ -117,19 +119,25 @@ impl NodeCore {
                 self.cap_grace(copy);
             }
         }
-        let allocs = self.tasks.iter().filter(|(_, task)| task.is_alloc() && task.goal == Goal::Remove);
-        for alloc in allocs.map(|(copy, _)| *copy).collect::<Vec<_>>() {
-            self.reconcile(alloc);
+        let ends = |task: &Task| task.is_alloc() && task.goal == Goal::Remove && task.writing.is_none();
+        let mut empty: BTreeSet<CopyId> =
+            self.tasks.iter().filter(|(_, task)| ends(task)).map(|(copy, _)| *copy).collect();
+        for alloc in self.tasks.values().filter(|task| task.holds_resources()).filter_map(Task::alloc) {
+            empty.remove(&alloc);
         }
+        empty.into_iter().for_each(|alloc| self.reconcile(alloc));
     }
 
     /// What each alloc uses: the sum over its tasks.
     pub(crate) fn usage_of_allocs(&self) -> Vec<(CopyId, Resources)> {
-        let sum = |alloc: CopyId| {
-            let mut usage = Resources::new(0, 0);
-            self.tasks_in(alloc).for_each(|task| usage.add(&task.usage));
-            (alloc, usage)
-        };
-        self.tasks.iter().filter(|(_, task)| task.is_alloc()).map(|(copy, _)| sum(*copy)).collect()
+        let allocs = self.tasks.iter().filter(|(_, task)| task.is_alloc());
+        let mut sums: BTreeMap<CopyId, Resources> =
+            allocs.map(|(copy, _)| (*copy, Resources::new(0, 0))).collect();
+        for task in self.tasks.values().filter(|task| task.holds_resources()) {
+            if let Some(sum) = task.alloc().and_then(|alloc| sums.get_mut(&alloc)) {
+                sum.add(&task.usage);
+            }
+        }
+        sums.into_iter().collect()
     }
 }
