@@ -9,6 +9,7 @@ mod ledger_copy;
 mod member_events;
 pub mod node;
 mod open;
+mod own_ports;
 pub mod placer;
 mod raft_transport;
 mod session_stream;

@@ -27,7 +27,7 @@ use tokio::{
 };
 use wire::EventRecord;
 
-use super::{AgentError, duplicate_node, member_events, raft_transport};
+use super::{AgentError, duplicate_node, member_events, own_ports, raft_transport};
 use crate::{
     cell::Cell,
     config::Config,
@@ -100,6 +100,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let (to_node, inbox) = unbounded_channel();
     let node = NodeHandle::new(to_node);
     let (store, mut state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
+    warnings.extend(own_ports::take_back(config, &tree));
     let (driver, addr) = driver(config, &dir, &identity, state.epoch)?;
     let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone());
     peers.remember(identity.node, addr);
