@@ -54,9 +54,11 @@ pub(crate) async fn run(tasks: Snapshots, address_of: AddressOf, node: NodeHandl
 
 async fn read(source: GateSource, meter: Option<Meter>, address: IpAddr) -> Measured {
     let GateSource { run, gate, port, from_start } = source;
-    let meter = match meter.map_or_else(|| Meter::new(&gate, from_start), Ok) {
-        Ok(meter) => meter,
-        Err(why) => return (run, Some(Err(why)), None),
+    let own = gate.clone();
+    let meter = match spawn_blocking(move || meter.map_or_else(|| Meter::new(&own, from_start), Ok)).await {
+        Ok(Ok(meter)) => meter,
+        Ok(Err(why)) => return (run, Some(Err(why)), None),
+        Err(_) => return (run, None, None),
     };
     let Some(port) = port else {
         return (run, Some(Err(format!("it has no port {}", gate.port))), Some(meter));

@@ -7,8 +7,8 @@
 use placement::job::selector::{LabelMatcher, MatchOp, Selector};
 use regex::{Regex, RegexBuilder};
 
-/// Size limit of a compiled regular expression, in bytes.
-const MAX_REGEX_BYTES: usize = 1 << 20;
+/// Size limit of the compiled regular expressions of a selector together, in bytes. They count for no limit of the task.
+const MAX_REGEX_BYTES: usize = 256 << 10;
 
 /// A line with a value.
 pub struct Series<'t> {
@@ -57,13 +57,17 @@ impl Matcher {
     pub fn new(selector: &str) -> Result<Matcher, String> {
         let Selector { metric, labels } =
             Selector::parse(selector).map_err(|why| format!("{selector} {why}"))?;
+        let regexes =
+            labels.iter().filter(|label| matches!(label.op, MatchOp::Matches | MatchOp::NotMatches));
+        let bytes = MAX_REGEX_BYTES / regexes.count().max(1);
         let compile = |label: LabelMatcher| {
             let regex = match label.op {
                 MatchOp::Equal | MatchOp::NotEqual => None,
                 // As in Prometheus, it must match the whole value.
                 MatchOp::Matches | MatchOp::NotMatches => Some(format!("^(?s:{})$", label.value)),
             };
-            let compile = |regex: String| RegexBuilder::new(&regex).size_limit(MAX_REGEX_BYTES).build();
+            let compile =
+                |regex: String| RegexBuilder::new(&regex).size_limit(bytes).dfa_size_limit(bytes).build();
             let regex = regex.map(compile).transpose();
             let regex =
                 regex.map_err(|_| format!("the regular expression `{}` is too large", label.value))?;
@@ -111,6 +115,13 @@ mod tests {
             .filter(|series| matcher.matches(series))
             .map(|series| series.value)
             .collect()
+    }
+
+    #[test]
+    fn the_expressions_of_a_selector_share_one_size_limit() {
+        let selector = |count| format!("r{{{}}}", vec![r#"a=~"\\w+""#; count].join(","));
+        assert!(Matcher::new(&selector(3)).is_ok());
+        assert!(Matcher::new(&selector(40)).unwrap_err().contains("too large"));
     }
 
     #[test]
