@@ -48,6 +48,9 @@ type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(20);
 const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
 
+/// The most named volumes of one owner on a node. All are in the node's report, which must fit in one message.
+pub(crate) const MAX_VOLUMES_PER_OWNER: usize = 1_000;
+
 const LAST_USE_FILE: &str = ".used";
 const ENDED_FILE: &str = ".ended";
 
@@ -81,6 +84,14 @@ impl Volumes {
     /// The path of a volume, which may not exist yet.
     pub fn path(&self, job: &JobKey, index: u32, name: &str) -> PathBuf {
         self.job_dir(job).join(index.to_string()).join(name)
+    }
+
+    /// Whether the volume exists, or its owner may have another one here. Blocks on the disk.
+    pub(crate) fn has_room_for(&self, job: &JobKey, index: u32, name: &str) -> bool {
+        let below = |(_, dir): (String, PathBuf)| subdirectories(&dir);
+        let jobs = || subdirectories(&self.root.join(encode_component(&job.owner))).into_iter();
+        self.path(job, index, name).exists()
+            || jobs().flat_map(below).flat_map(below).count() < MAX_VOLUMES_PER_OWNER
     }
 
     /// Records that a copy of this generation is about to mount volumes. Blocks on the disk: not for async
@@ -246,6 +257,20 @@ mod tests {
         assert_eq!(of("ann"), "/d/ann/db/3/data");
         assert_eq!(of("../x@y"), "/d/%2e%2e%2fx%40y/db/3/data");
         assert_eq!(decode_component("%2e%2e%2fx%40y").as_deref(), Some("../x@y"));
+    }
+
+    #[test]
+    fn an_owner_with_the_most_volumes_gets_no_further_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(dir.path().into());
+        for index in 0..MAX_VOLUMES_PER_OWNER as u32 {
+            fs::create_dir_all(volumes.path(&job("eve"), index, "data")).unwrap();
+        }
+        let asked = [("eve", "data"), ("eve", "more"), ("ann", "more")];
+        assert_eq!(
+            asked.map(|(owner, name)| volumes.has_room_for(&job(owner), 0, name)),
+            [true, false, true]
+        );
     }
 
     #[test]

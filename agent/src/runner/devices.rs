@@ -20,7 +20,7 @@ use super::{
     Containers,
     prepare::{Failure, lasting, transient},
 };
-use crate::volumes::anonymous;
+use crate::volumes::{MAX_VOLUMES_PER_OWNER, anonymous};
 
 pub(super) struct Surroundings {
     pub(super) capabilities: Vec<Capability>,
@@ -46,6 +46,13 @@ pub(super) fn of(
             Source::Tmpfs(bytes) => {
                 tmpfs.push(Tmpfs { target, bytes: *bytes });
                 continue;
+            }
+            Source::Name(name) if !volumes.has_room_for(&job, start.run.key.index, name) => {
+                return Err(transient(format!(
+                    "cannot create the volume {name}: {} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum; \
+                     `covey volume rm` deletes some",
+                    job.owner
+                )));
             }
             Source::Name(name) => (volumes.path(&job, start.run.key.index, name), BindKind::Volume),
             Source::Shared(name) => {
