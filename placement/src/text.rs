@@ -7,8 +7,8 @@ pub fn truncate(mut text: String, most: usize) -> String {
     if text.len() > most {
         let end = (0..=most).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(end);
-        text.shrink_to_fit();
         text.push('…');
+        text.shrink_to_fit();
     }
     text
 }

@@ -48,9 +48,8 @@ use crate::api;
 const MAX_COMPUTATIONS: usize = 2;
 /// How long a question waits for its turn, and how long it may take then. Together less than a client waits.
 pub(super) const COMPUTE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bounds of an answer of `whatif`: its tasks, and the bytes of the text of each.
+/// The most tasks in an answer of `whatif`.
 const MAX_LISTED_TASKS: usize = 5_000;
-const MAX_TEXT_BYTES: usize = 400;
 /// About the size of a task in the answer of `diff`, without its text.
 const TASK_DIFF_BYTES: usize = 100;
 
@@ -284,7 +283,7 @@ pub(super) fn document(
         node: task.node,
         to: task.to,
         evicted_by: task.evicted_by.map(|(job, index)| format!("{job}/{index}")),
-        text: placement::ledger::truncate(task.text, MAX_TEXT_BYTES),
+        text: task.text,
     };
     let omitted = tasks.len().saturating_sub(MAX_LISTED_TASKS);
     let tasks = tasks.into_iter().take(MAX_LISTED_TASKS).map(item).collect();

@@ -19,7 +19,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use wire::{PROTOCOL, Request, parsed_bytes};
+use wire::{Call, PROTOCOL, ReadCall, Request, parsed_bytes};
 
 use super::{Stopped, invalid};
 
@@ -37,6 +37,8 @@ const MAX_PRINCIPAL_BYTES: usize = 32 << 20;
 const MAX_TOTAL_BYTES: usize = 128 << 20;
 /// Open requests of one user. Each may take one of the 256 streams to another node, which Raft needs too.
 const MAX_OPEN_REQUESTS: usize = 128;
+/// Open requests of one user for lists of jobs and tasks. The answer of each may take 40 MiB until the client has read it.
+const MAX_OPEN_LISTS: usize = 4;
 /// Timeout to wait for free memory, and to receive a request that has started.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,6 +47,7 @@ pub(crate) struct Intake {
     all: Arc<Semaphore>,
     each: PerPrincipal<MAX_PRINCIPAL_BYTES>,
     open: PerPrincipal<MAX_OPEN_REQUESTS>,
+    lists: PerPrincipal<MAX_OPEN_LISTS>,
     patience: Duration,
 }
 
@@ -57,6 +60,7 @@ impl Default for Intake {
             all: Arc::new(Semaphore::new(MAX_TOTAL_BYTES)),
             each: PerPrincipal::default(),
             open: PerPrincipal::default(),
+            lists: PerPrincipal::default(),
             patience: REQUEST_TIMEOUT,
         }
     }
@@ -97,13 +101,21 @@ impl Intake {
             return Err(too_long("bytes in memory", values, MAX_PARSED_BYTES).into());
         }
         held.0.append(&mut self.take(principal, values).await?.0);
-        match serde_json::from_slice(&json) {
-            Ok(request) => Ok(Some((request, held))),
-            Err(error) => {
-                let message = format_args!("a request that this agent does not understand: {error}");
-                Err(Refusal::new("invalid", message, None).into())
-            }
+        let request: Request = serde_json::from_slice(&json).map_err(|error| {
+            Refusal::new(
+                "invalid",
+                format_args!("a request that this agent does not understand: {error}"),
+                None,
+            )
+        })?;
+        if principal.0 != ROOT && is_list(&request.call) {
+            let turn = timeout(self.patience, self.lists.of(principal).acquire_owned()).await;
+            held.0.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
+                let message = format!("this node is sending you {MAX_OPEN_LISTS} lists already, the maximum");
+                Refusal::new("over_quota", message, Some("give the command again when others have ended"))
+            })?);
         }
+        Ok(Some((request, held)))
     }
 
     async fn take(&self, principal: &Principal, bytes: usize) -> Result<Held, Refusal> {
@@ -125,6 +137,13 @@ impl Intake {
         }
         Ok(Held(held))
     }
+}
+
+fn is_list(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::Read(ReadCall::Jobs | ReadCall::Job { .. } | ReadCall::Tasks { .. } | ReadCall::Task { .. })
+    )
 }
 
 /// A semaphore for each principal, while he uses it.

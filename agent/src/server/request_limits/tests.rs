@@ -139,3 +139,16 @@ async fn one_user_takes_neither_all_streams_nor_all_computations() {
         turn = turns.take(&ann) => assert!(turn.is_ok()),
     }
 }
+
+#[tokio::test]
+async fn a_user_gets_only_a_few_lists_at_a_time() {
+    let (intake, mut open) = (impatient(), Vec::new());
+    let list = || Call::Read(ReadCall::Job { job: JobName { owner: None, name: "web".into() } });
+    for _ in 0..MAX_OPEN_LISTS {
+        open.push(read(&intake, "ann", list()).await.unwrap());
+    }
+    assert_eq!(read(&intake, "ann", list()).await.err().unwrap().code, "over_quota");
+    read(&intake, "bob", list()).await.unwrap();
+    open.pop();
+    read(&intake, "ann", list()).await.unwrap();
+}
