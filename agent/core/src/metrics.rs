@@ -69,8 +69,11 @@ impl Matcher {
             let compile =
                 |regex: String| RegexBuilder::new(&regex).size_limit(bytes).dfa_size_limit(bytes).build();
             let regex = regex.map(compile).transpose();
-            let regex =
-                regex.map_err(|_| format!("the regular expression `{}` is too large", label.value))?;
+            let regex = regex.map_err(|error| {
+                let why =
+                    if matches!(error, regex::Error::CompiledTooBig(_)) { "too large" } else { "invalid" };
+                format!("the regular expression `{}` is {why}", label.value)
+            })?;
             Ok((label, regex))
         };
         Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, String>>()? })

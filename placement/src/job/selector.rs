@@ -7,6 +7,8 @@ use alloc::{
     vec::Vec,
 };
 
+use regex_syntax::ast::parse::Parser;
+
 /// Matches series by their metric and their labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selector {
@@ -47,8 +49,8 @@ impl Selector {
         }
         for LabelMatcher { label, op, value } in &selector.labels {
             // Only the syntax: whether a compiled expression is too large differs between versions of the library, and all voters
-            // must accept the same documents.
-            if matches!(op, MatchOp::Matches | MatchOp::NotMatches) && regex_syntax::parse(value).is_err() {
+            // must accept the same documents. And classes of Unicode take milliseconds to resolve, in each change of the ledger.
+            if matches!(op, MatchOp::Matches | MatchOp::NotMatches) && Parser::new().parse(value).is_err() {
                 return Err(format!("has no regular expression for `{label}`: `{value}`"));
             }
         }
@@ -137,6 +139,11 @@ mod tests {
         ];
         assert_eq!(all, wanted.map(|(label, op, value)| (label.to_string(), op, value.to_string())));
         assert_eq!((matchers("up"), matchers("up{}")), (Vec::new(), Vec::new()));
+    }
+
+    #[test]
+    fn classes_of_unicode_are_not_resolved() {
+        assert!(Selector::parse(r#"a{b=~"\p{NoSuchClass}"}"#).is_ok());
     }
 
     #[test]
