@@ -137,9 +137,7 @@ impl NodeCore {
             external: false,
             everywhere: false,
         };
-        self.config.node.failures.retain(|b| b.key != copy.key);
-        self.config.node.failures.push(bad);
-        self.failures_expire.insert(copy.key, now.mono_ms + AVOID_NODE_MS);
+        self.add_failure(bad, AVOID_NODE_MS);
         // Not stored: it expires in a minute.
         self.node_changed = true;
         let text = format!("{why}; restarts on another node, or here after {}", format_duration(pause));

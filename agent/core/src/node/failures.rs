@@ -1,7 +1,13 @@
 //! Tasks that failed repeatedly on this node. They are reported for some minutes, so that the placer prefers other nodes for
 //! them (docs/design.md, Failures). Also stored, but nothing waits for that write.
 
-use placement::{ids::TaskKey, node::FailureRecord};
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use placement::{
+    ids::{TaskKey, Uid},
+    ledger::truncate,
+    node::FailureRecord,
+};
 
 use super::NodeCore;
 use crate::{
@@ -13,6 +19,9 @@ use crate::{
 const MIN_FAILURES: u32 = 3;
 /// How long other nodes are preferred after the last failure.
 const FAILURE_EXPIRY_MS: u64 = 600_000;
+/// Bounds of the list, which is stored and reported as a whole at each change.
+const MAX_RECORDS: usize = 200;
+const MAX_REASON_BYTES: usize = 500;
 
 impl NodeCore {
     /// Called after each failure of a service. A batch task's failures count against its retries instead, on any node; those
@@ -43,13 +52,25 @@ impl NodeCore {
         };
         let (times, until) = (bad.count, bad.until_text());
         let before = self.config.node.failures.iter().any(|b| b.key == key && b.generation == bad.generation);
-        self.config.node.failures.retain(|b| b.key != key);
-        self.config.node.failures.push(bad);
-        self.failures_expire.insert(key, now.mono_ms + FAILURE_EXPIRY_MS);
+        self.add_failure(bad, FAILURE_EXPIRY_MS);
         self.failures_changed();
         if !before && !everywhere {
             let text = format!("failed {times} times in a row here: other nodes are preferred until {until}");
             self.record_event(copy, "node_avoided", text);
+        }
+    }
+
+    /// Lists the record for this time. If the list is full, it replaces the oldest one of the job that has the most.
+    pub(crate) fn add_failure(&mut self, record: FailureRecord, for_ms: u64) {
+        let (key, all) = (record.key, &mut self.config.node.failures);
+        all.retain(|other| other.key != key);
+        all.push(FailureRecord { reason: truncate(record.reason, MAX_REASON_BYTES), ..record });
+        self.failures_expire.insert(key, self.now.mono_ms + for_ms);
+        if all.len() > MAX_RECORDS {
+            let mut counts: BTreeMap<Uid, usize> = BTreeMap::new();
+            all.iter().for_each(|record| *counts.entry(record.key.uid).or_default() += 1);
+            let oldest = (0..all.len()).min_by_key(|at| Reverse(counts.get(&all[*at].key.uid)));
+            self.failures_expire.remove(&all.remove(oldest.unwrap_or(0)).key);
         }
     }
 

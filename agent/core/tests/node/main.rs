@@ -1,6 +1,7 @@
 //! Tests of the node's state machine: scripts with golden answers (README.md), and a random driver.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod bounds;
 mod estimate;
 mod formats;
 mod random;

@@ -1,0 +1,87 @@
+//! What a user can make a node hold has a bound.
+
+use agent_core::{
+    event::{Action, Event, Fault, RunEvent, StoreChange},
+    node::NodeCore,
+};
+use placement::{
+    ids::{Activation, Generation, NodeId, TaskKey, Uid, Version},
+    job::{Band, Kind},
+    node::FailureRecord,
+    resources::Resources,
+    time::Now,
+};
+use wire::{AgentReport, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
+
+use crate::{script::config, spec::spec};
+
+/// A node on which every start fails.
+struct Node {
+    core: NodeCore,
+    session: SessionId,
+    seq: u64,
+    refused: Vec<OfferRefusal>,
+    failures: Vec<FailureRecord>,
+}
+
+impl Node {
+    fn new() -> Node {
+        let (core, session) = (NodeCore::new(config()), SessionId { placer: 1, agent: 1 });
+        let mut node = Node { core, session, seq: 0, refused: Vec::new(), failures: Vec::new() };
+        let activation = Activation { cell: 1, index: 3 };
+        let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: 1 };
+        node.tell(Event::Hello { hello, nonce: 1 });
+        node
+    }
+
+    fn tell(&mut self, event: Event) {
+        for action in self.core.handle(event, Now { mono_ms: 1, wall_ms: 1 }) {
+            match action {
+                Action::Store { ticket, changes } => {
+                    if let [StoreChange::Failures(all)] = &changes[..] {
+                        self.failures.clone_from(all);
+                    }
+                    self.tell(Event::Stored { ticket, result: Ok(()) });
+                }
+                Action::Welcome(Welcome::Open { session, .. }) => self.session = session,
+                Action::Start(start) => {
+                    let event = RunEvent::StartFailed { reason: "x".repeat(2_000), fault: Fault::Job };
+                    self.tell(Event::Run { run: start.run, event });
+                }
+                Action::Send(from) => {
+                    if let AgentReport::Refused { refused, .. } = from.report {
+                        self.refused.push(refused);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn offer(&mut self, (job, index): (u64, u32), kind: Kind, band: Band) {
+        self.seq += 1;
+        let mut spec = spec(&format!("j{job}"), kind);
+        (spec.band, spec.limit) = (band, Resources::new(0, 1));
+        let key = TaskKey { uid: Uid { cell: 1, index: job, part: 0 }, index };
+        let generation = Generation { cell: 1, activation: 3, seq: self.seq };
+        let offer = Offer::new(key, generation, Version { cell: 1, number: 1 }, spec);
+        self.tell(Event::Command(ToAgent::new(self.session, PlacerCommand::Offer(Box::new(offer)))));
+    }
+}
+
+#[test]
+fn a_node_with_a_thousand_allocs_accepts_only_prod() {
+    let mut node = Node::new();
+    (0..=1_000).for_each(|index| node.offer((1, index), Kind::Alloc, Band::Batch));
+    node.offer((2, 0), Kind::Alloc, Band::Production);
+    assert_eq!(node.refused, [OfferRefusal::Short { resource: "tasks".into(), wanted: 1, free: 0 }]);
+}
+
+#[test]
+fn many_failures_of_one_job_do_not_displace_that_of_another() {
+    let mut node = Node::new();
+    node.offer((1, 0), Kind::Service, Band::Batch);
+    (0..220).for_each(|index| node.offer((2, index), Kind::Service, Band::Batch));
+    assert_eq!((node.failures.len(), node.failures[0].key.uid.index), (200, 1));
+    assert!(node.failures.iter().all(|record| record.reason.len() < 600));
+}
