@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
+use nix::sys::statfs::{SYSFS_MAGIC, statfs};
 use oci_spec::runtime::Spec;
 
 use crate::cgroup::Placement;
@@ -66,6 +67,12 @@ impl CgroupView {
     /// thread stays in the container's mount namespace. It must not share its root directory with other threads.
     pub(super) fn attach(self, init: i32) -> io::Result<()> {
         setns(File::open(format!("/proc/{init}/ns/mnt"))?, CloneFlags::CLONE_NEWNS)?;
+        // A volume can cover a part of the path, with links that another container changes. This process is root on the host.
+        for dir in ["/sys", "/sys/fs", CGROUPS] {
+            if !fs::symlink_metadata(dir)?.is_dir() || statfs(dir)?.filesystem_type() != SYSFS_MAGIC {
+                return Err(io::ErrorKind::InvalidInput.into());
+            }
+        }
         let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount(Some("tmpfs"), CGROUPS, Some("tmpfs"), quiet, Some("mode=0755,size=4k"))?;
         let root = Path::new(CGROUPS);

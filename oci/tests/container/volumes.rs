@@ -174,3 +174,17 @@ fn mounts_within_mounts_are_made_in_order() {
     assert_eq!(read(volume.join("kept")), "a\n");
     assert!(!volume.join("cache/lost").exists());
 }
+
+#[test]
+fn the_shim_follows_no_links_of_a_volume_that_covers_sys() {
+    let (world, dir) = (World::new(), tempfile::tempdir().unwrap());
+    let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
+    std::fs::create_dir_all(first.join("chosen")).unwrap();
+    std::fs::create_dir_all(second.join("fs")).unwrap();
+    symlink("/sys", first.join("link")).unwrap();
+    symlink("/first/chosen", second.join("fs/cgroup")).unwrap();
+    let mut run = world.run("covered", "ls /sys /first/chosen/");
+    run.config.binds =
+        vec![bind(first, "/first", BindKind::Shared), bind(second, "/first/link", BindKind::Shared)];
+    assert_eq!(run.finish().1, "/first/chosen/:\n\n/sys:\nfs\n");
+}
