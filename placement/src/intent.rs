@@ -6,7 +6,7 @@ mod indexes;
 mod system;
 
 use alloc::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     string::{String, ToString},
     sync::Arc,
     vec::Vec,
@@ -20,6 +20,7 @@ use crate::{
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
     ledger::{JobRecord, Ledger, Update, UpdateState, level},
     task::{Report, TaskSpec},
+    timed::is_timed,
 };
 
 /// The ledger's jobs with their parsed documents. Parsing is expensive; `Intent::read` parses only what changed.
@@ -33,14 +34,16 @@ pub struct Intent {
     pub level: u32,
     pub jobs: BTreeMap<JobKey, Arc<DesiredJob>>,
     by_uid: BTreeMap<Uid, JobKey>,
+    /// The jobs that may need a step by the clock (`crate::timed`).
+    pub(crate) timed: BTreeSet<JobKey>,
 }
 
 /// A job's record and its parsed document.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DesiredJob {
     pub key: JobKey,
-    /// Its `versions` are left out.
-    pub record: JobRecord,
+    /// Shared with the ledger.
+    pub record: Arc<JobRecord>,
     /// The present version. Or why its document cannot be read.
     pub job: Result<Job, String>,
     changes: Changes,
@@ -89,26 +92,43 @@ pub enum Verdict {
 impl Intent {
     /// Reads the ledger, and reuses the jobs of `before` that have not changed.
     pub fn read(ledger: &Ledger, before: &Intent) -> Intent {
-        let jobs: BTreeMap<_, _> = ledger
-            .jobs
-            .iter()
-            .map(|(key, record)| {
-                let wanted = match before.jobs.get(key) {
-                    Some(wanted) if wanted.is_of(record) => wanted.clone(),
-                    Some(wanted) if wanted.reads(record) => Arc::new(wanted.with(record)),
-                    _ => Arc::new(DesiredJob::read(key, record)),
-                };
-                (key.clone(), wanted)
-            })
-            .collect();
-        let cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
-        Intent { level: ledger.level, ..Intent::from_jobs(cell, ledger.applied, jobs) }
+        let read = |(key, record): (&JobKey, _)| (key.clone(), before.read_job(key, record));
+        let jobs = ledger.jobs.iter().map(read).collect();
+        let mut intent = Intent::from_jobs(0, 0, jobs);
+        intent.read_cell(ledger);
+        intent
+    }
+
+    /// Reads all but the jobs.
+    fn read_cell(&mut self, ledger: &Ledger) {
+        self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
+        (self.applied, self.level) = (ledger.applied, ledger.level);
+    }
+
+    /// Reads the jobs in which `ledger` differs from `before`, from which this was read. Returns their keys.
+    pub fn update(&mut self, before: &Ledger, ledger: &Ledger) -> Vec<JobKey> {
+        self.read_cell(ledger);
+        let changes = ledger.jobs.changes_since(&before.jobs);
+        let read = |(key, _, record): &(&JobKey, _, Option<_>)| Some(self.read_job(key, (*record)?));
+        let jobs: Vec<_> = changes.iter().filter_map(read).collect();
+        changes.iter().for_each(|(key, ..)| drop(self.remove(key)));
+        jobs.into_iter().for_each(|job| self.insert(job));
+        changes.into_iter().map(|(key, ..)| key.clone()).collect()
+    }
+
+    fn read_job(&self, key: &JobKey, record: &Arc<JobRecord>) -> Arc<DesiredJob> {
+        match self.jobs.get(key) {
+            Some(wanted) if Arc::ptr_eq(&wanted.record, record) => wanted.clone(),
+            Some(wanted) if wanted.reads(record) => Arc::new(DesiredJob::clone(wanted).with(record)),
+            _ => Arc::new(DesiredJob::read(key, record)),
+        }
     }
 
     /// From jobs that were parsed before.
     pub fn from_jobs(cell: u64, applied: u64, jobs: BTreeMap<JobKey, Arc<DesiredJob>>) -> Intent {
         let by_uid = jobs.values().map(|w| (w.record.uid, w.key.clone())).collect();
-        Intent { cell, applied, level: level::LEVEL, jobs, by_uid }
+        let timed = jobs.values().filter(|job| is_timed(job)).map(|job| job.key.clone()).collect();
+        Intent { cell, applied, level: level::LEVEL, jobs, by_uid, timed }
     }
 
     /// The names of the jobs that were added, changed or removed since `before`, from which this one was read.
@@ -124,10 +144,12 @@ impl Intent {
     pub fn insert(&mut self, job: Arc<DesiredJob>) {
         self.remove(&job.key);
         self.by_uid.insert(job.uid(), job.key.clone());
+        self.timed.extend(is_timed(&job).then(|| job.key.clone()));
         self.jobs.insert(job.key.clone(), job);
     }
 
     pub fn remove(&mut self, job: &JobKey) -> Option<Arc<DesiredJob>> {
+        self.timed.remove(job);
         self.jobs.remove(job).inspect(|old| _ = self.by_uid.remove(&old.uid()))
     }
 
@@ -150,21 +172,21 @@ impl Intent {
 }
 
 impl DesiredJob {
-    pub fn read(key: &JobKey, record: &JobRecord) -> DesiredJob {
+    pub fn read(key: &JobKey, record: &Arc<JobRecord>) -> DesiredJob {
         let parse = |document: &Value| Job::from_document(document).map_err(|e| e.to_string());
         // Of a schedule, only the runs have tasks.
         let job = parse(&record.document)
             .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
         let settled = record.open_update().and_then(|update| {
             let old = record.versions.iter().find(|old| old.version == update.from)?;
-            let job = parse(&with_job_settings(&old.document, &record.document));
+            let job = parse(&with_job_settings(&old.document.value(), &record.document));
             let changes = changes(key, record, old.version, (&job, &old.images));
             Some(SettledVersion { version: old.version, images: old.images.clone(), job, changes })
         });
         let changes = changes(key, record, record.version, (&job, &record.images));
         let unread = DesiredJob {
             key: key.clone(),
-            record: bare(record),
+            record: record.clone(),
             job,
             changes,
             settled,
@@ -178,7 +200,7 @@ impl DesiredJob {
     /// For simulations. The digest of its image is the image's name.
     pub(crate) fn without_document(key: JobKey, uid: Uid, job: Job) -> DesiredJob {
         let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
-        let record = JobRecord { uid, images, ..JobRecord::default() };
+        let record = Arc::new(JobRecord { uid, images, ..JobRecord::default() });
         let (changes, newest) = Default::default();
         DesiredJob {
             key,
@@ -200,32 +222,14 @@ impl DesiredJob {
             && self.record.summary == record.summary
     }
 
-    fn is_of(&self, record: &JobRecord) -> bool {
-        let mine = &self.record;
-        self.reads(record)
-            && (mine.stopped, mine.queued, &mine.stopped_indexes, &mine.restarts, &mine.finished, &mine.update)
-                == (
-                    record.stopped,
-                    record.queued,
-                    &record.stopped_indexes,
-                    &record.restarts,
-                    &record.finished,
-                    &record.update,
-                )
-            && (&mine.schedule, &mine.nodes) == (&record.schedule, &record.nodes)
-            && self.passed == has_passed(record)
-            // An older job gets it when the whole cell knows of it.
-            && mine.service_address == record.service_address
-    }
-
     /// Keeps the parsed documents and replaces the record.
-    fn with(&self, record: &JobRecord) -> DesiredJob {
+    fn with(self, record: &Arc<JobRecord>) -> DesiredJob {
         let newest = record.versions.iter().map(|known| known.version).max().unwrap_or_default();
         let new = DesiredJob {
-            record: bare(record),
+            record: record.clone(),
             newest: newest.max(record.version),
             passed: has_passed(record),
-            ..self.clone()
+            ..self
         };
         DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
     }
@@ -416,9 +420,4 @@ impl ChangeOf for Changes {
 
 fn has_passed(record: &JobRecord) -> bool {
     record.versions.iter().any(|known| known.version == record.version && known.passed)
-}
-
-/// Leaves out the earlier versions: they are large, and not needed after `changes`.
-fn bare(record: &JobRecord) -> JobRecord {
-    JobRecord { versions: Vec::new(), ..record.clone() }
 }

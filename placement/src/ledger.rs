@@ -12,6 +12,7 @@ mod apply;
 mod bounds;
 mod change;
 pub mod grants;
+mod index;
 pub mod level;
 mod origin;
 mod pairs;
@@ -26,6 +27,7 @@ mod schedule;
 mod service_address;
 mod settings;
 mod several;
+mod stored_document;
 mod summary;
 mod system;
 mod update;
@@ -44,11 +46,13 @@ pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT,
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
+pub use index::JobIndex;
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
-pub use record::{JobRecord, VersionRecord};
+pub use record::{Completion, JobRecord, VersionRecord};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
+pub use stored_document::StoredDocument;
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
@@ -56,7 +60,7 @@ pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 use crate::{
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid, Version},
     job::Band,
-    task::Exit,
+    shared_map::SharedMap,
 };
 
 /// One entry of the log. Written as JSON with named fields. Unknown fields are ignored.
@@ -305,20 +309,7 @@ pub enum Expect {
     },
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Completion {
-    pub uid: Uid,
-    pub index: u32,
-    pub exit: Exit,
-    /// False: it failed and has no retries left.
-    pub success: bool,
-    /// The last requested restart that this run included (`TaskSpec::restart_at`). A failure from before the last
-    /// restart is ignored; a success always counts.
-    #[serde(default)]
-    pub restart_at: u64,
-}
-
-/// The state that the entries add up to.
+/// The state that the entries add up to. Clones share their jobs, members and requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
     pub cell: Option<Cell>,
@@ -330,7 +321,7 @@ pub struct Ledger {
     /// The newest placer.
     pub activation: Activation,
     pub placer: Option<NodeId>,
-    pub roster: BTreeMap<NodeId, Member>,
+    pub roster: SharedMap<NodeId, Member>,
     /// Nodes that were removed. They can never be members again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed: BTreeSet<NodeId>,
@@ -363,12 +354,13 @@ pub struct Ledger {
     /// The service address that was assigned last (see `service_address`). 0: none yet.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_service_address: u16,
-    /// The newest job of each name, including ended ones until they are deleted. Shared, so that copying the ledger for
-    /// a reader copies no documents.
+    /// The newest job of each name, including ended ones until they are deleted.
     #[serde(with = "pairs")]
-    pub jobs: BTreeMap<JobKey, Arc<JobRecord>>,
+    pub jobs: SharedMap<JobKey, Arc<JobRecord>>,
+    #[serde(skip)]
+    pub index: JobIndex,
     /// The last requests of each principal with their answers, oldest first. Bounded.
-    pub requests: BTreeMap<Principal, VecDeque<AnsweredRequest>>,
+    pub requests: BTreeMap<Principal, Arc<VecDeque<Arc<AnsweredRequest>>>>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -383,7 +375,7 @@ impl Default for Ledger {
             level: level::first(),
             activation: Activation::default(),
             placer: None,
-            roster: BTreeMap::new(),
+            roster: SharedMap::new(),
             removed: BTreeSet::new(),
             removals: BTreeMap::new(),
             settings: Settings::default(),
@@ -395,7 +387,8 @@ impl Default for Ledger {
             bounds: BTreeMap::new(),
             clock_ms: 0,
             last_service_address: 0,
-            jobs: BTreeMap::new(),
+            jobs: SharedMap::new(),
+            index: JobIndex::default(),
             requests: BTreeMap::new(),
             unknown_fields: UnknownFields::new(),
         }

@@ -21,6 +21,7 @@ pub mod plan;
 pub mod preemption;
 pub mod resources;
 mod search;
+pub mod shared_map;
 pub mod simulate;
 mod table;
 pub mod task;

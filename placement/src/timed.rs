@@ -6,6 +6,7 @@ use alloc::{format, string::String, vec::Vec};
 use crate::{
     intent::{DesiredJob, Intent},
     job::{
+        Job,
         quantity::format_duration,
         timing::{AfterFailure, MAX_OPEN_RUNS, Missed, Overlap},
     },
@@ -39,7 +40,7 @@ enum Next {
 /// The steps that are due at the view's wall time. Those that have waited longest come first.
 pub fn due(intent: &Intent, view: &View) -> Due {
     let mut due = Due::default();
-    for wanted in intent.jobs.values() {
+    for wanted in intent.timed.iter().filter_map(|job| intent.jobs.get(job)) {
         let record = &wanted.record;
         let next = match record.schedule {
             Some(_) => of_schedule(intent, view, wanted),
@@ -68,16 +69,19 @@ pub fn due(intent: &Intent, view: &View) -> Due {
     due
 }
 
+/// Whether a job has a schedule, or can be failed for its deadline or its `after`.
+pub(crate) fn is_timed(wanted: &DesiredJob) -> bool {
+    let record = &wanted.record;
+    let can_fail = |job: &Job| match record.queued {
+        true => job.timing.after_failure == AfterFailure::Fail,
+        false => job.timing.deadline_ms.is_some(),
+    };
+    record.schedule.is_some()
+        || wanted.job.as_ref().is_ok_and(|job| can_fail(job) && job.count > 0) && !record.is_ended()
+}
+
 fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
     let (job, record) = (wanted.job.as_ref().ok()?, &wanted.record);
-    let is_timed = if record.queued {
-        job.timing.after_failure == AfterFailure::Fail
-    } else {
-        job.timing.deadline_ms.is_some()
-    };
-    if !is_timed || job.count == 0 || record.is_ended() {
-        return None;
-    }
     if record.queued {
         let reason = format!("not started: {}", intent.failed_predecessor(wanted)?);
         return Some(Next::Do(TimedAction::Fail { reason }));

@@ -14,6 +14,7 @@ use placement::{
     node::IndexVolumes,
     plan::{Effect, TaskEffect},
     resources::Resources,
+    shared_map::SharedMap,
     task::State,
     time::Now,
     view::NodeStatus,
@@ -292,7 +293,7 @@ fn version(record: &VersionRecord) -> JobVersion {
         time: rfc3339(record.at_ms),
         by: record.by.clone(),
         images: record.images.clone(),
-        document: record.document.clone(),
+        document: record.document.value(),
         origin: record.origin.clone(),
     }
 }
@@ -314,7 +315,7 @@ pub(crate) fn job_update(status: &UpdateStatus) -> JobUpdate {
 }
 
 /// The versions of a job, newest first.
-pub fn history(record: &JobRecord, roster: &BTreeMap<NodeId, Member>) -> Vec<HistoryItem> {
+pub fn history(record: &JobRecord, roster: &SharedMap<NodeId, Member>) -> Vec<HistoryItem> {
     let before = std::iter::once(None).chain(record.versions.iter().map(Some));
     let item = |(old, new): (Option<&VersionRecord>, &VersionRecord)| HistoryItem {
         version: new.version.number,
@@ -332,7 +333,7 @@ pub fn history(record: &JobRecord, roster: &BTreeMap<NodeId, Member>) -> Vec<His
         changed: old.map_or(String::new(), |old| changed(old, new)),
         reason: new.went_back.clone(),
         passed: new.passed,
-        document: new.document.clone(),
+        document: new.document.value(),
     };
     let mut items: Vec<HistoryItem> = before.zip(&record.versions).map(item).collect();
     items.reverse();
@@ -341,7 +342,7 @@ pub fn history(record: &JobRecord, roster: &BTreeMap<NodeId, Member>) -> Vec<His
 
 /// The keys that differ, or the images that have other digests.
 fn changed(old: &VersionRecord, new: &VersionRecord) -> String {
-    let text = difference(&old.document, &new.document);
+    let text = difference(&old.document.value(), &new.document.value());
     if !text.is_empty() {
         return text;
     }

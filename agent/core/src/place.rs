@@ -151,6 +151,8 @@ struct Active {
     links: BTreeMap<NodeId, Link>,
     /// The last report of each wanted or finished task, and its node.
     last: BTreeMap<TaskKey, (NodeId, Report)>,
+    /// Other tasks in `last`. They are dropped with the next ledger.
+    last_unwanted: BTreeSet<TaskKey>,
     /// Usage profiles of jobs, merged from the nodes' reports. Not stored, like all of the above.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
     services: services::Sharing,
@@ -281,6 +283,7 @@ impl Active {
             seq: 0,
             links: BTreeMap::new(),
             last: BTreeMap::new(),
+            last_unwanted: BTreeSet::new(),
             profiles: BTreeMap::new(),
             services: services::Sharing::default(),
             timers: schedules::Timers::default(),
@@ -290,7 +293,7 @@ impl Active {
             wake: None,
             losses: brake::Losses::default(),
             returns: rebalance::Returns::new(&ledger, now),
-            ledger: ledger.clone(),
+            ledger: Arc::default(),
         };
         active.apply_ledger(ledger, now);
         active
@@ -323,9 +326,8 @@ impl Active {
 
     /// Applies a newer ledger. Only the ledger adds and removes members (PROTOCOL 10).
     fn apply_ledger(&mut self, ledger: Arc<Ledger>, now: Now) {
-        let intent = Intent::read(&ledger, &self.intent);
-        intent.changed_since(&self.intent).for_each(|job| self.planner.job_changed(job));
-        self.intent = intent;
+        let changed = self.intent.update(&self.ledger, &ledger);
+        changed.iter().for_each(|job| self.planner.job_changed(job));
         self.config.lost_after_ms = ledger.settings.lost_after_ms;
         self.apply_roster(&ledger, now);
         let intent = &self.intent;
@@ -337,7 +339,11 @@ impl Active {
             !overtaken && wanted.verdict(key.index) != Verdict::Finished
         });
         self.view.completing = self.completing.keys().copied().collect();
-        self.last.retain(|key, _| counts(key));
+        let changed_uids = changed.iter().filter_map(|job| Some(self.ledger.jobs.get(job)?.uid));
+        let tasks = changed_uids.map(|uid| TaskKey { uid, index: 0 }..=TaskKey { uid, index: u32::MAX });
+        for keys in tasks.chain(std::mem::take(&mut self.last_unwanted).into_iter().map(|key| key..=key)) {
+            self.last.extract_if(keys, |key, _| !counts(key)).for_each(drop);
+        }
         self.view.moving.retain(|key, _| intent.verdict(*key) == Verdict::Wanted);
         self.view.destinations.retain(|key, _| self.view.moving.contains_key(key));
         self.move_reasons.retain(|key, _| self.view.moving.contains_key(key));
@@ -354,22 +360,26 @@ impl Active {
                 }
             }
         });
-        for (id, node) in self.view.nodes.iter_mut().filter(|(_, node)| !node.refusals.is_empty()) {
-            node.refusals.retain(|key, _| counts(key));
-            self.planner.node_changed(*id);
+        for id in &self.watched {
+            if let Some(node) = self.view.nodes.get_mut(id).filter(|node| !node.refusals.is_empty()) {
+                node.refusals.retain(|key, _| counts(key));
+                self.planner.node_changed(*id);
+            }
         }
-        self.forget_profiles();
+        self.forget_profiles(&changed);
         self.timers.wake_ms = Some(0);
         self.ledger = ledger;
     }
 
     fn apply_roster(&mut self, ledger: &Ledger, now: Now) {
-        for (id, _) in self.view.nodes.extract_if(.., |id, _| !ledger.roster.contains_key(id)) {
-            self.links.remove(&id);
-            self.returns.forget(id);
-            self.planner.node_changed(id);
-        }
-        for (id, member) in &ledger.roster {
+        for (id, _, member) in ledger.roster.changes_since(&self.ledger.clone().roster) {
+            let Some(member) = member else {
+                self.view.nodes.remove(id);
+                self.links.remove(id);
+                self.returns.forget(*id);
+                self.planner.node_changed(*id);
+                continue;
+            };
             let is_same = |node: &NodeView| {
                 (&node.name, node.draining, &node.labels) == (&member.name, member.draining, &member.labels)
                     && node.drain_deadline_ms == member.drain_deadline_ms

@@ -53,7 +53,18 @@ pub(super) async fn keep(cell: Cell, mut copy: LedgerCopy) {
                 continue;
             }
         }
-        sleep(if wait.is_zero() { VOTER_PULL_INTERVAL } else { PULL_DELAY }).await;
+        if wait.is_zero() { while_raft_delivers(&cell).await } else { sleep(PULL_DELAY).await }
+    }
+}
+
+/// Pauses between the pulls of a voter. While entries arrive it is one, and a pull would only write them a second time.
+async fn while_raft_delivers(cell: &Cell) {
+    loop {
+        let applied = cell.state().applied;
+        sleep(VOTER_PULL_INTERVAL).await;
+        if cell.state().applied == applied {
+            return;
+        }
     }
 }
 

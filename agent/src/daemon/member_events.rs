@@ -9,7 +9,7 @@ use std::{
 };
 
 use gossip::driver::MembershipEvent;
-use placement::{ids::NodeId, ledger::Ledger};
+use placement::{ids::NodeId, ledger::Ledger, shared_map::SharedMap};
 use tokio::{
     sync::{mpsc, watch},
     task::spawn_blocking,
@@ -109,6 +109,7 @@ pub(super) async fn follow(cell: Cell, held: IdentityHandle, node: NodeHandle, j
     let mut applied = cell.ledger.applied_index();
     let mut cut_off = cell.state().removed.clone();
     cell.peers.transport().revoke(proven(&cell.state(), &held));
+    let mut known = SharedMap::new();
     loop {
         let state = cell.state();
         if state.removed != cut_off {
@@ -119,13 +120,14 @@ pub(super) async fn follow(cell: Cell, held: IdentityHandle, node: NodeHandle, j
                 transport.revoke(removed);
             });
         }
-        for (node, member) in state.roster.iter().filter(|(node, _)| !cell.peers.is_alive(**node)) {
-            if let Some(addr) = member.addr.as_deref().and_then(|text| text.parse().ok())
+        for (node, _, member) in state.roster.changes_since(&known) {
+            if let Some(addr) = member.and_then(|member| member.addr.as_deref()?.parse().ok())
                 && cell.peers.address(*node).is_none()
             {
                 cell.peers.remember(*node, addr);
             }
         }
+        known = state.roster.clone();
         if let Some(proof) = state.removals.get(&cell.me()) {
             removed::learn(&held, &node, &journal, proof);
         }

@@ -2,7 +2,11 @@
 //! (`agent_core::place::lease`), it opens a session to the agent of each member, its own included, passes
 //! their messages to the core and executes the core's actions.
 
-use std::{collections::BTreeMap, future::Future, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    time::Duration,
+};
 
 use agent_core::place::{
     PlacerAction, PlacerConfig, PlacerCore, PlacerEvent,
@@ -14,7 +18,8 @@ use host::{clock, ticks::next_tick};
 use ledger::Role;
 use placement::{
     ids::{Activation, NodeId},
-    ledger::{Answer, Command, Entry},
+    ledger::{Answer, Command, Entry, Member},
+    shared_map::SharedMap,
 };
 use tokio::{
     sync::{
@@ -47,6 +52,11 @@ pub struct PlacerLoop {
     tell: UnboundedSender<PlacerMsg>,
     changed: watch::Sender<u64>,
     sessions: BTreeMap<NodeId, Link>,
+    /// The roster as `liveness` has it, and the nodes that may need a stream.
+    roster: SharedMap<NodeId, Member>,
+    unreached: BTreeSet<NodeId>,
+    /// The core gets no ledger before this time.
+    next_ledger: Instant,
     /// Number of streams opened so far. It identifies messages from old streams.
     attempts: u64,
     wake: Option<Instant>,
@@ -73,6 +83,9 @@ const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The most messages that are taken from the inbox at once.
 const MAX_MESSAGES_PER_PLAN: usize = 4096;
+/// After a plan for new entries, further entries wait for three times its duration, but at most this long. So a stream of submissions
+/// leaves most of the CPU to the ledger, also when many tasks are pending.
+const MAX_LEDGER_PAUSE: Duration = Duration::from_millis(100);
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
 
@@ -92,6 +105,9 @@ impl PlacerLoop {
             tell,
             changed,
             sessions: BTreeMap::new(),
+            roster: SharedMap::new(),
+            unreached: BTreeSet::new(),
+            next_ledger: Instant::now(),
             attempts: 0,
             wake: None,
             patience: None,
@@ -116,13 +132,19 @@ impl PlacerLoop {
                 None => self.patience.unwrap_or(now + IDLE_TIMEOUT),
             };
             let mut messages = Vec::new();
+            let pause = (self.next_ledger > now).then(|| sleep_until(self.next_ledger));
+            let entries = async {
+                if let Some(pause) = pause {
+                    pause.await;
+                }
+                applied.changed().await
+            };
             tokio::select! {
                 biased;
                 change = role.changed() => if change.is_err() { return },
-                change = applied.changed() => match change {
+                change = entries => match change {
                     Ok(()) => {
-                        self.event(PlacerEvent::Ledger(self.cell.state())).await;
-                        self.update_liveness().await;
+                        self.new_entries().await;
                         // Neither a stream of entries nor one of reports may keep the other waiting.
                         messages.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(MAX_MESSAGES_PER_PLAN));
                         self.messages(messages).await;
@@ -148,6 +170,16 @@ impl PlacerLoop {
         }
     }
 
+    async fn new_entries(&mut self) {
+        let (begun, ledger) = (Instant::now(), self.cell.state());
+        let has_new_roster = !ledger.roster.changes_since(&self.roster).is_empty();
+        self.event(PlacerEvent::Ledger(ledger)).await;
+        if has_new_roster {
+            self.update_liveness().await;
+        }
+        self.next_ledger = Instant::now() + (begun.elapsed() * 3).min(MAX_LEDGER_PAUSE);
+    }
+
     /// Reports that arrive together get one plan. Reads see its result.
     async fn messages(&mut self, messages: Vec<PlacerMsg>) {
         let (mut events, mut reads) = (Vec::new(), Vec::new());
@@ -157,7 +189,7 @@ impl PlacerLoop {
                 PlacerMsg::Session(end) => events.extend(self.session(end)),
                 PlacerMsg::Over { node, attempt } => {
                     if self.sessions.get(&node).is_some_and(|link| link.attempt == attempt) {
-                        self.sessions.remove(&node);
+                        self.drop_link(node);
                     }
                 }
                 PlacerMsg::Proposed { done } => {
@@ -208,6 +240,7 @@ impl PlacerLoop {
                 self.cell.heard(Acting { node: self.cell.me(), activation });
                 self.journal.node("placer", "acts as the placer from now on".to_string());
                 let ledger = self.cell.state();
+                self.unreached.extend(ledger.roster.keys());
                 self.event(PlacerEvent::Activated { activation, ledger }).await;
                 if let Some(known) = self.own.read(|core| core.local_services()).await {
                     self.event(PlacerEvent::EarlierServices((*known.list).clone())).await;
@@ -252,13 +285,14 @@ impl PlacerLoop {
     async fn update_liveness(&mut self) {
         let (ledger, alive) = (self.cell.state(), self.cell.peers.alive());
         let events = self.liveness.update(ledger.roster.keys().copied(), &alive, clock::now().mono_ms);
+        self.unreached.extend(ledger.roster.changes_since(&self.roster).into_iter().map(|(node, ..)| node));
+        self.roster = ledger.roster.clone();
         drop(ledger);
         for event in &events {
             if let PlacerEvent::MemberAlive(node) = *event {
                 // A node that is alive again is contacted at once, not after the last attempt has timed out.
-                if let Some(link) = self.sessions.get(&node).filter(|link| link.open.is_none()) {
-                    link.task.abort();
-                    self.sessions.remove(&node);
+                if self.sessions.get(&node).is_some_and(|link| link.open.is_none()) {
+                    self.drop_link(node);
                 }
             }
         }
@@ -288,15 +322,20 @@ impl PlacerLoop {
     /// Opens a stream to each member that has none.
     fn reach(&mut self, activation: Activation) {
         let state = self.cell.state();
-        let missing: Vec<NodeId> =
-            state.roster.keys().filter(|node| !self.sessions.contains_key(node)).copied().collect();
-        drop(state);
+        let mut missing = std::mem::take(&mut self.unreached);
+        missing.retain(|node| state.roster.contains_key(node) && !self.sessions.contains_key(node));
         for node in missing {
             self.attempts += 1;
             let attempt = self.attempts;
             let task = tokio::spawn(self.serve(node, activation, attempt));
             self.sessions.insert(node, Link { attempt, task: task.abort_handle(), open: None });
         }
+    }
+
+    /// Ends the stream to a node. `reach` opens the next one.
+    fn drop_link(&mut self, node: NodeId) {
+        self.sessions.remove(&node).into_iter().for_each(|link| link.task.abort());
+        self.unreached.insert(node);
     }
 
     /// Serves a session with a node, from the opening of its stream to its end.
@@ -367,8 +406,7 @@ impl PlacerLoop {
                     if let Some(link) = self.sessions.get_mut(&node)
                         && link.open.take_if(|(open, _)| *open == session).is_some()
                     {
-                        link.task.abort();
-                        self.sessions.remove(&node);
+                        self.drop_link(node);
                     }
                 }
                 PlacerAction::Propose(command) => self.propose(command),

@@ -82,7 +82,8 @@ pub(super) async fn stand(cell: Cell) {
     loop {
         members.mark_unchanged();
         applied.mark_unchanged();
-        let (voters, alive) = (cell.ledger.voters(), cell.peers.alive());
+        let voters = cell.ledger.voters();
+        let alive = voters.iter().copied().filter(|voter| cell.peers.is_alive(*voter)).collect();
         // `leave` controls the candidacy itself.
         let leaving = cell.state().roster.get(&cell.me()).is_some_and(|member| member.leaving);
         if !leaving {

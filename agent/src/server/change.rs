@@ -210,6 +210,7 @@ async fn run(
             force,
         },
     };
+    drop(ledger);
     let remark = remark(services, stamp);
     let (done, changed) = propose(services, stamp, command).await?;
     let done = done.or_else(|| services.cell.ledger.state().jobs.get(&key).map(|now| (now.uid, now.version)));
@@ -315,15 +316,12 @@ async fn run_all(
 fn dropped(ledger: &Ledger, jobs: &[Submission]) -> Vec<String> {
     let mut origins: Vec<&Origin> = jobs.iter().filter_map(|job| job.origin.as_ref()).collect();
     origins.dedup();
+    let Some(first) = jobs.first().filter(|_| !origins.is_empty()) else { return Vec::new() };
     let is_dropped = |(job, record): &(&JobKey, &Arc<JobRecord>)| {
-        let is_mine = jobs.first().is_some_and(|first| first.job.owner == job.owner);
         let is_from = |origin: &Origin| origins.iter().any(|new| new.is_same_set(origin));
-        is_mine
-            && !record.is_ended()
-            && !jobs.iter().any(|new| new.job == **job)
-            && record.origin().is_some_and(is_from)
+        !record.is_ended() && !jobs.iter().any(|new| new.job == **job) && record.origin().is_some_and(is_from)
     };
-    ledger.jobs.iter().filter(is_dropped).map(|(job, _)| job.name.clone()).collect()
+    ledger.jobs_of(&first.job.owner).filter(is_dropped).map(|(job, _)| job.name.clone()).collect()
 }
 
 /// The full key of a job. A name without an owner is a job of the requesting principal.

@@ -37,7 +37,7 @@ impl CellSnapshot {
     pub fn missing(&self) -> Vec<String> {
         let mut members = self.ledger.roster.clone();
         self.reports.iter().for_each(|report| drop(members.remove(&report.node.id)));
-        members.into_values().map(|member| member.name).collect()
+        members.values().map(|member| member.name.clone()).collect()
     }
 }
 

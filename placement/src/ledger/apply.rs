@@ -1,6 +1,6 @@
 //! Applies entries: dispatches the commands, and handles those that concern the cell itself.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use alloc::{sync::Arc, vec::Vec};
 
 use super::{
     Answer, Cell, Command, Completion, Entry, Ledger, Refusal,
@@ -9,7 +9,7 @@ use super::{
     several,
     summary::{SHRINK_INTERVAL_MS, SUMMARY_LEVEL},
 };
-use crate::ids::{Activation, CellId, JobKey, NodeId, Principal, Uid};
+use crate::ids::{Activation, CellId, JobKey, NodeId, Principal};
 
 /// The context of a command.
 pub(super) struct Context<'a> {
@@ -79,6 +79,8 @@ impl Ledger {
                 _ => {}
             }
         }
+        // Else the index would keep the old records in memory.
+        self.update_index();
         answer
     }
 
@@ -180,11 +182,11 @@ impl Ledger {
     }
 
     fn complete(&mut self, at: &Context<'_>, done: &[Completion]) -> Answer {
-        let mut by_uid: BTreeMap<Uid, _> = self.jobs.values_mut().map(|job| (job.uid, job)).collect();
+        let by_uid = self.update_index().by_uid.clone();
         let mut changed = false;
         for done in done {
             // An unknown uid belongs to a deleted job, or to one whose name is used by a later job (PROTOCOL 1).
-            if let Some(job) = by_uid.get_mut(&done.uid).map(|job| Arc::make_mut(job))
+            if let Some(job) = by_uid.get(&done.uid).and_then(|key| self.jobs.get_mut(key)).map(Arc::make_mut)
                 && job.complete(done)
             {
                 changed = true;

@@ -52,8 +52,8 @@ impl JobRecord {
     /// About how many bytes the job has in the ledger.
     pub(super) fn bytes(&self) -> u64 {
         let origins = self.versions.iter().filter_map(|old| old.origin.as_ref());
-        let documents = self.versions.iter().map(|old| &old.document).chain([&self.document]);
-        documents.map(|document| RECORD_BYTES + memory_bytes(document) as u64).sum::<u64>()
+        let versions = self.versions.iter().map(|old| old.document.charged_bytes);
+        versions.chain([memory_bytes(&self.document)]).map(|bytes| RECORD_BYTES + bytes as u64).sum::<u64>()
             + origins.map(|origin| origin.text_bytes() as u64).sum::<u64>()
     }
 
@@ -78,22 +78,13 @@ impl Ledger {
 
     /// What an owner has.
     pub fn share_of(&self, owner: &str) -> Share {
-        let mut share = Share::default();
-        for (_, record) in self.jobs_of(owner) {
-            if record.is_ended() {
-                share.ledger_bytes += RECORD_BYTES;
-            } else {
-                share.jobs += 1;
-                share.tasks += record.charged_count(self.roster.len());
-                share.ledger_bytes += record.bytes();
-            }
-        }
-        share
+        self.index().owner(owner).share(self.roster.len())
     }
 
     /// Refuses a share that has grown beyond its bounds.
-    pub(super) fn check_bounds(&self, owner: &str, was: Share) -> Result<(), Refusal> {
-        let (now, most) = (self.share_of(owner), self.bounds_of(owner));
+    pub(super) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Refusal> {
+        let index = self.update_index().owner(owner);
+        let (now, most) = (index.share(self.roster.len()), self.bounds_of(owner));
         let (message, hint, option) = if now.jobs > was.jobs.max(most.jobs) {
             (
                 format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs)),
@@ -113,7 +104,7 @@ impl Ledger {
             (message, "`covey stop JOB` and `covey rm JOB` give some back", "--ledger SIZE")
         } else if self.level >= SUMMARY_LEVEL
             && now.jobs > was.jobs
-            && self.jobs_of(owner).count() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
+            && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
         {
             (
                 format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs"),

@@ -10,7 +10,7 @@ use alloc::{
 use serde_json::Value;
 
 use super::{
-    Answer, Expect, JobRecord, Ledger, Refusal, UnknownFields, VersionRecord,
+    Answer, Expect, JobRecord, Ledger, Refusal, StoredDocument, UnknownFields, VersionRecord,
     apply::Context,
     refusal::shown,
     several::first_state,
@@ -129,7 +129,9 @@ impl Ledger {
         }
         let answer = record.answer(true);
         self.jobs.remove(key);
-        self.jobs.extract_if(key.runs(), |_, _| true).for_each(drop);
+        for (run, _) in self.jobs.clone().range(key.runs()) {
+            self.jobs.remove(run);
+        }
         Ok(answer)
     }
 
@@ -318,12 +320,13 @@ impl JobRecord {
         let number = self.version.number.max(newest).saturating_add(1);
         self.version = Version { cell: at.cell, number };
         self.changed_ms = at.ms;
+        self.versions.reserve_exact(1);
         self.versions.push(VersionRecord {
             version: self.version,
             at_ms: at.ms,
             by: at.by.cloned(),
             node: at.node,
-            document: document.clone(),
+            document: StoredDocument::new(&document),
             images: images.clone(),
             passed: false,
             went_back: None,

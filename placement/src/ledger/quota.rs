@@ -100,7 +100,8 @@ impl JobRecord {
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
         let from = self.open_update().map(|update| update.from);
         let from = self.versions.iter().find(|known| Some(known.version) == from);
-        let documents = [Some(&self.document), from.map(|known| &known.document)];
+        let from = from.map(|known| known.document.value());
+        let documents = [Some(&self.document), from.as_ref()];
         let jobs: Vec<Job> = documents
             .into_iter()
             .flatten()
@@ -148,10 +149,29 @@ impl Ledger {
 
     /// What an owner's tasks ask for, by band. A schedule counts as one run, or as its runs if they ask for more.
     pub fn demand(&self, owner: &str) -> BTreeMap<Band, Resources> {
-        let mut sum: BTreeMap<Band, Resources> = BTreeMap::new();
+        self.add_demand(BTreeMap::new(), self.jobs_of(owner))
+    }
+
+    /// The same by the index. Empty for an owner without a quota.
+    fn judged_demand(&mut self, owner: &str) -> BTreeMap<Band, Resources> {
+        if !self.quotas.contains_key(owner) {
+            return BTreeMap::new();
+        }
+        let index = self.index_with_demand(owner);
+        self.add_demand(
+            index.demand(),
+            index.dependent.keys().filter_map(|key| Some((key, self.jobs.get(key)?))),
+        )
+    }
+
+    fn add_demand<'a>(
+        &self,
+        mut sum: BTreeMap<Band, Resources>,
+        jobs: impl Iterator<Item = (&'a JobKey, &'a Arc<JobRecord>)>,
+    ) -> BTreeMap<Band, Resources> {
         // What schedules hold and their runs have not taken. A schedule comes before its runs.
         let mut held: BTreeMap<(&str, Band), Resources> = BTreeMap::new();
-        for (key, record) in self.jobs_of(owner).filter(|(_, record)| !record.is_ended()) {
+        for (key, record) in jobs.filter(|(_, record)| !record.is_ended()) {
             for (band, mut demand) in record.demand(self.roster.len()) {
                 if record.schedule.is_some() {
                     held.insert((&key.name, band), demand.clone());
@@ -173,22 +193,22 @@ impl Ledger {
         change: impl FnOnce(&mut Ledger) -> Result<Answer, Refusal>,
     ) -> Result<Answer, Refusal> {
         let owners: BTreeSet<&String> = jobs.iter().map(|job| &job.owner).collect();
-        let demand = |ledger: &Ledger, owner: &String| match ledger.quotas.contains_key(owner) {
-            true => ledger.demand(owner),
-            false => BTreeMap::new(),
-        };
-        let before: Vec<_> =
-            owners.into_iter().map(|owner| (owner, self.share_of(owner), demand(self, owner))).collect();
+        self.update_index();
+        let before: Vec<_> = owners
+            .into_iter()
+            .map(|owner| (owner, self.share_of(owner), self.judged_demand(owner)))
+            .collect();
         let records: Vec<_> = jobs.iter().map(|job| (*job, self.jobs.get(*job).cloned())).collect();
         let answer = change(self)?;
         for (job, before) in &records {
             before.iter().for_each(|before| self.keep_earlier_limits(job, before));
         }
         for (owner, was, asked) in before {
+            let asks = self.judged_demand(owner);
             let checked = self
                 .check_bounds(owner, was)
                 .and_then(|()| self.check_allocs(&records))
-                .and_then(|()| self.check_quota(owner, &asked, &demand(self, owner), None));
+                .and_then(|()| self.check_quota(owner, &asked, &asks, None));
             if let Err(refusal) = checked {
                 for (job, record) in records {
                     match record {

@@ -13,13 +13,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Completion, Ledger, Origin, ScheduleState, ScheduledRun, Summary, SystemNodes, UnknownFields, Update,
+    Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes, UnknownFields, Update,
     is_zero_u64,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{Band, DocumentError, Job, document::MAX_COUNT},
     resources::Resources,
+    task::Exit,
 };
 
 /// A job, as the ledger stores it.
@@ -90,7 +91,7 @@ pub struct VersionRecord {
     /// The node through which it was submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    pub document: Value,
+    pub document: StoredDocument,
     pub images: BTreeMap<String, String>,
     /// One of its tasks was ready, and its update, if it had one, was completed. Updates can go back to it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -104,6 +105,19 @@ pub struct VersionRecord {
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Completion {
+    pub uid: Uid,
+    pub index: u32,
+    pub exit: Exit,
+    /// False: it failed and has no retries left.
+    pub success: bool,
+    /// The last requested restart that this run included (`TaskSpec::restart_at`). A failure from before the last
+    /// restart is ignored; a success always counts.
+    #[serde(default)]
+    pub restart_at: u64,
 }
 
 impl JobRecord {
@@ -210,7 +224,8 @@ impl JobRecord {
 impl Ledger {
     /// The job with this uid. None if a later job has its name.
     pub fn job_by_uid(&self, uid: Uid) -> Option<(&JobKey, &JobRecord)> {
-        self.jobs.iter().find(|(_, record)| record.uid == uid).map(|(key, record)| (key, &**record))
+        let key = self.index().by_uid.get(&uid)?.clone();
+        self.jobs.range(key..).next().map(|(key, record)| (key, &**record))
     }
 
     /// Every task that should run, by job and index.

@@ -1,5 +1,7 @@
 //! Answers to earlier requests. They make requests idempotent.
 
+use alloc::sync::Arc;
+
 use super::{Answer, AnsweredRequest, Ledger, RequestStamp};
 
 /// Remembered requests for each principal. A client repeats only its last few.
@@ -15,13 +17,13 @@ impl Ledger {
     }
 
     pub(super) fn remember(&mut self, index: u64, stamp: &RequestStamp, answer: &Answer) {
-        let mine = self.requests.entry(stamp.principal.clone()).or_default();
-        mine.push_back(AnsweredRequest { id: stamp.id.clone(), index, answer: answer.clone() });
+        let mine = Arc::make_mut(self.requests.entry(stamp.principal.clone()).or_default());
+        mine.push_back(Arc::new(AnsweredRequest { id: stamp.id.clone(), index, answer: answer.clone() }));
         if mine.len() > MAX_REQUESTS_PER_PRINCIPAL {
             mine.pop_front();
         }
         if self.requests.len() > MAX_PRINCIPALS {
-            let last = |known: &AnsweredRequest| known.index;
+            let last = |known: &Arc<AnsweredRequest>| known.index;
             let silent = self.requests.iter().min_by_key(|(_, theirs)| theirs.back().map(last));
             if let Some(principal) = silent.map(|(principal, _)| principal.clone()) {
                 self.requests.remove(&principal);

@@ -118,9 +118,12 @@ impl Ledger {
         let record = self.jobs.get(key).filter(|record| count > record.count() && !record.stopped);
         let Some(record) = record else { return Ok(()) };
         let from = record.open_update().map(|update| update.from);
-        let old =
-            record.versions.iter().filter(|known| Some(known.version) == from).map(|known| &known.document);
-        let mut jobs = old.chain([&record.document]).filter_map(|document| Job::from_document(document).ok());
+        let old = record
+            .versions
+            .iter()
+            .filter(|known| Some(known.version) == from)
+            .map(|known| Job::from_document(&known.document.value()));
+        let mut jobs = old.chain([record.job()]).flatten();
         jobs.try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
     }
 
@@ -136,7 +139,7 @@ impl Ledger {
                 self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
             let version = record.version_that_ran(key, to).ok()?;
             let known = record.versions.iter().find(|known| known.version == version)?;
-            let mut job = Job::from_document(&known.document).ok()?;
+            let mut job = Job::from_document(&known.document.value()).ok()?;
             // The quota decides about the band, also one that has expired.
             if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {
                 job.band = Band::Batch;

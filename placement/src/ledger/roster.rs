@@ -53,20 +53,13 @@ impl Ledger {
                 "choose another name (covey agent --name NAME), or remove the old node with `covey node rm`";
             return Err(Refusal::conflict(message, hint));
         }
-        let mut changed = false;
-        let member = self.roster.entry(node).or_insert_with(|| {
-            changed = true;
-            Member { name: name.into(), admitted: at.index, ..Member::default() }
-        });
-        if member.name != name {
-            member.name = name.into();
-            changed = true;
-        }
-        if addr.is_some() && member.addr.as_deref() != addr {
-            member.addr = addr.map(Into::into);
-            changed = true;
-        }
-        Ok((member.admitted, changed))
+        let old = self.roster.get(&node);
+        let mut member = old.cloned().unwrap_or(Member { admitted: at.index, ..Member::default() });
+        member.name = name.into();
+        member.addr = addr.map(Into::into).or(member.addr);
+        let (admitted, changed) = (member.admitted, old != Some(&member));
+        self.roster.insert(node, member);
+        Ok((admitted, changed))
     }
 
     pub(super) fn address(&mut self, node: NodeId, addr: &str) -> Result<Answer, Refusal> {

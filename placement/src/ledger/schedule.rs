@@ -234,7 +234,7 @@ impl Ledger {
     ) -> Result<Answer, Refusal> {
         let answer = self.start_run(at, key, time, true)?;
         // A step on its way does not know of this run.
-        self.jobs.entry(key.clone()).and_modify(|record| Arc::make_mut(record).revision += 1);
+        self.jobs.get_mut(key).into_iter().for_each(|record| Arc::make_mut(record).revision += 1);
         self.shrink_ended(&key.owner);
         Ok(answer)
     }
@@ -294,9 +294,9 @@ impl Ledger {
     }
 
     pub(super) fn stop_runs(&mut self, at: &Context<'_>, key: &JobKey) {
-        for (_, run) in self.jobs.range_mut(key.runs()).filter(|(_, run)| !run.is_ended()) {
-            let run = Arc::make_mut(run);
-            (run.stopped, run.changed_ms) = (true, at.ms);
+        for (name, run) in self.jobs.clone().range(key.runs()).filter(|(_, run)| !run.is_ended()) {
+            let run = JobRecord { stopped: true, changed_ms: at.ms, ..JobRecord::clone(run) };
+            self.jobs.insert(name.clone(), Arc::new(run));
         }
     }
 

@@ -4,7 +4,7 @@
 //! Programs keep addresses for as long as they run. So a job keeps its number, also when it is stopped and run again, and
 //! the number of a deleted job is assigned to another one only after all others were used.
 
-use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
+use alloc::{sync::Arc, vec::Vec};
 
 use super::Ledger;
 use crate::ids::JobKey;
@@ -22,7 +22,7 @@ impl Ledger {
             return None;
         }
         let earlier = self.jobs.get(key).and_then(|job| job.service_address);
-        earlier.or_else(|| self.next_service_address(&mut self.used_service_addresses()))
+        earlier.or_else(|| self.next_service_address())
     }
 
     /// Gives numbers to the jobs that were created at a lower level, in the order of their creation.
@@ -33,24 +33,22 @@ impl Ledger {
         let missing = self.jobs.iter().filter(|(_, job)| job.service_address.is_none() && job.run.is_none());
         let mut missing: Vec<_> = missing.map(|(key, job)| (job.uid, key.clone())).collect();
         missing.sort();
-        let mut used = self.used_service_addresses();
         for (_, key) in missing {
-            let number = self.next_service_address(&mut used);
+            let number = self.next_service_address();
             if let Some(job) = self.jobs.get_mut(&key) {
                 Arc::make_mut(job).service_address = number;
             }
         }
     }
 
-    fn used_service_addresses(&self) -> BTreeSet<u16> {
-        self.jobs.values().filter_map(|job| job.service_address).collect()
-    }
-
-    fn next_service_address(&mut self, used: &mut BTreeSet<u16>) -> Option<u16> {
+    fn next_service_address(&mut self) -> Option<u16> {
         let last = self.last_service_address;
+        let used = &self.update_index().addresses;
+        if used.len() >= usize::from(LAST) {
+            return None;
+        }
         let mut candidates = (last.saturating_add(1)..=LAST).chain(1..=last.min(LAST));
-        let number = candidates.find(|number| !used.contains(number))?;
-        used.insert(number);
+        let number = candidates.find(|number| !used.contains_key(number))?;
         self.last_service_address = number;
         Some(number)
     }

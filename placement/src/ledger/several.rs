@@ -146,12 +146,12 @@ impl Ledger {
         }
         let reason = format!("{job}, which was submitted with it, went back");
         let mut complete = Vec::new();
-        for (key, record) in &mut self.jobs {
+        for (key, record) in &self.jobs.clone() {
             if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
                 let mut next = JobRecord::clone(record);
                 next.go_back_or_undo(now_ms, &reason);
                 match record.open_update() {
-                    Some(_) => *record = Arc::new(next),
+                    Some(_) => drop(self.jobs.insert(key.clone(), Arc::new(next))),
                     None => complete.push((key.clone(), next)),
                 }
             }

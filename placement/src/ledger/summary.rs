@@ -6,14 +6,14 @@ use alloc::{
     format,
     string::{String, ToString},
     sync::Arc,
-    vec::Vec,
 };
+use core::cmp::Reverse;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{JobRecord, Ledger, Refusal, bounds::RECORD_BYTES, several::after};
+use super::{JobRecord, Ledger, Refusal, index::Age};
 use crate::{
     ids::JobKey,
     job::{Job, document::is_equivalent},
@@ -104,33 +104,31 @@ impl Ledger {
     /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless volumes
     /// or other jobs depend on them.
     pub(super) fn shrink_ended(&mut self, owner: &str) {
-        let mut ended: Vec<_> = self.jobs_of(owner).filter(|(_, record)| record.is_ended()).collect();
-        if ended.is_empty() {
-            return;
-        }
-        ended.sort_by_key(|(_, record)| core::cmp::Reverse((record.changed_ms, record.uid)));
-        let mut room = self.bounds_of(owner).ledger_bytes.saturating_sub(self.share_of(owner).ledger_bytes);
-        let (mut shrunk, mut surplus) = (Vec::new(), Vec::new());
-        for (newer, (key, record)) in ended.into_iter().enumerate() {
-            if let Some(summary) = &record.summary {
-                if newer >= MAX_ENDED_JOBS && (record.stopped || !summary.volumes) {
-                    surplus.push(key.clone());
+        let index = self.update_index().owner(owner);
+        let key = |(_, name): &Age| JobKey { owner: owner.into(), name: name.clone() };
+        let mut room = self.bounds_of(owner).ledger_bytes.saturating_sub(index.share(0).ledger_bytes);
+        let first_summary = index.ended.iter().nth(MAX_COMPLETE_JOBS).map(|(age, ())| age);
+        for (age @ (Reverse((changed_ms, _)), _), bytes) in &index.complete {
+            let is_recent = self.clock_ms.saturating_sub(*changed_ms) < MAX_ENDED_AGE_MS;
+            match room.checked_sub(*bytes) {
+                Some(left) if is_recent && first_summary.is_none_or(|first| age < first) => room = left,
+                _ => {
+                    self.jobs.get_mut(&key(age)).into_iter().for_each(|record| Arc::make_mut(record).shrink())
                 }
-                continue;
-            }
-            let is_recent = self.clock_ms.saturating_sub(record.changed_ms) < MAX_ENDED_AGE_MS;
-            match room.checked_sub(record.bytes() + record.index_bytes() - RECORD_BYTES) {
-                Some(left) if is_recent && newer < MAX_COMPLETE_JOBS => room = left,
-                _ => shrunk.push(key.clone()),
             }
         }
-        for key in shrunk {
-            self.jobs.entry(key).and_modify(|record| Arc::make_mut(record).shrink());
-        }
-        if !surplus.is_empty() {
-            let awaited: BTreeSet<JobKey> =
-                self.jobs_of(owner).flat_map(|(key, record)| after(key, record)).collect();
-            surplus.iter().filter(|key| !awaited.contains(key)).for_each(|key| drop(self.jobs.remove(key)));
+        let awaited = self.update_index().awaited.clone();
+        // Not those that have just become summaries.
+        for (age, ()) in
+            index.ended.iter().skip(MAX_ENDED_JOBS).filter(|(age, ())| !index.complete.contains_key(age))
+        {
+            let key = key(age);
+            let has_volumes = |record: &Arc<JobRecord>| {
+                !record.stopped && record.summary.as_ref().is_some_and(|summary| summary.volumes)
+            };
+            if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(has_volumes) {
+                self.jobs.remove(&key);
+            }
         }
     }
 }

@@ -51,11 +51,6 @@ impl JobRecord {
         self.document.get("kind").and_then(Value::as_str) == Some("system")
     }
 
-    /// The count for quota and bounds, in a cell of so many members. The ledger cannot tell which nodes fit a system job.
-    pub(super) fn charged_count(&self, members: usize) -> u64 {
-        if self.is_system() { members as u64 } else { self.count().into() }
-    }
-
     /// Applies `UpdateStep::Nodes`. New nodes get the indexes of those that have left the cell first.
     pub(crate) fn change_nodes(
         &mut self,

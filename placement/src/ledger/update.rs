@@ -165,9 +165,8 @@ impl Ledger {
         (id, seq): (u64, u32),
         step: &UpdateStep,
     ) -> Answer {
-        let Some((key, record)) = self.jobs.iter_mut().find(|(_, record)| record.uid == uid) else {
-            return UNCHANGED;
-        };
+        let Some(key) = self.update_index().by_uid.get(&uid).cloned() else { return UNCHANGED };
+        let Some(record) = self.jobs.get_mut(&key) else { return UNCHANGED };
         if record.is_ended() {
             return UNCHANGED;
         }
@@ -241,11 +240,12 @@ impl Ledger {
 
     /// A new placer: deadlines begin anew, since nobody has acted meanwhile.
     pub(super) fn extend_deadlines(&mut self, now_ms: u64) {
-        for record in self.jobs.values_mut() {
+        for (key, record) in &self.jobs.clone() {
             let moving =
                 |update: &Update| update.state == UpdateState::Moving && update.extensions < MAX_EXTENSIONS;
             if record.update.as_ref().is_some_and(moving)
-                && let Some(update) = &mut Arc::make_mut(record).update
+                && let Some(update) =
+                    self.jobs.get_mut(key).and_then(|record| Arc::make_mut(record).update.as_mut())
             {
                 update.extensions += 1;
                 update.progress_ms = now_ms;
@@ -351,7 +351,8 @@ impl JobRecord {
             record.went_back = Some(truncate(reason.to_string(), MAX_REASON_BYTES));
         }
         let Some(record) = self.version_record(version) else { return };
-        let (document, images) = (with_job_settings(&record.document, &self.document), record.images.clone());
+        let (document, images) =
+            (with_job_settings(&record.document.value(), &self.document), record.images.clone());
         (self.version, self.document, self.images) = (version, document, images);
     }
 
@@ -384,7 +385,7 @@ impl JobRecord {
         let open = self.open_update().map(|update| (update.from, update.to, update.given_up.clone()));
         let by = at.by.map_or("covey", |by| by.0.as_str());
         if let Some((from, ..)) = open
-            && self.version_record(from).is_some_and(|old| same(&old.document, &old.images))
+            && self.version_record(from).is_some_and(|old| same(&old.document.value(), &old.images))
         {
             self.go_back(at.ms, &format!("{by} submitted the old version again"));
             self.document = with_job_settings(&self.document, &settings);
@@ -392,7 +393,7 @@ impl JobRecord {
             return Ok(self.answer(true));
         }
         let failed = self.versions.iter().rev().find(|old| {
-            old.went_back.is_some() && old.version != self.version && same(&old.document, &old.images)
+            old.went_back.is_some() && old.version != self.version && same(&old.document.value(), &old.images)
         });
         if let (false, Some(failed)) = (again, failed) {
             let (number, why) = (failed.version.number, failed.went_back.as_deref().unwrap_or_default());

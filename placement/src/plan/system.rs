@@ -148,7 +148,7 @@ pub(super) fn with_nodes(intent: &Intent, view: &View, job: &JobKey) -> Option<I
     let wanted = intent.jobs.get(job)?;
     let changes = Some(open_changes(wanted, intent, view)).filter(|changes| !changes.is_empty())?;
     let (mut next, mut wanted) = (intent.clone(), DesiredJob::clone(wanted));
-    wanted.record.change_nodes(&changes, |id| view.nodes.contains_key(id));
+    Arc::make_mut(&mut wanted.record).change_nodes(&changes, |id| view.nodes.contains_key(id));
     next.insert(Arc::new(wanted));
     Some(next)
 }

@@ -75,7 +75,13 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
     let other: Entry = serde_json::from_value(entry(&long(11))).unwrap();
     let Answer::Refused(refusal) = ledger.apply(3, &other) else { panic!("not refused") };
     assert_eq!(refusal.message, "there is no job root/nosuch");
-    assert!(ledger.requests.values().flatten().all(|known| known.id.0.len() <= RequestId::MAX_BYTES));
+    assert!(
+        ledger
+            .requests
+            .values()
+            .flat_map(|known| known.iter())
+            .all(|known| known.id.0.len() <= RequestId::MAX_BYTES)
+    );
     // Present ids are stored unchanged.
     let id = "a".repeat(RequestId::MAX_BYTES);
     let today: Entry = serde_json::from_value(entry(&id)).unwrap();

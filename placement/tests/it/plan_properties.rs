@@ -310,7 +310,7 @@ proptest! {
             node.offers = node.offers.into_iter().rev().collect();
             (id, node)
         }).collect();
-        other.ledger.jobs = other.ledger.jobs.clone().into_iter().rev().collect();
+        other.ledger.jobs = Vec::from_iter(&other.ledger.jobs).into_iter().rev().map(|(key, job)| (key.clone(), job.clone())).collect();
         prop_assert_eq!(world.plan(), other.plan());
         // Reading the ledger with an earlier intent gives the same result.
         let intent = world.intent();

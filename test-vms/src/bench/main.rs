@@ -96,6 +96,12 @@ const BENCHES: &[Bench] = &[
     ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 5, cell::crash::run),
     ("cell-placer", "power loss of the placer, to the next job accepted", 5, cell::placer::run),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
+    (
+        "submissions",
+        "durable submissions a second, three voters, N jobs of each kind",
+        20_000,
+        cell::submissions::run,
+    ),
     ("placer-kills", "kills of the placer while clients on all nodes submit jobs", 200, cell::kills::run),
     (
         "reclaimed",

@@ -233,7 +233,7 @@ fn documents_keep_their_form() {
         "job, batch": whole(Kind::Batch, Some(&RolloutStatus::Failed("it failed".into()))),
         "task": Single { coverage: covered.clone(), document: task(&tasks[0]) },
         "why": why,
-        "history": list(3000, Coverage::default(), history(&record(), &BTreeMap::new())),
+        "history": list(3000, Coverage::default(), history(&record(), &Default::default())),
     });
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/documents.json");
     if std::env::var_os("UPDATE").is_some() {

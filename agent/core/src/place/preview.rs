@@ -73,7 +73,7 @@ pub fn preview_job(
     let mut after = (**record).clone();
     after.update = None;
     let mut jobs = cell.intent.jobs.clone();
-    jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &after)));
+    jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &Arc::new(after))));
     let next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
     Ok(JobPreview {
         job: job.clone(),

@@ -44,9 +44,10 @@ impl Active {
         Some(JobProfile { age_s: profile.age_s.saturating_add(since_s), ..profile.clone() })
     }
 
-    /// Drops the profiles of jobs that no longer exist.
-    pub(super) fn forget_profiles(&mut self) {
-        let jobs = &self.intent.jobs;
-        self.profiles.retain(|job, _| jobs.contains_key(job));
+    /// Drops the profiles of those of these jobs that no longer exist.
+    pub(super) fn forget_profiles(&mut self, jobs: &[JobKey]) {
+        for job in jobs.iter().filter(|job| !self.intent.jobs.contains_key(job)) {
+            self.profiles.remove(job);
+        }
     }
 }

@@ -18,8 +18,8 @@ use wire::{
 use super::{Active, PlacerAction};
 use crate::services::{ServiceList, endpoint};
 
-/// Collecting the list reads all tasks. After that it pauses for a millisecond for each so many of them.
-const TASKS_PER_MS: usize = 200;
+/// Collecting the list reads all tasks, jobs and nodes. After that it pauses for a millisecond for each so many of them.
+const ITEMS_PER_MS: usize = 200;
 
 /// The list, as the nodes have it.
 #[derive(Debug, Default)]
@@ -53,7 +53,8 @@ impl Active {
             let newest = self.collect_services(now);
             let mut changes = self.services.list.update(newest);
             changes.lost_nodes = self.newly_gone();
-            self.services.next_ms = now.mono_ms + (self.last.len() / TASKS_PER_MS) as u64;
+            let items = self.last.len() + self.intent.jobs.len() + self.links.len();
+            self.services.next_ms = now.mono_ms + (items / ITEMS_PER_MS) as u64;
             if !changes.is_empty() {
                 self.services.next_ms += (self.links.len() as u64 * 3).div_ceil(10);
                 let up_to_date = self.links.iter().filter(|(_, link)| link.has_services);
@@ -93,16 +94,16 @@ impl Active {
             .values()
             .filter_map(|wanted| Some((wanted.key.clone(), without_endpoints(wanted)?)))
             .collect();
+        let has_not_reported =
+            |id| self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::NotReported);
+        for earlier in self.services.earlier.iter() {
+            let Some(service) = services.get_mut(&earlier.job) else { continue };
+            let there = earlier.endpoints.iter().filter(|(_, endpoint)| has_not_reported(&endpoint.node));
+            there.for_each(|(index, endpoint)| add(service, *index, endpoint.clone()));
+        }
         for (id, node) in &self.view.nodes {
             match node.status {
-                NodeStatus::Gone => {}
-                NodeStatus::NotReported => {
-                    for earlier in self.services.earlier.iter() {
-                        let there = earlier.endpoints.iter().filter(|(_, endpoint)| endpoint.node == *id);
-                        let Some(service) = services.get_mut(&earlier.job) else { continue };
-                        there.for_each(|(index, endpoint)| add(service, *index, endpoint.clone()));
-                    }
-                }
+                NodeStatus::Gone | NodeStatus::NotReported => {}
                 NodeStatus::Live | NodeStatus::Disconnected => {
                     for report in node.tasks.values().filter(|r| !node.is_stopping(r.key, r.generation)) {
                         let Some(service) = services.get_mut(&report.job) else { continue };

@@ -1,7 +1,7 @@
 //! The placer's side of sessions (PROTOCOL 14): applies the nodes' reports in order, and handles lost sessions.
 
 use placement::{
-    ids::{Generation, NodeId, TaskKey, Version},
+    ids::{Generation, NodeId, TaskKey, Uid, Version},
     intent::Verdict,
     job::Kind,
     task::{Report, State},
@@ -95,7 +95,9 @@ impl Active {
                 node.info = Some(info);
                 (node.allocations, node.usage) = (allocations, usage);
                 apply_full_report(node, tasks, now);
-                self.sent_stops.retain(|(told, _)| *told != id);
+                let first = self.sent_stops.range((id, TaskKey { uid: Uid::default(), index: 0 })..);
+                let told: Vec<_> = first.take_while(|(told, _)| *told == id).copied().collect();
+                told.iter().for_each(|stop| _ = self.sent_stops.remove(stop));
                 Effect::Replan
             }
             AgentReport::Delta(change) => apply_delta(node, change, now),
@@ -150,6 +152,9 @@ impl Active {
             };
             if self.last.get(&report.key).is_none_or(is_newer) {
                 self.last.insert(report.key, (id, report.clone()));
+                if !matches!(self.intent.verdict(report.key), Verdict::Wanted | Verdict::Finished) {
+                    self.last_unwanted.insert(report.key);
+                }
             }
         }
     }

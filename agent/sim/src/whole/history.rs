@@ -29,8 +29,8 @@ impl History {
         let jobs = &self.newest.jobs;
         let (job, record) = jobs.iter().nth(random_in(0..jobs.len().max(1) as u64) as usize)?;
         // Without settings for updates its deadline would be longer than a run.
-        let newest = record.versions.last().filter(|newest| newest.document["update"].is_object())?;
-        let (document, images) = (newest.document.clone(), newest.images.clone());
+        let newest = record.versions.last().filter(|newest| newest.document.value()["update"].is_object())?;
+        let (document, images) = (newest.document.value(), newest.images.clone());
         let (job, expect) = (job.clone(), Expect::Any);
         Some(Command::Submit { job, document, images, expect, again: false, force: false })
     }
@@ -115,9 +115,10 @@ fn apply(before: &Ledger, entry: &Entry, without: Option<Rule>) -> Ledger {
         _ => {}
     }
     after.apply(before.applied + 1, &entry);
-    for (job, record) in &mut after.jobs {
+    for (job, record) in &after.jobs.clone() {
         if let Some(was) = earlier(before, job, record)
             && !Arc::ptr_eq(was, record)
+            && let Some(record) = after.jobs.get_mut(job)
         {
             change(was, Arc::make_mut(record), after.applied, without);
         }
@@ -151,7 +152,7 @@ fn change(was: &JobRecord, record: &mut JobRecord, index: u64, without: Option<R
         Some(Rule::LastPassed) if update.id == index && update.state.is_open() => update.from = was.version,
         Some(Rule::CountOfJob) if back => {
             let present = record.versions.iter().find(|known| known.version == record.version);
-            let count = present.and_then(|known| known.document["count"].as_u64());
+            let count = present.and_then(|known| known.document.value()["count"].as_u64());
             set_count(&mut record.document, count.unwrap_or(1) as u32);
         }
         Some(Rule::BackTogether) => update.group = 0,

@@ -46,7 +46,9 @@ pub(super) fn leads_to_what_worked(ledger: &Ledger) -> CheckResult {
     for (job, record) in &ledger.jobs {
         let Some(update) = &record.update else { continue };
         let from = record.versions.iter().find(|known| known.version == update.from);
-        if from.is_some_and(|from| Defect::of_document(&from.document).is_some_and(Defect::is_lasting)) {
+        if from
+            .is_some_and(|from| Defect::of_document(&from.document.value()).is_some_and(Defect::is_lasting))
+        {
             return Err(format!("the update of {job} leads back to a version that never worked: {update:?}"));
         }
     }

@@ -28,11 +28,11 @@ impl TakenBack {
                 continue;
             };
             let known = self.0.entry(record.uid).or_default();
-            if !asked && update.id == after.applied && known.contains(&tried.document) {
+            if !asked && update.id == after.applied && known.contains(&tried.document.value()) {
                 return Err(format!("{job} is updated again to what was taken back: {update:?}"));
             }
             if went_back(was, record) {
-                known.push(tried.document.clone());
+                known.push(tried.document.value());
             }
         }
         Ok(())

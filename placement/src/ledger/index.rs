@@ -1,0 +1,194 @@
+//! What entries need to know about all jobs, so that they read only the jobs that they change. It follows from the jobs, and is not stored.
+//!
+//! Code that changes jobs does not have to tell the index: it finds the changes by itself, whenever it is used.
+
+use alloc::{collections::BTreeMap, string::String, sync::Arc};
+use core::{cmp::Reverse, fmt};
+
+use super::{JobRecord, Ledger, Share, bounds::RECORD_BYTES, several::after};
+use crate::{
+    ids::{JobKey, Uid},
+    job::Band,
+    resources::Resources,
+    shared_map::SharedMap,
+};
+
+/// A cache within a [`Ledger`]. All are equal.
+#[derive(Clone, Default)]
+pub struct JobIndex {
+    /// The jobs that it describes.
+    jobs: SharedMap<JobKey, Arc<JobRecord>>,
+    pub(super) by_uid: SharedMap<Uid, JobKey>,
+    /// The service addresses in use, and the jobs that an `after` names. Each with the number of its uses.
+    pub(super) addresses: SharedMap<u16, u32>,
+    pub(super) awaited: SharedMap<JobKey, u32>,
+    owners: SharedMap<String, OwnerIndex>,
+}
+
+/// Orders ended jobs, newest first. The last part is the job's name.
+pub(super) type Age = (Reverse<(u64, Uid)>, String);
+
+#[derive(Clone, Default)]
+pub(super) struct OwnerIndex {
+    /// Without the tasks of system jobs, whose number depends on the roster.
+    share: Share,
+    system_jobs: u64,
+    pub(super) ended: SharedMap<Age, ()>,
+    /// The ended jobs that are no summaries, with the bytes that they have beyond a summary.
+    pub(super) complete: SharedMap<Age, u64>,
+    /// The jobs that have not ended and whose demand depends on others or on the roster: schedules, their runs, and system jobs.
+    pub(super) dependent: SharedMap<JobKey, ()>,
+    /// The demand of all other jobs, by band and resource. None until a quota needs it, since it takes parsing.
+    demand: Option<BTreeMap<(Band, String), u128>>,
+}
+
+impl JobIndex {
+    /// Empty for an owner without jobs.
+    pub(super) fn owner(&self, owner: &str) -> OwnerIndex {
+        self.owners.get(&owner.into()).cloned().unwrap_or_default()
+    }
+
+    fn update(&mut self, jobs: &SharedMap<JobKey, Arc<JobRecord>>) {
+        let before = core::mem::replace(&mut self.jobs, jobs.clone());
+        let changes = jobs.changes_since(&before);
+        // Removals first: another job may have taken over the uid.
+        changes
+            .iter()
+            .filter_map(|(key, old, _)| Some((key, (*old)?)))
+            .for_each(|(key, old)| self.count(key, old, -1));
+        changes
+            .iter()
+            .filter_map(|(key, _, new)| Some((key, (*new)?)))
+            .for_each(|(key, new)| self.count(key, new, 1));
+        for (key, ..) in changes.iter().filter(|(.., new)| new.is_none()) {
+            if self
+                .owners
+                .get(&key.owner)
+                .is_some_and(|owner| owner.share.jobs == 0 && owner.ended.is_empty())
+            {
+                self.owners.remove(&key.owner);
+            }
+        }
+    }
+
+    /// Adds a job (`sign` is 1), or removes it (-1).
+    fn count(&mut self, key: &JobKey, record: &JobRecord, sign: i32) {
+        set(&mut self.by_uid, record.uid, key.clone(), sign);
+        record.service_address.into_iter().for_each(|number| count_use(&mut self.addresses, number, sign));
+        after(key, record).into_iter().for_each(|other| count_use(&mut self.awaited, other, sign));
+        if !self.owners.contains_key(&key.owner) {
+            self.owners.insert(key.owner.clone(), OwnerIndex::default());
+        }
+        if let Some(owner) = self.owners.get_mut(&key.owner) {
+            owner.count(key, record, sign);
+        }
+    }
+}
+
+impl OwnerIndex {
+    pub(super) fn share(&self, members: usize) -> Share {
+        Share { tasks: self.share.tasks + self.system_jobs * members as u64, ..self.share }
+    }
+
+    fn count(&mut self, key: &JobKey, record: &JobRecord, sign: i32) {
+        let add =
+            |sum: &mut u64, amount: u64| *sum = sum.wrapping_add_signed(i64::from(sign) * amount as i64);
+        if record.is_ended() {
+            add(&mut self.share.ledger_bytes, RECORD_BYTES);
+            let age = (Reverse((record.changed_ms, record.uid)), key.name.clone());
+            if record.summary.is_none() {
+                set(
+                    &mut self.complete,
+                    age.clone(),
+                    record.bytes() + record.index_bytes() - RECORD_BYTES,
+                    sign,
+                );
+            }
+            return set(&mut self.ended, age, (), sign);
+        }
+        add(&mut self.share.jobs, 1);
+        add(&mut self.share.ledger_bytes, record.bytes());
+        match record.is_system() {
+            true => add(&mut self.system_jobs, 1),
+            false => add(&mut self.share.tasks, record.count().into()),
+        }
+        if is_dependent(record) {
+            set(&mut self.dependent, key.clone(), (), sign);
+        } else {
+            self.count_demand(record, sign);
+        }
+    }
+
+    fn count_demand(&mut self, record: &JobRecord, sign: i32) {
+        let Some(sums) = &mut self.demand else { return };
+        for (band, demand) in record.demand(0) {
+            for (name, amount) in demand.0 {
+                let sum = sums.entry((band, name)).or_default();
+                *sum = sum.wrapping_add_signed(i128::from(sign) * i128::from(amount));
+            }
+        }
+        sums.retain(|_, sum| *sum > 0);
+    }
+
+    /// The demand of the jobs that are not in `dependent`.
+    pub(super) fn demand(&self) -> BTreeMap<Band, Resources> {
+        let mut demand: BTreeMap<Band, Resources> = BTreeMap::new();
+        for ((band, name), sum) in self.demand.iter().flatten() {
+            demand.entry(*band).or_default().set(name, u64::try_from(*sum).unwrap_or(u64::MAX));
+        }
+        demand
+    }
+}
+
+impl Ledger {
+    /// The index of the present jobs. Takes time only for those that have changed since [`Ledger::update_index`].
+    pub(super) fn index(&self) -> JobIndex {
+        let mut index = self.index.clone();
+        index.update(&self.jobs);
+        index
+    }
+
+    pub(super) fn update_index(&mut self) -> &JobIndex {
+        self.index.update(&self.jobs);
+        &self.index
+    }
+
+    /// The index of an owner, with its demand. That is kept up to date from now on.
+    pub(super) fn index_with_demand(&mut self, owner: &str) -> OwnerIndex {
+        let mut index = self.update_index().owner(owner);
+        if index.demand.is_none() && index.share.jobs > 0 {
+            index.demand = Some(BTreeMap::new());
+            let jobs = self.jobs_of(owner).filter(|(_, record)| !record.is_ended() && !is_dependent(record));
+            jobs.for_each(|(_, record)| index.count_demand(record, 1));
+            self.index.owners.insert(owner.into(), index.clone());
+        }
+        index
+    }
+}
+
+fn is_dependent(record: &JobRecord) -> bool {
+    record.schedule.is_some() || record.run.is_some() || record.is_system()
+}
+
+fn set<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, key: K, value: V, sign: i32) {
+    drop(if sign > 0 { map.insert(key, value) } else { map.remove(&key) });
+}
+
+fn count_use<K: Ord + Clone>(uses: &mut SharedMap<K, u32>, key: K, sign: i32) {
+    match uses.get(&key).unwrap_or(&0).saturating_add_signed(sign) {
+        0 => uses.remove(&key),
+        count => uses.insert(key, count),
+    };
+}
+
+impl PartialEq for JobIndex {
+    fn eq(&self, _: &JobIndex) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for JobIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
