@@ -19,7 +19,7 @@ use crate::read_entry;
 const FULL: TableDefinition<&str, &[u8]> = TableDefinition::new("whole");
 /// Index → a later entry, as JSON.
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
-/// After this many entries the whole ledger is written again.
+/// After this many entries, or as many as it has jobs, the whole ledger is written again.
 const MAX_ENTRIES: u64 = 5_000;
 /// redb's default cache may grow to a gigabyte.
 const CACHE_BYTES: usize = 1 << 20;
@@ -151,7 +151,7 @@ impl LedgerCopy {
                     }
                 }
             }
-            entries.len()? > MAX_ENTRIES
+            entries.len()? > MAX_ENTRIES.max(self.view.ledger().jobs.len() as u64)
         };
         write.commit()?;
         Ok(many)

@@ -86,7 +86,7 @@ pub struct LedgerHandle {
     role: watch::Receiver<Role>,
     quorum_clock: Arc<QuorumClock>,
     responses: ResponseTracker,
-    core: watch::Receiver<Option<Raft<TokioTypeConfig>>>,
+    pub(super) core: watch::Receiver<Option<Raft<TokioTypeConfig>>>,
     /// A leader has admitted this node while its ledger was empty.
     admitted: Arc<AtomicBool>,
     /// Held during a change of voters.
@@ -186,8 +186,7 @@ impl LedgerHandle {
         answer.await.map_err(|_| ProposeError::Closed)?
     }
 
-    /// The ledger as applied on this node. Drop it soon: while it is held, the next entry has to clone the
-    /// whole ledger.
+    /// The ledger as applied on this node.
     pub fn state(&self) -> Arc<Ledger> {
         self.view.ledger()
     }

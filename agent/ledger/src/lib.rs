@@ -3,6 +3,7 @@
 //! Modules, from the daemon's side down:
 //! - `handle` is the interface of the daemon; `supervisor` runs behind it.
 //! - `log` and `state` are openraft's storage. They use a `disk`: `file` (redb), or the simulation's.
+//! - `log_limit` limits the bytes of the log.
 //! - `record` is the format on disk, `rpc` the format between voters, `network` sends it.
 //! - `voter_change` changes who votes, `responses` notes which voters answer.
 //! - `copy` is the ledger on a node that does not vote.
@@ -15,6 +16,7 @@ mod disk;
 mod file;
 mod handle;
 mod log;
+mod log_limit;
 mod network;
 pub mod record;
 mod responses;
@@ -40,7 +42,7 @@ pub use network::RaftTransport;
 pub use network::{RpcFuture, SendRpc, VoterUnreachable, no_transport};
 pub use responses::{ResponseTracker, track_responses};
 pub use rpc::{MAX_RPC_BYTES, RaftCall, RaftCallError, RaftReply, handle_rpc};
-pub use state::{LedgerUpdate, LedgerView, StateMachine};
+pub use state::{LedgerUpdate, LedgerView, MAX_UPDATE_ENTRIES, StateMachine};
 pub use voter_change::{VoterChangeError, change_voters, voter_set};
 
 /// openraft's type parameters for this ledger. Only the async runtime is left open: tokio here, a deterministic

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     io::Cursor,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, atomic::Ordering::Relaxed},
 };
 
 use openraft::{
@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use super::{
     Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
     log::{RaftLog, decode, failed},
+    log_limit::LogBytes,
     record::{FORMAT, Snapshot, written_by},
 };
 
@@ -28,10 +29,9 @@ use super::{
 const MAX_RECENT_ENTRIES: usize = 4_096;
 const MAX_RECENT_BYTES: usize = 4 << 20;
 /// Most entries in one answer to a copy.
-const MAX_UPDATE_ENTRIES: usize = 512;
+pub const MAX_UPDATE_ENTRIES: usize = 512;
 
-/// The applied ledger. Reading clones an `Arc`. Drop it soon: while it is held, the next change has to clone
-/// the whole ledger.
+/// The applied ledger. Reading clones an `Arc`.
 #[derive(Debug)]
 pub struct LedgerView {
     ledger: RwLock<Arc<Ledger>>,
@@ -40,6 +40,7 @@ pub struct LedgerView {
     members: RwLock<StoredMembership<NodeId, EmptyNode>>,
     applied: watch::Sender<u64>,
     recent: Mutex<Recent>,
+    pub(super) log_bytes: Arc<LogBytes>,
 }
 
 /// The last applied entries, without a gap. Kept as JSON text: parsed, they would take ten times as much
@@ -67,6 +68,7 @@ impl Default for LedgerView {
             members: RwLock::default(),
             applied: watch::Sender::new(0),
             recent: Mutex::default(),
+            log_bytes: Arc::default(),
         }
     }
 }
@@ -74,9 +76,10 @@ impl Default for LedgerView {
 impl LedgerView {
     /// The applied ledger or the copy, whichever is newer.
     pub fn ledger(&self) -> Arc<Ledger> {
+        // The copy first: it is dropped once the applied ledger has caught up.
+        let copy = self.copy.read().unwrap_or_else(PoisonError::into_inner).clone();
         let applied = self.ledger.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let copy = self.copy.read().unwrap_or_else(PoisonError::into_inner);
-        if version(&copy) > version(&applied) { copy.clone() } else { applied }
+        if version(&copy) > version(&applied) { copy } else { applied }
     }
 
     /// Watches the index of the last applied entry.
@@ -96,7 +99,14 @@ impl LedgerView {
     fn update<T>(&self, change: impl FnOnce(&mut Arc<Ledger>) -> T) -> T {
         let mut ledger = self.ledger.write().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut ledger);
+        let applied = version(&ledger);
         drop(ledger);
+        // A node that has become a voter keeps no second ledger in memory.
+        let mut copy = self.copy.write().unwrap_or_else(PoisonError::into_inner);
+        if copy.applied > 0 && version(&copy) <= applied {
+            *copy = Arc::default();
+        }
+        drop(copy);
         self.publish_index();
         result
     }
@@ -206,6 +216,7 @@ impl<D: Disk> StateMachine<D> {
         match machine.disk.snapshot()? {
             Some(stored) => {
                 let snapshot = decode(&machine.disk, &stored, "the snapshot")?;
+                machine.view.log_bytes.snapshot.store(stored.len(), Relaxed);
                 machine.restore(snapshot);
             }
             None => {
@@ -225,6 +236,7 @@ impl<D: Disk> StateMachine<D> {
     fn restore(&mut self, snapshot: Snapshot) {
         let meta = snapshot.meta();
         self.last = meta.last_log_id;
+        self.view.log_bytes.entries.store(0, Relaxed);
         self.members = meta.last_membership;
         self.view.set_members(self.members.clone());
         self.view.update(|ledger| *ledger = Arc::new(snapshot.ledger));
@@ -245,6 +257,7 @@ impl<D: Disk> StateMachine<D> {
                     EntryPayload::Blank => Vec::new(),
                     EntryPayload::Normal(batch) => {
                         let before = ledger.applied;
+                        view.log_bytes.entries.fetch_add(batch.size(), Relaxed);
                         let answers =
                             apply(Arc::make_mut(ledger), batch).map_err(|e| unknown(entry.log_id, e))?;
                         for (index, text) in (before + 1..).zip(batch.texts()) {
@@ -304,7 +317,9 @@ impl<C: LedgerTypeConfig, D: Disk> RaftStateMachine<C> for StateMachine<D> {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<D> {
+        self.view.log_bytes.entries.store(0, Relaxed);
         SnapshotBuilder {
+            log_bytes: self.view.log_bytes.clone(),
             disk: self.disk.clone(),
             stored: self.stored.clone(),
             snapshot: Some(self.snapshot()),
@@ -352,7 +367,8 @@ type Meta = SnapshotMeta<NodeId, EmptyNode>;
 pub struct SnapshotBuilder<D> {
     disk: D,
     stored: Arc<StoredSnapshot>,
-    /// `build` takes it out. Until it is dropped, each change of the ledger has to clone the ledger.
+    log_bytes: Arc<LogBytes>,
+    /// `build` takes it out.
     snapshot: Option<Snapshot<Arc<Ledger>>>,
 }
 
@@ -365,6 +381,7 @@ impl<D: Disk> SnapshotBuilder<D> {
         let encoded = self.disk.run_blocking(move || serde_json::to_vec(&snapshot)).await;
         let encoded = encoded.ok_or_else(|| unwritable("encoding it failed"))?;
         let stored = encoded.map_err(|e| unwritable(&e.to_string()))?;
+        self.log_bytes.snapshot.store(stored.len(), Relaxed);
         self.stored.replace(&self.disk, &meta, stored.clone()).await?;
         Ok((meta, stored))
     }
@@ -379,55 +396,4 @@ impl<C: LedgerTypeConfig, D: Disk> RaftSnapshotBuilder<C> for SnapshotBuilder<D>
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use openraft::{CommittedLeaderId, storage::RaftLogStorage};
-
-    use super::*;
-    use crate::{LedgerFile, MetaKey, TokioTypeConfig as Config};
-
-    fn machine() -> (tempfile::TempDir, StateMachine<LedgerFile>) {
-        let dir = tempfile::tempdir().unwrap();
-        let file = LedgerFile::open(&dir.path().join("ledger"), NodeId(1)).unwrap();
-        (dir, StateMachine::open(file, Arc::default()).unwrap())
-    }
-
-    fn at(index: u64) -> LogId<NodeId> {
-        LogId::new(CommittedLeaderId::new(1, NodeId(1)), index)
-    }
-
-    async fn store(machine: &mut StateMachine<LedgerFile>, index: u64) {
-        machine.last = Some(at(index));
-        RaftStateMachine::<Config>::get_snapshot_builder(machine).await.build().await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn the_log_is_purged_only_as_far_as_the_stored_snapshot_goes() {
-        let (_dir, mut machine) = machine();
-        let (mut log, disk) = (machine.log(), machine.disk.clone());
-        let (purged, ()) =
-            tokio::join!(RaftLogStorage::<Config>::purge(&mut log, at(5)), store(&mut machine, 5));
-        purged.unwrap();
-        let mark = disk.meta(MetaKey::Purged).unwrap();
-        drop(machine);
-        RaftLogStorage::<Config>::purge(&mut log, at(9)).await.unwrap_err();
-        assert_eq!(disk.meta(MetaKey::Purged).unwrap(), mark);
-    }
-
-    #[tokio::test]
-    async fn an_older_snapshot_does_not_replace_a_newer_one() {
-        let (_dir, mut machine) = machine();
-        store(&mut machine, 9).await;
-        store(&mut machine, 5).await;
-        assert_eq!(stored_snapshot(&machine.disk).unwrap().unwrap().0.last_log_id, Some(at(9)));
-    }
-
-    #[tokio::test]
-    async fn a_snapshot_has_no_entries_of_a_newer_copy() {
-        let (_dir, machine) = machine();
-        let mut copy = machine.view.ledger();
-        Arc::make_mut(&mut copy).applied = 7;
-        machine.view.set_copy(copy);
-        assert_eq!((machine.view.ledger().applied, machine.snapshot().ledger.applied), (7, 0));
-    }
-}
+mod tests;

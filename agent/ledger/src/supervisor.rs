@@ -24,7 +24,8 @@ use tokio::{
 };
 
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, network::RaftTransport,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, log_limit::limit_log,
+    network::RaftTransport,
 };
 
 /// Limits of a batch. It always holds at least one request.
@@ -301,6 +302,9 @@ async fn start_core(
     if file.has_large_log() {
         // After the timeout it continues in the background.
         let _ = timeout(COMPACT_LOG_TIMEOUT, compact_log(&raft)).await;
+    }
+    if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
+        tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
     Ok(raft)
 }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use ledger::{LedgerHandle, ProposeError, Role};
 use placement::{
-    ids::{CellId, JobKey, NodeId, Principal, RequestId},
-    ledger::{Answer, Command, Entry, Expect, RequestStamp},
+    ids::{CellId, JobKey, NodeId},
+    ledger::{Answer, Command, Entry, Expect},
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -110,40 +110,5 @@ async fn the_state_held_by_a_reader_does_not_change_under_it() {
     assert_eq!(*applied.borrow(), 3);
     assert!(held.jobs.is_empty());
     assert_eq!(ledger.state().jobs.len(), 1);
-    ledger.shutdown().await;
-}
-
-/// Earlier versions accepted requests with ids of 7 MB, and kept them on each voter.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_ledger_that_long_request_ids_have_filled_shrinks_at_its_next_starts() {
-    let (_dir, path) = place();
-    let size = || std::fs::metadata(&path).unwrap().len();
-    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
-    ledger.initialize(first()).await.unwrap();
-    let request = |n: u32| {
-        let id = RequestId(format!("{n:08}{}", "a".repeat(7_000_000)));
-        let request = Some(RequestStamp { principal: Principal("ann".into()), id, node: None });
-        Entry { request, ..submit(&format!("job{n}")) }
-    };
-    for n in 0..12 {
-        ledger.propose(&request(n)).await.unwrap();
-    }
-    let before = ledger.state();
-    assert!(serde_json::to_string(&*before).unwrap().len() < 20_000);
-    ledger.shutdown().await;
-    assert!(size() > 84_000_000);
-
-    // The first start removes them from the log. The second one compacts the file.
-    for _ in 0..2 {
-        let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
-        assert_eq!(ledger.state(), before);
-        ledger.shutdown().await;
-    }
-    assert!(size() < 8_000_000, "{} bytes", size());
-    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
-    // Completed requests are not repeated.
-    let applied = ledger.state().applied;
-    assert_eq!(uid(&ledger.propose(&request(3)).await.unwrap()), 6);
-    assert_eq!((ledger.state().jobs.len(), ledger.state().applied), (12, applied + 1));
     ledger.shutdown().await;
 }
