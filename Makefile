@@ -38,7 +38,7 @@ help:
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-vm and fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer system submissions placer-kills reclaimed allocs schedule pipeline whatif history names updates soak render death-50 page-render swim placement
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer system submissions placer-kills reclaimed allocs schedule pipeline whatif history names updates soak render death-50 page-render agents swim placement
 
 build:
 	$(needs) build
@@ -74,8 +74,8 @@ picture: build
 
 bench: build
 	$(needs) bench
-	@cargo build --release --locked --quiet --package test-vms --package gossip --package oci --package placement --package agent-core --package history \
-	  --bin covey-bench --example planner --example large_cell --example figures --example cycles --example services --example history_week
+	@cargo build --release --locked --quiet --package test-vms --package gossip --package oci --package placement --package agent-core --package agent --package history \
+	  --bin covey-bench --example planner --example large_cell --example many_agents --example figures --example cycles --example services --example history_week
 	@$(AS_ROOT) env COVEY=$(COVEY) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # The seeded simulations of `make test` with more seeds: a whole cell in virtual time, the ledger's voters, the node's core, and

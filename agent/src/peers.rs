@@ -14,11 +14,16 @@ use gossip::{
     transport::{ConnectError, Stream, StreamKind, Transport},
 };
 use placement::{ids::NodeId, ledger::Refusal};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 /// Timeout of a request that is answered at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A third of the time after which an unused connection is closed.
+const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A request to another node has failed.
 #[derive(Debug, thiserror::Error)]
@@ -121,6 +126,16 @@ impl Peers {
         let last = || self.last().get(&node).map(|addr| Peer::new(node, *addr, 0));
         let peer = here.or_else(last).ok_or(AskError::Unknown(node))?;
         Ok(self.transport.open(peer, lane).await?)
+    }
+
+    /// Keeps a connection open to each of these nodes that is alive. Never returns.
+    pub async fn keep_connected(&self, nodes: impl Fn() -> BTreeSet<NodeId>) {
+        loop {
+            let alive: Vec<Peer> =
+                nodes().iter().filter_map(|id| self.members.borrow().get(id).copied()).collect();
+            alive.into_iter().for_each(|peer| self.transport.keep_open(peer));
+            sleep(KEEP_OPEN_INTERVAL).await;
+        }
     }
 
     /// Sends a request that is answered at once, by one message.

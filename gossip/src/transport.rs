@@ -29,6 +29,7 @@ use quinn::{
     ClientConfig, Connection, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, IdleTimeout,
     ServerConfig, TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
+    udp::UdpSocketState,
 };
 use ring::{
     hmac,
@@ -63,6 +64,8 @@ const INITIAL_RTT: Duration = Duration::from_millis(20);
 const MAX_WAITING_DATAGRAMS: usize = 256;
 /// Maximum number of concurrent streams that the other side may open.
 const MAX_STREAMS: u32 = 256;
+/// For packets that wait to be read. A new placer gets the full reports of hundreds of nodes at once.
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Why a connection was closed. The other side receives this code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,6 +152,9 @@ impl Transport {
     pub fn bind(addr: SocketAddr, me: &Credentials) -> Result<(Transport, mpsc::Receiver<Event>), BindError> {
         let port = |source| BindError::Port { addr, source };
         let socket = std::net::UdpSocket::bind(addr).map_err(port)?;
+        // The kernel may give less (net.core.rmem_max). Then more packets are lost and sent again.
+        let _ = UdpSocketState::new((&socket).into())
+            .and_then(|state| state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES));
         let runtime = quinn::default_runtime().ok_or_else(|| port(io::Error::other("no tokio runtime")))?;
         // The key is the same after a restart. So packets of connections from before the restart are answered with a
         // reset, and the other nodes need not wait for a timeout.
@@ -218,6 +224,11 @@ impl Transport {
             let transport = self.clone();
             self.shared.runtime.spawn(async move { transport.connection(to).await.map(drop) });
         }
+    }
+
+    /// Opens a connection, or keeps it from its idle timeout: sends an empty datagram, which the other side drops. Never blocks.
+    pub fn keep_open(&self, to: Peer) {
+        self.datagram(to, Bytes::new());
     }
 
     /// Opens a stream to a member.

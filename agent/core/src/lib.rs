@@ -10,6 +10,7 @@
 
 pub mod api;
 pub mod cell;
+pub mod copy_sources;
 pub mod device;
 pub mod doctor;
 pub mod event;

@@ -1,21 +1,25 @@
 //! Keeps this node's copy of the ledger up to date by pulling from other nodes, and answers their pulls.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use agent_core::cell::copy_source;
+use agent_core::{
+    cell::copy_source,
+    copy_sources::{CopySources, pull_delay},
+};
 use gossip::transport::Stream;
-use ledger::{CopyError, LedgerCopy, LedgerUpdate, Role, known_level};
+use ledger::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
 use placement::{ids::NodeId, ledger::level::EntryLevel};
 use serde::Deserialize;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 use crate::{cell::Cell, peers::AskError};
 
 /// Longest time that an answer may wait for new entries.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-/// Pause after a pull, so that many changes in a short time are copied together.
-const PULL_DELAY: Duration = Duration::from_millis(50);
 /// Interval between the pulls of a voter, which detect that it is no longer one.
 const VOTER_PULL_INTERVAL: Duration = Duration::from_secs(3);
 /// Bytes of text in one message.
@@ -34,18 +38,29 @@ enum PullError {
 }
 
 /// Pulls until the ledger is shut down, except while this node is the leader, which has all entries.
-pub(super) async fn keep(cell: Cell, mut copy: LedgerCopy) {
+/// Keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135).
+pub(super) async fn keep(cell: Cell, copy: LedgerCopy) {
+    let sources = watch::Sender::new(CopySources::default());
+    tokio::select! {
+        () = pull_all(&cell, copy, &sources) => {}
+        () = cell.peers.keep_connected(|| sources.borrow().voters() | &cell.ledger.voters()) => {}
+    }
+}
+
+async fn pull_all(cell: &Cell, mut copy: LedgerCopy, sources: &watch::Sender<CopySources>) {
     let mut failed = false;
     let mut role = cell.ledger.role();
     while role.wait_for(|role| !role.is_leader()).await.is_ok() {
-        let Some((from, wait)) = whom(&cell) else {
+        let Some((from, wait)) = whom(cell, sources) else {
             sleep(VOTER_PULL_INTERVAL / 10).await;
             continue;
         };
-        match pull(&cell, from, wait, copy).await {
+        let had = cell.state().applied;
+        match pull(cell, from, wait, copy, sources).await {
             (kept, Ok(())) => (copy, failed) = (kept, false),
             (kept, Err(error)) => {
                 copy = kept;
+                sources.send_modify(|sources| sources.pulled(from, BTreeSet::new(), false));
                 if !std::mem::replace(&mut failed, true) {
                     tracing::debug!("the copy of the ledger lags: {error}");
                 }
@@ -53,24 +68,24 @@ pub(super) async fn keep(cell: Cell, mut copy: LedgerCopy) {
                 continue;
             }
         }
-        if wait.is_zero() { while_raft_delivers(&cell).await } else { sleep(PULL_DELAY).await }
+        let (has, members) = (cell.state().applied, cell.state().roster.len());
+        if wait.is_zero() {
+            while_raft_delivers(cell).await;
+        } else if has.saturating_sub(had) < MAX_UPDATE_ENTRIES as u64 {
+            sleep(pull_delay(members)).await;
+        }
     }
 }
 
 /// Pauses between the pulls of a voter. While entries arrive it is one, and a pull would only write them a second time.
 async fn while_raft_delivers(cell: &Cell) {
-    loop {
-        let applied = cell.state().applied;
-        sleep(VOTER_PULL_INTERVAL).await;
-        if cell.state().applied == applied {
-            return;
-        }
-    }
+    let mut applied = cell.ledger.applied_index();
+    while let Ok(Ok(())) = timeout(VOTER_PULL_INTERVAL, applied.changed()).await {}
 }
 
 /// The node to pull from, and how long its answer may wait for new entries. Raft sends all entries to a
 /// voter, unless it was removed from the voters while it was offline. So a voter's pull does not wait.
-fn whom(cell: &Cell) -> Option<(NodeId, Duration)> {
+fn whom(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(NodeId, Duration)> {
     let me = cell.me();
     let role = *cell.ledger.role().borrow();
     if role.is_leader() {
@@ -79,7 +94,9 @@ fn whom(cell: &Cell) -> Option<(NodeId, Duration)> {
     let voter = cell.ledger.voters().contains(&me) && matches!(role, Role::Follower { leader: Some(_) });
     let wait = if voter { Duration::ZERO } else { MAX_WAIT };
     let turn = host::clock::now().mono_ms as usize / 1000;
-    copy_source(me, cell.placer(), &cell.peers.alive(), turn).map(|node| (node, wait))
+    let follower =
+        sources.borrow().next(me, cell.placer(), |node| cell.peers.is_alive(node)).filter(|_| !voter);
+    follower.or_else(|| copy_source(me, cell.placer(), &cell.peers.alive(), turn)).map(|node| (node, wait))
 }
 
 async fn pull(
@@ -87,6 +104,7 @@ async fn pull(
     from: NodeId,
     wait: Duration,
     mut copy: LedgerCopy,
+    sources: &watch::Sender<CopySources>,
 ) -> (LedgerCopy, Result<(), PullError>) {
     let pulled = async {
         let after = cell.ledger.state().applied;
@@ -97,7 +115,10 @@ async fn pull(
         loop {
             let silent = |_| PullError::Silent(from);
             match timeout(wait + MAX_WAIT / 2, answers.next()).await.map_err(silent)?? {
-                PeerResponse::Entries { first, entries } => return Ok(Pulled::Entries(first, entries)),
+                PeerResponse::Entries { first, entries, voters } => {
+                    sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
+                    return Ok(Pulled::Entries(first, entries));
+                }
                 PeerResponse::LedgerPart { text, last } => {
                     whole.push_str(&text);
                     if last {
@@ -133,7 +154,7 @@ enum Pulled {
 }
 
 /// Answers a `PullLedger` request.
-pub(super) async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms: u64, level: u32) {
+pub async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms: u64, level: u32) {
     let mut applied = cell.ledger.applied_index();
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
     if wait > Duration::ZERO {
@@ -142,7 +163,9 @@ pub(super) async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms:
     }
     let sent = match cell.ledger.updates_since(after) {
         LedgerUpdate::Entries(entries) if entries.iter().all(|entry| entry_level(entry) <= level) => {
-            stream.write(&PeerResponse::Entries { first: after + 1, entries }).await
+            stream
+                .write(&PeerResponse::Entries { first: after + 1, entries, voters: present_voters(cell) })
+                .await
         }
         LedgerUpdate::Entries(_) => whole(&mut stream, &cell.state()).await,
         LedgerUpdate::Full(ledger) => whole(&mut stream, &ledger).await,
@@ -152,6 +175,16 @@ pub(super) async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms:
         // The other node has disconnected, or pulls again.
         Err(error) => tracing::debug!("a copy of the ledger was not told: {error}"),
     }
+}
+
+/// Empty unless this node is a voter with a leader: else it may know neither the voters nor the newest entries.
+fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
+    let has_leader = match *cell.ledger.role().borrow() {
+        Role::Leader { .. } => true,
+        Role::Follower { leader } => leader.is_some_and(|leader| cell.peers.is_alive(leader)),
+        Role::Broken => false,
+    };
+    Some(cell.ledger.voters()).filter(|voters| has_leader && voters.contains(&cell.me())).unwrap_or_default()
 }
 
 fn entry_level(entry: &serde_json::Value) -> u32 {

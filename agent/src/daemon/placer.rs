@@ -2,9 +2,11 @@
 //! (`agent_core::place::lease`), it opens a session to the agent of each member, its own included, passes
 //! their messages to the core and executes the core's actions.
 
+mod stream;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::Future,
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,7 +15,6 @@ use agent_core::place::{
     lease::{LeaderObservation, LeaseStep, PlacerLease},
     node_liveness::NodeLiveness,
 };
-use gossip::transport::StreamKind;
 use host::{clock, ticks::next_tick};
 use ledger::Role;
 use placement::{
@@ -23,21 +24,21 @@ use placement::{
 };
 use tokio::{
     sync::{
+        Semaphore,
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
         watch,
     },
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
-use wire::{Hello, PROTOCOL, SessionId, ToAgent};
+use wire::{SessionId, ToAgent};
 
-use super::session_stream::SessionStream;
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
     journal::Journal,
     node_handle::NodeHandle,
-    session::{self, PlacerEnd},
+    session::PlacerEnd,
 };
 
 pub struct PlacerLoop {
@@ -55,6 +56,7 @@ pub struct PlacerLoop {
     /// The roster as `liveness` has it, and the nodes that may need a stream.
     roster: SharedMap<NodeId, Member>,
     unreached: BTreeSet<NodeId>,
+    opening: Arc<Semaphore>,
     /// The core gets no ledger before this time.
     next_ledger: Instant,
     /// Number of streams opened so far. It identifies messages from old streams.
@@ -73,8 +75,6 @@ struct Link {
 
 /// Pause before the next attempt to connect to a live agent, or to activate.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The same for a node that is not alive.
-const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which an active placer checks that a majority still answers. It also checks before each event.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval of this check while no majority answers.
@@ -86,8 +86,6 @@ const MAX_MESSAGES_PER_PLAN: usize = 4096;
 /// After a plan for new entries, further entries wait for three times its duration, but at most this long. So a stream of submissions
 /// leaves most of the CPU to the ledger, also when many tasks are pending.
 const MAX_LEDGER_PAUSE: Duration = Duration::from_millis(100);
-/// Buffer size of the stream to this node's own agent, in bytes.
-const PIPE_BYTES: usize = 64 << 10;
 
 impl PlacerLoop {
     pub fn new(cell: Cell, own: NodeHandle, journal: Journal) -> (PlacerLoop, PlacerHandle) {
@@ -107,6 +105,7 @@ impl PlacerLoop {
             sessions: BTreeMap::new(),
             roster: SharedMap::new(),
             unreached: BTreeSet::new(),
+            opening: Arc::new(Semaphore::new(stream::MAX_OPENING_SESSIONS)),
             next_ledger: Instant::now(),
             attempts: 0,
             wake: None,
@@ -336,45 +335,6 @@ impl PlacerLoop {
     fn drop_link(&mut self, node: NodeId) {
         self.sessions.remove(&node).into_iter().for_each(|link| link.task.abort());
         self.unreached.insert(node);
-    }
-
-    /// Serves a session with a node, from the opening of its stream to its end.
-    fn serve(&self, node: NodeId, activation: Activation, attempt: u64) -> impl Future<Output = ()> + use<> {
-        let (cell, own, tell) = (self.cell.clone(), self.own.clone(), self.tell.clone());
-        let me = cell.me();
-        let hello = Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::fresh() };
-        async move {
-            let forward = |end| {
-                let _ = tell.send(PlacerMsg::Session(end));
-            };
-            let ended = if node == me {
-                let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-                tokio::spawn(async move {
-                    if let Err(error) = session::agent_end(theirs, |end| own.session(end)).await {
-                        tracing::debug!("the session of this node's own placer ended: {error}");
-                    }
-                });
-                session::placer_end(ours, node, hello, forward).await.map_err(|e| e.to_string())
-            } else {
-                match cell.peers.open(node, StreamKind::Session).await {
-                    Ok(stream) => {
-                        let stream = SessionStream::new(stream);
-                        session::placer_end(stream, node, hello, forward).await.map_err(|e| e.to_string())
-                    }
-                    Err(error) => Err(error.to_string()),
-                }
-            };
-            if let Err(error) = ended {
-                tracing::debug!("the session with {}: {error}", cell.name(node));
-            }
-            tokio::time::sleep(if cell.peers.is_alive(node) {
-                RETRY_INTERVAL
-            } else {
-                DEAD_NODE_RETRY_INTERVAL
-            })
-            .await;
-            let _ = tell.send(PlacerMsg::Over { node, attempt });
-        }
     }
 
     fn session(&mut self, end: PlacerEnd) -> Option<PlacerEvent> {

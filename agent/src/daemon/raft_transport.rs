@@ -13,7 +13,7 @@ use crate::peers::Peers;
 const PRIORITY: i32 = 10;
 
 /// Sends calls to other voters.
-pub(super) fn ask(peers: Peers) -> SendRpc {
+pub fn ask(peers: Peers) -> SendRpc {
     Arc::new(move |node, call| {
         let peers = peers.clone();
         Box::pin(async move { carry(&peers, node, &call).await })
@@ -30,7 +30,7 @@ async fn carry(peers: &Peers, node: NodeId, call: &[u8]) -> Result<Vec<u8>, Vote
 }
 
 /// Answers a call of another voter. If that fails, the stream is reset, and the other voter calls again.
-pub(super) async fn answer(mut stream: Stream, ledger: &LedgerHandle) {
+pub async fn answer(mut stream: Stream, ledger: &LedgerHandle) {
     let _ = stream.outgoing.set_priority(PRIORITY);
     let Ok(call) = stream.incoming.read_to_end(MAX_RPC_BYTES).await else { return };
     match ledger.handle_rpc(&call).await {

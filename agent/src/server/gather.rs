@@ -261,7 +261,7 @@ pub(super) async fn newest(
         let mut whole = String::new();
         loop {
             match answers.next().await.ok()? {
-                PeerResponse::Entries { first, entries } => return grown(&ledger, first, &entries),
+                PeerResponse::Entries { first, entries, .. } => return grown(&ledger, first, &entries),
                 PeerResponse::LedgerPart { text, last } => {
                     whole.push_str(&text);
                     if last {

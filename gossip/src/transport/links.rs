@@ -15,6 +15,8 @@ use crate::peer::Peer;
 
 /// Two connections between the same nodes that are younger than this were opened by both sides at the same time.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
+/// Closed links are removed so many times while as many are added as the table has.
+const SWEEPS_PER_TABLE: usize = 16;
 
 struct Link {
     connection: Connection,
@@ -31,6 +33,8 @@ pub(super) struct Links {
 #[derive(Default)]
 struct Table {
     links: BTreeMap<NodeId, Link>,
+    /// Links that were added since closed ones were last removed.
+    added: usize,
     /// Callers that want a connection to the same peer wait for the first one's attempt.
     attempts: BTreeMap<(Option<NodeId>, SocketAddr), Arc<tokio::sync::Mutex<()>>>,
     renewed: Option<ClientConfig>,
@@ -68,8 +72,14 @@ impl Links {
     /// the smaller id opened. The other one ends by its idle timeout, since it may be in use.
     pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {
         let mut table = self.table();
-        table.links.retain(|_, link| link.connection.close_reason().is_none());
+        // Not at each one, since a voter has a connection to every node.
+        table.added += 1;
+        if table.added * SWEEPS_PER_TABLE > table.links.len() {
+            table.added = 0;
+            table.links.retain(|_, link| link.connection.close_reason().is_none());
+        }
         if let Some(old) = table.links.get(&node)
+            && old.connection.close_reason().is_none()
             && old.since.elapsed() < SIMULTANEOUS_DIAL_WINDOW
             && old.dialled != dialled
             && same(old.connection.remote_address(), connection.remote_address())

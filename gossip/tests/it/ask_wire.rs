@@ -129,7 +129,8 @@ fn told() -> Vec<PeerResponse> {
         )]),
     };
     vec![
-        PeerResponse::Entries { first: 8, entries: vec![json!({"x": 1})] },
+        PeerResponse::Entries { first: 8, entries: vec![json!({"x": 1})], voters: [].into() },
+        PeerResponse::Entries { first: 8, entries: vec![], voters: [NodeId(0xA1)].into() },
         PeerResponse::LedgerPart { text: "{}".into(), last: true },
         PeerResponse::Snapshot(Box::new(own)),
         PeerResponse::Runs {

@@ -318,3 +318,17 @@ async fn streams_that_nobody_reads_do_not_stop_the_others() {
         unread.push((stream, b.stream().await));
     }
 }
+
+#[tokio::test]
+async fn a_connection_that_a_node_keeps_open_serves_the_other_side_and_causes_no_event() {
+    let cell = Cell::new("covey");
+    let (mut node, mut voter) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    node.transport.keep_open(voter.peer());
+    let _first = node.transport.open(voter.peer(), StreamKind::PeerRequest).await.unwrap();
+    voter.stream().await;
+    node.transport.keep_open(voter.peer());
+    node.transport.datagram(voter.peer(), Bytes::from_static(b"next"));
+    assert!(matches!(voter.next().await, Event::Datagram { bytes, .. } if bytes == "next"));
+    let _session = voter.transport.open(node.peer(), StreamKind::Session).await.unwrap();
+    assert_eq!((node.stream().await.1, voter.transport.connections()), (StreamKind::Session, 1));
+}

@@ -1,7 +1,7 @@
 //! Requests between nodes. On streams of kind `PeerRequest`: one [`PeerRequest`], answered by one or more
 //! [`PeerResponse`]s. On streams of kind `Request`: one [`ForwardedRequest`], answered by `Reply` frames.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
     ids::{Activation, JobKey, NodeId, TaskKey},
@@ -147,6 +147,9 @@ pub enum PeerResponse {
     Entries {
         first: u64,
         entries: Vec<Value>,
+        /// The voters, if the node that answers is one and has a leader.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        voters: BTreeSet<NodeId>,
     },
     /// The next part of the serialized ledger.
     LedgerPart {

@@ -3,6 +3,7 @@
 
 mod affinity;
 mod agent_kills;
+mod agents;
 mod antagonists;
 mod band;
 mod beside;
@@ -136,6 +137,9 @@ const BENCHES: &[Bench] = &[
     ),
     ("page-render", "the page: size, first paint, and one render of 2,000 nodes", 15, |count| {
         Ok(page_render::run(count)?)
+    }),
+    ("agents", "sessions of N agents with one placer: steady, fail-over, a tenth lost", 10_000, |count| {
+        Ok(agents::run(count)?)
     }),
     ("swim", "network traffic of membership for each node", 1, membership::traffic),
     ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {

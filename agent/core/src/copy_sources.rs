@@ -1,0 +1,85 @@
+//! From which voter a node without a vote copies the ledger, and how often (PROTOCOL 136).
+
+use std::{collections::BTreeSet, time::Duration};
+
+use placement::ids::NodeId;
+
+/// Pause after a pull, so that many changes in a short time are copied together.
+const MIN_PULL_DELAY: Duration = Duration::from_millis(50);
+/// In a large cell the pause is so long for each member. So all voters together answer 10,000 pulls a second at most.
+const PULL_DELAY_PER_MEMBER: Duration = Duration::from_micros(100);
+
+/// The pause after a pull that has brought all entries, in a cell of so many members.
+pub fn pull_delay(members: usize) -> Duration {
+    (PULL_DELAY_PER_MEMBER * members as u32).max(MIN_PULL_DELAY)
+}
+
+/// What a node without a vote knows of the voters. It learns it from the answers to its pulls.
+#[derive(Debug, Clone, Default)]
+pub struct CopySources {
+    voters: BTreeSet<NodeId>,
+    turn: u64,
+}
+
+impl CopySources {
+    pub fn voters(&self) -> &BTreeSet<NodeId> {
+        &self.voters
+    }
+
+    /// The voter to pull from. Ids are hashes, so they spread the nodes evenly. None: no voter but the placer is known and alive.
+    pub fn next(
+        &self,
+        me: NodeId,
+        placer: Option<NodeId>,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let others =
+            self.voters.iter().copied().filter(|id| *id != me && Some(*id) != placer && is_alive(*id));
+        let others: Vec<NodeId> = others.collect();
+        others.get(me.0.wrapping_add(self.turn).checked_rem(others.len() as u64)? as usize).copied()
+    }
+
+    /// Notes the result of a pull. `voters` is empty if it has failed, or if that node is no voter with a leader. After a pull without
+    /// entries the next voter is asked: this one may be cut off from the leader without knowing it.
+    pub fn pulled(&mut self, from: NodeId, voters: BTreeSet<NodeId>, had_entries: bool) {
+        match voters.is_empty() {
+            true => _ = self.voters.remove(&from),
+            false => self.voters = voters,
+        }
+        self.turn += u64::from(!had_entries);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLACER: Option<NodeId> = Some(NodeId(1));
+
+    fn knowing(voters: u64) -> CopySources {
+        let mut sources = CopySources::default();
+        sources.pulled(NodeId(1), (1..=voters).map(NodeId).collect(), true);
+        sources
+    }
+
+    #[test]
+    fn nodes_spread_over_the_live_voters_but_the_placer() {
+        let sources = knowing(5);
+        let source = |me| sources.next(NodeId(me), PLACER, |id| id != NodeId(3)).map(|id| id.0);
+        assert_eq!([9, 10, 11, 12].map(source), [2, 4, 5, 2].map(Some));
+        assert_eq!(knowing(1).next(NodeId(9), PLACER, |_| true), None);
+    }
+
+    #[test]
+    fn a_voter_without_entries_or_without_a_leader_is_left() {
+        let mut sources = knowing(3);
+        let voters = sources.voters().clone();
+        let mut pull = |voters: &BTreeSet<NodeId>, had_entries| {
+            let from = sources.next(NodeId(8), PLACER, |_| true)?;
+            sources.pulled(from, voters.clone(), had_entries);
+            Some(from.0)
+        };
+        assert_eq!([true, false, true].map(|had_entries| pull(&voters, had_entries)), [2, 2, 3].map(Some));
+        assert_eq!([(); 3].map(|()| pull(&BTreeSet::new(), true)), [Some(3), Some(2), None]);
+    }
+}

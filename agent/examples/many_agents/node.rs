@@ -1,0 +1,199 @@
+//! A node without containers: it accepts each offer, reports its usage, and pulls the ledger as an agent does.
+
+use std::{
+    collections::BTreeSet,
+    net::Ipv4Addr,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use agent::{
+    peers::Peers,
+    session::{self, AgentEnd, ToPlacer},
+};
+use agent_core::copy_sources::{CopySources, pull_delay};
+use gossip::{
+    peer::Peer,
+    tls::Credentials,
+    transport::{Event, StreamKind, Transport},
+};
+use placement::{ids::NodeId, ledger::level::LEVEL, task::State};
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::{mpsc::UnboundedSender, watch},
+    time::{sleep, timeout},
+};
+use wire::{
+    AgentReport, FromAgent, PlacerCommand, SessionId, Welcome,
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use crate::{Members, NODE_CORES, models::NodeModel};
+
+/// Of the reports of usage, and the longest wait of a pull.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// What all nodes together have done.
+pub(crate) struct Counts {
+    pub(crate) sessions: AtomicUsize,
+    pub(crate) offers: AtomicUsize,
+    pub(crate) reports: AtomicUsize,
+}
+
+pub(crate) static COUNTS: Counts =
+    Counts { sessions: AtomicUsize::new(0), offers: AtomicUsize::new(0), reports: AtomicUsize::new(0) };
+static PULLS: OnceLock<(u64, usize)> = OnceLock::new();
+
+/// From now on the nodes pull the entries after `applied`. The entries that have filled the cell would take this machine too long.
+pub(crate) fn begin_pulls(applied: u64, members: usize) {
+    PULLS.set((applied, members)).unwrap();
+}
+
+/// A thread for nodes.
+pub(crate) fn thread() -> Handle {
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let handle = runtime.handle().clone();
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    handle
+}
+
+/// Returns when it is connected to all voters.
+pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<Members>) -> Peer {
+    let (id, ip) = (me.subject.node, Ipv4Addr::from_bits(0x7f01_0001 + number));
+    let (transport, mut events) = Transport::bind((ip, 0).into(), &me).unwrap();
+    let (peer, node) = (Peer::new(id, transport.local_addr().unwrap(), 1), Node::new(id, NODE_CORES));
+    let ids: BTreeSet<NodeId> = voters.borrow().keys().copied().collect();
+    let peers = Peers::new(id, transport, voters);
+    for voter in &ids {
+        while peers.open(*voter, StreamKind::PeerRequest).await.is_err() {}
+    }
+    let (known, sources) = watch::channel(CopySources::default());
+    known.send_modify(|sources| sources.pulled(id, ids, true));
+    let phase = Duration::from_millis(id.0 % INTERVAL.as_millis() as u64);
+    let (reporter, connected) = (node.clone(), peers.clone());
+    tokio::spawn(async move { connected.keep_connected(|| sources.borrow().voters().clone()).await });
+    tokio::spawn(pull(peers, known, node.clone(), phase));
+    tokio::spawn(async move {
+        sleep(phase).await;
+        loop {
+            reporter.0.lock().unwrap().report_usage();
+            sleep(INTERVAL).await;
+        }
+    });
+    tokio::spawn(async move {
+        while let Some(event) = events.recv().await {
+            if let Event::Stream { kind: StreamKind::Session, stream, .. } = event {
+                let (node, stream) = (node.clone(), tokio::io::join(stream.incoming, stream.outgoing));
+                tokio::spawn(session::agent_end(stream, move |end| node.handle(end)));
+            }
+        }
+    });
+    peer
+}
+
+async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, phase: Duration) {
+    sleep(phase).await;
+    let (mut after, members) = loop {
+        match PULLS.get() {
+            Some(begin) => break *begin,
+            None => sleep(INTERVAL).await,
+        }
+    };
+    loop {
+        let placer = node.0.lock().unwrap().placer;
+        let from = sources.borrow().next(peers.me(), placer, |id| peers.is_alive(id));
+        if let Some(from) = from.or(placer) {
+            let question =
+                PeerRequest::PullLedger { after, wait_ms: INTERVAL.as_millis() as u64, level: LEVEL };
+            let answer = timeout(2 * INTERVAL, async { peers.begin(from, &question).await?.next().await });
+            let (count, voters) = match answer.await {
+                Ok(Ok(PeerResponse::Entries { entries, voters, .. })) => (entries.len(), voters),
+                _ => Default::default(),
+            };
+            after += count as u64;
+            sources.send_modify(|sources| sources.pulled(from, voters, count > 0));
+        }
+        sleep(pull_delay(members)).await;
+    }
+}
+
+/// Stands for the core of a node.
+#[derive(Clone)]
+pub(crate) struct Node(Arc<Mutex<NodeState>>);
+
+struct NodeState {
+    model: NodeModel,
+    placer: Option<NodeId>,
+    /// With the number of the next report.
+    session: Option<(SessionId, UnboundedSender<ToPlacer>, u64)>,
+}
+
+impl Node {
+    /// A node without cores is a voter's own, and is not counted.
+    pub(crate) fn new(id: NodeId, cores: u64) -> Node {
+        let mut model = NodeModel::new(id, &id.to_string(), cores, 4 * cores);
+        model.info.ledger_level = LEVEL;
+        Node(Arc::new(Mutex::new(NodeState { model, placer: None, session: None })))
+    }
+
+    pub(crate) fn handle(&self, end: AgentEnd) {
+        let node = &mut *self.0.lock().unwrap();
+        match end {
+            AgentEnd::Hello { hello, fresh, out } => {
+                let session = SessionId { placer: hello.nonce, agent: fresh };
+                let _ = out.send(ToPlacer::Welcome(Welcome::Open { session, epoch: 1 }));
+                (node.placer, node.session) = (Some(hello.placer), Some((session, out, 0)));
+                node.report(node.model.full());
+                COUNTS
+                    .sessions
+                    .fetch_add(usize::from(node.model.info.capacity.get("cpu_milli") > 0), Relaxed);
+            }
+            AgentEnd::Order(order) if node.session.as_ref().is_some_and(|(id, ..)| *id == order.session) => {
+                node.obey(order.command)
+            }
+            _ => {}
+        }
+    }
+}
+
+impl NodeState {
+    fn obey(&mut self, command: PlacerCommand) {
+        let key = match command {
+            PlacerCommand::Offer(offer) => {
+                COUNTS.offers.fetch_add(1, Relaxed);
+                let key = offer.key;
+                self.model.offers.insert(key, *offer);
+                let accepted = self.model.accepted(key).unwrap();
+                self.report(accepted);
+                self.model
+                    .tasks
+                    .entry(key)
+                    .and_modify(|task| (task.state, task.ready) = (State::Running, true));
+                key
+            }
+            PlacerCommand::Stop { key, .. } => {
+                self.model.tasks.remove(&key);
+                key
+            }
+            _ => return,
+        };
+        self.report(AgentReport::Delta(self.model.delta(&[key])));
+    }
+
+    fn report_usage(&mut self) {
+        self.model.tasks.values_mut().for_each(|task| task.usage = task.limit.clone());
+        let all: Vec<_> = self.model.tasks.keys().copied().collect();
+        self.report(AgentReport::Delta(self.model.delta(&all)));
+    }
+
+    fn report(&mut self, report: AgentReport) {
+        let Some((session, out, number)) = &mut self.session else { return };
+        let report = FromAgent { session: *session, number: *number, report, profiles: Vec::new() };
+        let _ = out.send(ToPlacer::Report(Box::new(report)));
+        *number += 1;
+        COUNTS.reports.fetch_add(1, Relaxed);
+    }
+}

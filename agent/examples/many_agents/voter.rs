@@ -1,0 +1,180 @@
+//! A voter, made of the daemon's parts, on threads like the daemon's.
+
+use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, time::Duration};
+
+use agent::{
+    cell::Cell,
+    daemon::{ledger_copy, placer::PlacerLoop, raft_transport},
+    journal::Journal,
+    node_handle::{NodeHandle, NodeMsg},
+    peers::Peers,
+    placer_handle::PlacerHandle,
+    session,
+};
+use gossip::{
+    driver::{self, Driver, Settings},
+    peer::Peer,
+    tls::Credentials,
+    transport::{Event, Stream, StreamKind},
+};
+use history::History;
+use ledger::LedgerHandle;
+use placement::{
+    ledger::{Answer, Command, Entry},
+    view::View,
+};
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::{mpsc::unbounded_channel, watch},
+    time::{sleep, timeout},
+};
+use wire::peer_request::PeerRequest;
+
+use crate::{Members, node::Node};
+
+pub(crate) struct Voter {
+    pub(crate) peer: Peer,
+    pub(crate) cell: Cell,
+    placer: PlacerHandle,
+    driver: Driver,
+    runtime: Runtime,
+    /// The name of its runtime's threads, and the id of its membership thread.
+    name: String,
+    members_thread: String,
+}
+
+impl Voter {
+    /// `nodes`: the other nodes that are alive. Of the voters it learns by membership.
+    pub(crate) async fn start(
+        me: Credentials,
+        seeds: Vec<SocketAddr>,
+        dir: &Path,
+        nodes: watch::Receiver<Members>,
+    ) -> Voter {
+        let (id, name, others) = (me.subject.node, me.subject.name.clone(), threads("members"));
+        let listen = ([127, 0, 0, 1], 0).into();
+        let mut driver =
+            driver::start(Settings { me, listen, advertise: None, epoch: 1, seed: id.0, seeds }).unwrap();
+        let members_thread = threads("members").difference(&others).next().unwrap().clone();
+        let peer = Peer::new(id, driver.transport.local_addr().unwrap(), 1);
+        let runtime =
+            Builder::new_multi_thread().worker_threads(2).thread_name(&name).enable_all().build().unwrap();
+        let (members, all) = watch::channel(Members::new());
+        let peers = Peers::new(id, driver.transport.clone(), all);
+        runtime.spawn(merge([driver.members.clone(), nodes], members, peers.clone()));
+        let (path, raft) = (dir.join(format!("{name}.redb")), raft_transport::ask(peers.clone()));
+        let ledger = runtime.spawn(async move { LedgerHandle::open_with_peers(&path, id, raft).await });
+        let cell = Cell::new(peers, ledger.await.unwrap().unwrap());
+
+        let (history, _) = History::open(&dir.join(&name), id, &name, Box::new(|| i64::MAX)).unwrap();
+        let (own, (to_node, mut inbox)) = (Node::new(id, 0), unbounded_channel());
+        let (run, placer) =
+            PlacerLoop::new(cell.clone(), NodeHandle::new(to_node), Journal::new(&name, 0, history));
+        runtime.spawn(run.run());
+        let (node, served, (_, mut arrived)) = (own.clone(), cell.clone(), driver.take_receivers());
+        runtime.spawn(async move {
+            while let Some(message) = inbox.recv().await {
+                if let NodeMsg::Session(end) = message {
+                    node.handle(end);
+                }
+            }
+        });
+        runtime.spawn(async move {
+            while let Some(event) = arrived.recv().await {
+                if let Event::Stream { kind, stream, .. } = event {
+                    tokio::spawn(answer(kind, stream, served.clone(), own.clone()));
+                }
+            }
+        });
+        Voter { peer, cell, placer, driver, runtime, name, members_thread }
+    }
+
+    pub(crate) fn is_placer(&self) -> bool {
+        self.cell.ledger.role().borrow().is_leader()
+    }
+
+    /// The CPU time of its threads.
+    pub(crate) fn cpu(&self) -> Duration {
+        let nanos = |id: &String| {
+            let text = fs::read_to_string(format!("/proc/self/task/{id}/schedstat")).ok()?;
+            text.split(' ').next()?.parse::<u64>().ok()
+        };
+        Duration::from_nanos(threads(&self.name).iter().chain([&self.members_thread]).filter_map(nanos).sum())
+    }
+
+    /// Closes its port without telling anybody. Its other threads stop, and free nothing.
+    pub(crate) fn kill(self) {
+        for _ in 0..2 {
+            self.runtime.spawn(async { std::thread::sleep(Duration::MAX) });
+        }
+        std::mem::forget((self.runtime, self.cell));
+        std::thread::spawn(move || drop(self.driver));
+    }
+}
+
+/// The ids of this process's threads of that name.
+fn threads(name: &str) -> BTreeSet<String> {
+    let all = fs::read_dir("/proc/self/task").unwrap().flatten();
+    let named =
+        all.filter(|task| fs::read_to_string(task.path().join("comm")).is_ok_and(|comm| comm.trim() == name));
+    named.map(|task| task.file_name().to_string_lossy().into_owned()).collect()
+}
+
+async fn merge(
+    [mut voters, mut nodes]: [watch::Receiver<Members>; 2],
+    all: watch::Sender<Members>,
+    peers: Peers,
+) {
+    loop {
+        let mut members = nodes.borrow_and_update().clone();
+        members.extend(voters.borrow_and_update().clone());
+        members.values().for_each(|peer| peers.remember(peer.id, peer.addr));
+        all.send_replace(members);
+        tokio::select! {
+            Ok(()) = voters.changed() => {}
+            Ok(()) = nodes.changed() => {}
+        }
+    }
+}
+
+async fn answer(kind: StreamKind, mut stream: Stream, cell: Cell, own: Node) {
+    match kind {
+        StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
+        StreamKind::Session => {
+            let _ =
+                session::agent_end(tokio::io::join(stream.incoming, stream.outgoing), |end| own.handle(end))
+                    .await;
+        }
+        _ => {
+            if let Ok(Some(PeerRequest::PullLedger { after, wait_ms, level })) = stream.read().await {
+                ledger_copy::answer(stream, &cell, after, wait_ms, level).await;
+            }
+        }
+    }
+}
+
+pub(crate) fn entry(command: Command) -> Entry {
+    Entry::new(None, host::clock::now().wall_ms, command)
+}
+
+/// Commits a command through whichever voter leads. It may be committed twice.
+pub(crate) async fn commit(voters: &[Voter], command: Command) {
+    let entry = entry(command);
+    loop {
+        if let Some(leader) = voters.iter().find(|voter| voter.is_placer())
+            && let Ok(Ok(answer)) = timeout(Duration::from_secs(5), leader.cell.ledger.propose(&entry)).await
+        {
+            return assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Reads the view of the placer. None: there is none.
+pub(crate) async fn read<T: Send + 'static>(
+    voters: &[Voter],
+    look: impl FnOnce(&View) -> T + Send + 'static,
+) -> Option<T> {
+    let placer = &voters.iter().find(|voter| voter.is_placer())?.placer;
+    placer.read(|core| core.view().map(|(_, view)| look(view))).await?
+}

@@ -1,0 +1,81 @@
+//! The placer's stream to one agent.
+
+use std::{sync::Arc, time::Duration};
+
+use gossip::transport::StreamKind;
+use placement::ids::{Activation, NodeId};
+use tokio::{sync::Notify, time::timeout};
+use wire::{Hello, PROTOCOL};
+
+use super::{PlacerLoop, RETRY_INTERVAL};
+use crate::{
+    daemon::session_stream::SessionStream,
+    placer_handle::PlacerMsg,
+    session::{self, PlacerEnd},
+};
+
+/// Pause before the next attempt to connect to a node that is not alive.
+const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Buffer size of the stream to this node's own agent, in bytes.
+const PIPE_BYTES: usize = 64 << 10;
+/// So many sessions with live nodes are opened at once (PROTOCOL 137).
+pub(super) const MAX_OPENING_SESSIONS: usize = 256;
+/// A session counts as one of them until its first report, but at most this long.
+const MAX_OPENING_TIME: Duration = Duration::from_millis(250);
+
+impl PlacerLoop {
+    /// Serves a session with a node, from the opening of its stream to its end.
+    pub(super) fn serve(
+        &self,
+        node: NodeId,
+        activation: Activation,
+        attempt: u64,
+    ) -> impl Future<Output = ()> + use<> {
+        let (cell, own, tell) = (self.cell.clone(), self.own.clone(), self.tell.clone());
+        let me = cell.me();
+        let hello = Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::fresh() };
+        let opening = self.opening.clone();
+        async move {
+            let reported = Arc::new(Notify::new());
+            if cell.peers.is_alive(node) {
+                let (permit, reported) = (opening.acquire_owned().await, reported.clone());
+                tokio::spawn(
+                    async move { drop((timeout(MAX_OPENING_TIME, reported.notified()).await, permit)) },
+                );
+            }
+            let forward = |end| {
+                if let PlacerEnd::Report { .. } = end {
+                    reported.notify_one();
+                }
+                let _ = tell.send(PlacerMsg::Session(end));
+            };
+            let ended = if node == me {
+                let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+                tokio::spawn(async move {
+                    if let Err(error) = session::agent_end(theirs, |end| own.session(end)).await {
+                        tracing::debug!("the session of this node's own placer ended: {error}");
+                    }
+                });
+                session::placer_end(ours, node, hello, forward).await.map_err(|e| e.to_string())
+            } else {
+                match cell.peers.open(node, StreamKind::Session).await {
+                    Ok(stream) => {
+                        let stream = SessionStream::new(stream);
+                        session::placer_end(stream, node, hello, forward).await.map_err(|e| e.to_string())
+                    }
+                    Err(error) => Err(error.to_string()),
+                }
+            };
+            if let Err(error) = ended {
+                tracing::debug!("the session with {}: {error}", cell.name(node));
+            }
+            tokio::time::sleep(if cell.peers.is_alive(node) {
+                RETRY_INTERVAL
+            } else {
+                DEAD_NODE_RETRY_INTERVAL
+            })
+            .await;
+            let _ = tell.send(PlacerMsg::Over { node, attempt });
+        }
+    }
+}
