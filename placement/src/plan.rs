@@ -11,6 +11,7 @@ mod choose;
 mod copies;
 mod directory;
 mod disruption;
+mod earlier_limits;
 mod max_per;
 mod missing;
 mod node_avoidance;

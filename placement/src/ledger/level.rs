@@ -23,7 +23,12 @@ use crate::job::{expand, timing};
 ///
 /// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
 /// more keys of jobs (see `has_level_3_keys`).
-pub const LEVEL: u32 = 3;
+///
+/// 4: quota counts the earlier limits of services until `UpdateStep::Replaced`; a job forgets failures and restarts beyond its count.
+pub const LEVEL: u32 = 4;
+
+/// From this level on, the placer says when the tasks of earlier versions are replaced.
+pub(crate) const REPLACED_LEVEL: u32 = 4;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -45,6 +50,7 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
             Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
             Command::Submit { document, .. } if has_level_3_keys(document) => 3,

@@ -14,6 +14,7 @@ use alloc::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::level::REPLACED_LEVEL;
 use super::{
     Answer, JobRecord, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
@@ -199,8 +200,9 @@ impl Ledger {
             .map(|owner| (owner, self.share_of(owner), self.judged_demand(owner)))
             .collect();
         let records: Vec<_> = jobs.iter().map(|job| (*job, self.jobs.get(*job).cloned())).collect();
+        let jobs_before = self.jobs.clone();
         let answer = change(self)?;
-        for (job, before) in &records {
+        for (job, before, _) in self.jobs.clone().changes_since(&jobs_before) {
             before.iter().for_each(|before| self.keep_earlier_limits(job, before));
         }
         for (owner, was, asked) in before {
@@ -222,14 +224,16 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// A task of a batch job goes on in its old version while the new one fits on no node, and the ledger does not learn when it is
-    /// replaced. So lower limits or another band give no quota back.
+    /// A task goes on in its old version while the new one fits on no node. So lower limits or another band give no quota back, until
+    /// the placer says that all are replaced. An update from that version counts its limits itself.
     fn keep_earlier_limits(&mut self, key: &JobKey, before: &JobRecord) {
         let (Some(quotas), Some(record)) = (self.quotas.get(&key.owner), self.jobs.get_mut(key)) else {
             return;
         };
         let is_new_version = record.uid == before.uid && record.version != before.version;
-        if self.level < ROLLBACK_LEVEL || !is_new_version || !before.is_batch() || before.schedule.is_some() {
+        let is_counted = record.open_update().is_some_and(|update| update.from == before.version);
+        let level = if before.is_batch() { ROLLBACK_LEVEL } else { REPLACED_LEVEL };
+        if self.level < level || !is_new_version || is_counted || before.schedule.is_some() {
             return;
         }
         let (Ok(old), Ok(new)) = (before.job(), record.job()) else { return };

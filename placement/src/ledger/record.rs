@@ -172,6 +172,19 @@ impl JobRecord {
         self.restarts.insert(index, entry);
     }
 
+    /// An index that is removed and added again later starts as if it were new, unless it has succeeded. No bound counts such indexes.
+    pub(super) fn forget_indexes_beyond_count(&mut self, at: &super::apply::Context<'_>) {
+        let count = self.count();
+        self.stopped_indexes.retain(|index| *index < count);
+        if let Some(update) = self.update.as_mut() {
+            update.released.retain(|index| *index < count);
+        }
+        if at.level >= 4 && !self.is_system() {
+            self.finished.retain(|index, done| *index < count || done.success);
+            self.restarts.retain(|index, _| *index < count);
+        }
+    }
+
     /// Whether an index has succeeded, which is final (PROTOCOL 24).
     pub fn has_succeeded(&self, index: u32) -> bool {
         self.finished.get(&index).is_some_and(|done| done.success)

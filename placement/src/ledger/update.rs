@@ -125,6 +125,10 @@ pub enum UpdateStep {
     Passed {
         version: Version,
     },
+    /// No task has other limits than those of this version, so quota need not count earlier ones.
+    Replaced {
+        version: Version,
+    },
     /// The jobs after which it was to start are ready.
     Begin,
     /// These indexes are to have the new version, and those not any more.
@@ -180,6 +184,11 @@ impl Ledger {
             let passed = !open && record.version == *version && record.mark_passed(*version);
             return if passed { CHANGED } else { UNCHANGED };
         }
+        if let UpdateStep::Replaced { version } = step {
+            let replaced =
+                record.version == *version && !core::mem::take(&mut record.earlier_limits).is_empty();
+            return if replaced { CHANGED } else { UNCHANGED };
+        }
         if id == 0 && *step == UpdateStep::Begin {
             let queued = core::mem::replace(&mut record.queued, false);
             if queued {
@@ -193,7 +202,7 @@ impl Ledger {
         let Some(update) = record.update.as_mut().filter(current) else { return UNCHANGED };
         update.seq = seq.saturating_add(1);
         match step {
-            UpdateStep::Passed { .. } | UpdateStep::Nodes(_) => {}
+            UpdateStep::Passed { .. } | UpdateStep::Replaced { .. } | UpdateStep::Nodes(_) => {}
             UpdateStep::Begin => {
                 update.state = UpdateState::Moving;
                 update.progressed(at.ms);
@@ -378,7 +387,7 @@ impl JobRecord {
             if changed {
                 self.document = settings;
                 self.changed(at.ms);
-                self.forget_indexes_beyond_count();
+                self.forget_indexes_beyond_count(at);
             }
             return Ok(self.answer(changed));
         }
@@ -408,7 +417,7 @@ impl JobRecord {
         given_up.retain(|version| Some(*version) != from);
         self.change(at, document.clone(), images);
         self.document = settings;
-        self.forget_indexes_beyond_count();
+        self.forget_indexes_beyond_count(at);
         self.changed(at.ms);
         self.update = from.filter(|_| !self.is_batch()).map(|from| {
             let state = first_state(&self.document);
@@ -421,16 +430,7 @@ impl JobRecord {
     pub(super) fn set_count(&mut self, at: &Context<'_>, count: u32) {
         crate::job::document::set_count(&mut self.document, count);
         self.changed(at.ms);
-        self.forget_indexes_beyond_count();
-    }
-
-    /// An index that is removed and added again later starts as if it were new.
-    fn forget_indexes_beyond_count(&mut self) {
-        let count = self.count();
-        self.stopped_indexes.retain(|index| *index < count);
-        if let Some(update) = self.update.as_mut() {
-            update.released.retain(|index| *index < count);
-        }
+        self.forget_indexes_beyond_count(at);
     }
 
     /// The digests of the images that its tasks need, also after it went back.

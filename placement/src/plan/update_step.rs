@@ -14,6 +14,7 @@ use super::{
     Plan, PlannedStep,
     copies::{Cell, Copy},
     directory::Locations,
+    earlier_limits::{has_earlier_limits, is_replaced},
     settle::JobProgress,
     start_first, system,
 };
@@ -61,7 +62,10 @@ pub(super) fn has_steps(intent: &Intent, wanted: &DesiredJob) -> bool {
         !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind.is_service() && job.count > 0);
     intent.level >= UPDATE_LEVEL
         && !record.stopped
-        && (record.queued && !record.is_finished() || record.open_update().is_some() || is_unproven)
+        && (record.queued && !record.is_finished()
+            || record.open_update().is_some()
+            || is_unproven
+            || has_earlier_limits(intent, wanted))
 }
 
 pub(super) fn update_steps(
@@ -90,7 +94,12 @@ pub(super) fn update_steps(
             }
             continue;
         }
-        if !job.kind.is_service() {
+        if update.is_none() && has_earlier_limits(cell.intent, wanted) && is_replaced(view, wanted, locations)
+        {
+            propose(wanted, (0, 0), UpdateStep::Replaced { version: wanted.record.version }, view, plan);
+            continue;
+        }
+        if !job.kind.is_service() || update.is_none() && wanted.passed {
             continue;
         }
         let look = |index| look(cell, wanted, locations, index);

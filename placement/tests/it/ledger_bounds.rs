@@ -31,6 +31,18 @@ fn versions_and_requests_are_bounded() {
 }
 
 #[test]
+fn failures_and_restarts_beyond_the_count_are_forgotten() {
+    let mut run = Run::default();
+    for line in ["found lab", "level 4", "submit ann/etl kind=batch count=4", "restart ann/etl/3"] {
+        run.line(line);
+    }
+    run.line("complete ann/etl/1 ok ann/etl/2 fail");
+    run.line("scale ann/etl 1");
+    let record = &run.ledger.jobs[&key("ann/etl")];
+    assert_eq!((Vec::from_iter(record.finished.keys()), record.restarts.len()), (vec![&1], 0));
+}
+
+#[test]
 fn what_a_refusal_quotes_is_cut() {
     let mut run = Run::default();
     run.line("found lab");

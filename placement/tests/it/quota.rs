@@ -77,6 +77,21 @@ fn a_smaller_version_of_a_batch_job_gives_no_quota_back() {
 }
 
 #[test]
+fn a_service_gives_quota_back_only_when_its_old_tasks_are_replaced() {
+    let mut world = cell().at_newest_level();
+    set(&mut world, "ann", Band::Production, quota(4)).unwrap();
+    submit(&mut world, 2_000, "web", json!({"task.cpu": "4"})).unwrap();
+    // It has not passed, so no update follows.
+    world.run(1, "ann", "web", 0);
+    submit(&mut world, 2_000, "web", json!({"task.env": {"A": "b"}, "require": ["a=b"]})).unwrap();
+    world.settle();
+    assert_eq!(submit(&mut world, 2_000, "more", json!({})).unwrap_err().code, "over_quota");
+    world.label(1, "a", "b");
+    world.settle();
+    submit(&mut world, 2_000, "more", json!({})).unwrap();
+}
+
+#[test]
 fn several_jobs_are_accepted_together_or_not_at_all() {
     let mut world = cell();
     set(&mut world, "ann", Band::Production, quota(4)).unwrap();

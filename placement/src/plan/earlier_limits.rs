@@ -1,0 +1,25 @@
+//! When quota need not count the limits of a job's earlier versions any more (`JobRecord::earlier_limits`).
+
+use super::directory::Locations;
+use crate::{
+    change::Change,
+    ids::TaskKey,
+    intent::{DesiredJob, Intent},
+    ledger::level::REPLACED_LEVEL,
+    view::View,
+};
+
+pub(super) fn has_earlier_limits(intent: &Intent, wanted: &DesiredJob) -> bool {
+    intent.level >= REPLACED_LEVEL && !wanted.record.earlier_limits.is_empty() && !wanted.record.is_ended()
+}
+
+/// Whether no copy and no offer differs from the job's present version.
+pub(super) fn is_replaced(view: &View, wanted: &DesiredJob, locations: &Locations) -> bool {
+    locations.keys().filter(|(_, uid, _)| *uid == wanted.uid()).all(|&(index, uid, id)| {
+        let (Some(node), key) = (view.nodes.get(&id), TaskKey { uid, index }) else { return true };
+        let copy = node.tasks.get(&key).filter(|copy| copy.state.holds_resources());
+        let mut versions =
+            copy.map(|copy| copy.version).into_iter().chain(node.offers.get(&key).map(|offer| offer.version));
+        versions.all(|version| wanted.change(version, index) == Change::None)
+    })
+}
