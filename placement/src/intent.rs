@@ -20,7 +20,6 @@ use crate::{
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
     ledger::{JobRecord, Ledger, Update, UpdateState, level},
     task::{Report, TaskSpec},
-    timed::is_timed,
 };
 
 /// The ledger's jobs with their parsed documents. Parsing is expensive; `Intent::read` parses only what changed.
@@ -127,7 +126,7 @@ impl Intent {
     /// From jobs that were parsed before.
     pub fn from_jobs(cell: u64, applied: u64, jobs: BTreeMap<JobKey, Arc<DesiredJob>>) -> Intent {
         let by_uid = jobs.values().map(|w| (w.record.uid, w.key.clone())).collect();
-        let timed = jobs.values().filter(|job| is_timed(job)).map(|job| job.key.clone()).collect();
+        let timed = jobs.values().filter(|job| job.is_timed()).map(|job| job.key.clone()).collect();
         Intent { cell, applied, level: level::LEVEL, jobs, by_uid, timed }
     }
 
@@ -144,7 +143,7 @@ impl Intent {
     pub fn insert(&mut self, job: Arc<DesiredJob>) {
         self.remove(&job.key);
         self.by_uid.insert(job.uid(), job.key.clone());
-        self.timed.extend(is_timed(&job).then(|| job.key.clone()));
+        self.timed.extend(job.is_timed().then(|| job.key.clone()));
         self.jobs.insert(job.key.clone(), job);
     }
 

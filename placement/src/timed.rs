@@ -6,9 +6,8 @@ use alloc::{format, string::String, vec::Vec};
 use crate::{
     intent::{DesiredJob, Intent},
     job::{
-        Job,
         quantity::format_duration,
-        timing::{AfterFailure, MAX_OPEN_RUNS, Missed, Overlap},
+        timing::{MAX_OPEN_RUNS, Missed, Overlap},
     },
     ledger::{RunTime, Skipped, TimedAction, TimedStep},
     view::{NodeStatus, View},
@@ -67,17 +66,6 @@ pub fn due(intent: &Intent, view: &View) -> Due {
     due.steps.sort_by_key(|step| step.since_ms);
     due.steps.truncate(MAX_STEPS);
     due
-}
-
-/// Whether a job has a schedule, or can be failed for its deadline or its `after`.
-pub(crate) fn is_timed(wanted: &DesiredJob) -> bool {
-    let record = &wanted.record;
-    let can_fail = |job: &Job| match record.queued {
-        true => job.timing.after_failure == AfterFailure::Fail,
-        false => job.timing.deadline_ms.is_some(),
-    };
-    record.schedule.is_some()
-        || wanted.job.as_ref().is_ok_and(|job| can_fail(job) && job.count > 0) && !record.is_ended()
 }
 
 fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {

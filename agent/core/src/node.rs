@@ -43,7 +43,7 @@ use placement::{
     task::ResourcePressure,
     time::Now,
 };
-use wire::{AgentReport, PlacerCommand};
+use wire::{AgentReport, PlacerCommand, ToAgent};
 
 pub use self::estimate::EstimatorConfig;
 pub(crate) use self::task::total_backoff_ms;
@@ -178,40 +178,7 @@ impl NodeCore {
             Event::Hello { hello, nonce: fresh } => self.on_hello(hello, fresh),
             Event::SessionClosed(session) => self.on_closed(session),
             Event::Command(to) if self.session.as_ref().is_some_and(|s| s.id == to.session) => {
-                if !to.services.is_empty() {
-                    to.services
-                        .lost_nodes
-                        .iter()
-                        .for_each(|node| *self.losses.entry(*node).or_default() += 1);
-                    Arc::make_mut(&mut self.services).apply(to.services);
-                }
-                match to.command {
-                    PlacerCommand::Stop { key, if_down: true, .. }
-                    | PlacerCommand::Restart { key, if_down: true, .. }
-                        if self.seen(key).is_some_and(Task::ready) =>
-                    {
-                        self.dirty.insert(key);
-                        let delta = self.delta();
-                        self.send(AgentReport::StillReady { key, delta });
-                    }
-                    PlacerCommand::Offer(offer) => self.on_offer(*offer),
-                    PlacerCommand::Stop { key, generation, reason, .. } => {
-                        self.on_stop(key, generation, reason)
-                    }
-                    PlacerCommand::Keep { key, generation } => self.on_keep(CopyId { key, generation }),
-                    PlacerCommand::Forget { key } => self.on_forget(key),
-                    PlacerCommand::Heartbeat => {}
-                    PlacerCommand::Restart { key, generation, at, .. } => {
-                        self.on_restart(CopyId { key, generation }, at)
-                    }
-                    PlacerCommand::UpdateInPlace(update) => self.on_update(*update),
-                    PlacerCommand::CancelSuccessor { key, generation } => {
-                        self.on_cancel(CopyId { key, generation })
-                    }
-                    PlacerCommand::EndGate { key, generation } => {
-                        self.on_end_gate(CopyId { key, generation })
-                    }
-                }
+                self.on_command(to)
             }
             // From another session: ignored (PROTOCOL 14).
             Event::Command(_) => {}
@@ -253,6 +220,34 @@ impl NodeCore {
             }
         }
         self.finish()
+    }
+
+    fn on_command(&mut self, to: ToAgent) {
+        if !to.services.is_empty() {
+            to.services.lost_nodes.iter().for_each(|node| *self.losses.entry(*node).or_default() += 1);
+            Arc::make_mut(&mut self.services).apply(to.services);
+        }
+        match to.command {
+            PlacerCommand::Stop { key, if_down: true, .. }
+            | PlacerCommand::Restart { key, if_down: true, .. }
+                if self.seen(key).is_some_and(Task::ready) =>
+            {
+                self.dirty.insert(key);
+                let delta = self.delta();
+                self.send(AgentReport::StillReady { key, delta });
+            }
+            PlacerCommand::Offer(offer) => self.on_offer(*offer),
+            PlacerCommand::Stop { key, generation, reason, .. } => self.on_stop(key, generation, reason),
+            PlacerCommand::Keep { key, generation } => self.on_keep(CopyId { key, generation }),
+            PlacerCommand::Forget { key } => self.on_forget(key),
+            PlacerCommand::Heartbeat => {}
+            PlacerCommand::Restart { key, generation, at, .. } => {
+                self.on_restart(CopyId { key, generation }, at)
+            }
+            PlacerCommand::UpdateInPlace(update) => self.on_update(*update),
+            PlacerCommand::CancelSuccessor { key, generation } => self.on_cancel(CopyId { key, generation }),
+            PlacerCommand::EndGate { key, generation } => self.on_end_gate(CopyId { key, generation }),
+        }
     }
 
     fn finish(&mut self) -> Vec<Action> {

@@ -186,16 +186,13 @@ fn bundle(
         containers.tree.join_group(&run, &alloc.generation.to_string());
     }
     let limits = limits(containers, start.band, &start.limit, container);
+    let cgroup = match container.privileges.devices.is_empty() && start.devices.is_empty() {
+        true => containers.tree.placement(cgroup_band(start.band), &run),
+        false => containers.tree.placement_with_devices(cgroup_band(start.band), &run),
+    };
     let config = BundleConfig {
         version: oci::bundle::VERSION,
-        cgroup: {
-            let on = cgroup_band(start.band);
-            let cgroup = match container.privileges.devices.is_empty() && start.devices.is_empty() {
-                true => containers.tree.placement(on, &run),
-                false => containers.tree.placement_with_devices(on, &run),
-            };
-            containers.tree.with_io(cgroup, &limits)
-        },
+        cgroup: containers.tree.with_io(cgroup, &limits),
         run,
         layers,
         idmap,

@@ -40,11 +40,8 @@ pub(super) async fn decide(
     images: Option<&BTreeMap<String, String>>,
 ) -> Result<Value, ForwardError> {
     leads(services).await?;
-    access::check_rights(
-        &services.cell.state(),
-        &stamp.principal,
-        &Action::of_change(call, &stamp.principal.0),
-    )?;
+    let action = Action::of_change(call, &stamp.principal.0);
+    access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
             let (owner, read, keep_images) = (owner.as_ref(), *read, *keep_images);
@@ -80,11 +77,8 @@ pub(super) async fn decide(
         ChangeCall::Scale { job, count, read } => {
             check_count(*count)?;
             let job = key(stamp, job);
-            let expect = read.map_or(Expect::Any, |ReadVersion { uid, version, revision }| Expect::Version {
-                uid,
-                version,
-                revision,
-            });
+            let version = |ReadVersion { uid, version, revision }| Expect::Version { uid, version, revision };
+            let expect = read.map_or(Expect::Any, version);
             let command = Command::Scale { job: job.clone(), count: *count, expect };
             change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
         }

@@ -3,7 +3,10 @@
 use alloc::{format, string::String};
 
 use super::{DesiredJob, Intent};
-use crate::ids::JobKey;
+use crate::{
+    ids::JobKey,
+    job::{Job, timing::AfterFailure},
+};
 
 impl Intent {
     /// The runs that the ledger has of a job's schedule, in no useful order.
@@ -64,5 +67,17 @@ impl DesiredJob {
     /// None: the job has none, or its document cannot be read.
     pub fn schedule(&self) -> Option<&crate::job::timing::Schedule> {
         self.job.as_ref().ok()?.timing.schedule.as_ref()
+    }
+}
+
+impl DesiredJob {
+    /// Whether the job has a schedule, or can be failed for its deadline or its `after`.
+    pub(super) fn is_timed(&self) -> bool {
+        let can_fail = |job: &Job| match self.record.queued {
+            true => job.timing.after_failure == AfterFailure::Fail,
+            false => job.timing.deadline_ms.is_some(),
+        };
+        self.record.schedule.is_some()
+            || self.job.as_ref().is_ok_and(|job| can_fail(job) && job.count > 0) && !self.record.is_ended()
     }
 }

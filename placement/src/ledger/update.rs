@@ -12,6 +12,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use core::mem::take;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -179,22 +180,8 @@ impl Ledger {
             record.change_nodes(changes, |id| self.roster.contains_key(id));
             return CHANGED;
         }
-        if let UpdateStep::Passed { version } = step {
-            let open = record.open_update().is_some();
-            let passed = !open && record.version == *version && record.mark_passed(*version);
-            return if passed { CHANGED } else { UNCHANGED };
-        }
-        if let UpdateStep::Replaced { version } = step {
-            let replaced =
-                record.version == *version && !core::mem::take(&mut record.earlier_limits).is_empty();
-            return if replaced { CHANGED } else { UNCHANGED };
-        }
-        if id == 0 && *step == UpdateStep::Begin {
-            let queued = core::mem::replace(&mut record.queued, false);
-            if queued {
-                record.begin(at);
-            }
-            return if queued { CHANGED } else { UNCHANGED };
+        if let Some(changed) = record.step_without_update(at, id, step) {
+            return if changed { CHANGED } else { UNCHANGED };
         }
         let count = record.count();
         let expected = if *step == UpdateStep::Begin { UpdateState::Queued } else { UpdateState::Moving };
@@ -326,6 +313,20 @@ impl JobRecord {
     fn last_passed(&self) -> Option<Version> {
         let mut known = self.versions.iter().rev().filter(|known| known.version <= self.version);
         known.find(|known| known.passed).map(|known| known.version)
+    }
+
+    /// Applies a step that belongs to no update, and returns whether it has changed something. None: the step is of an update.
+    fn step_without_update(&mut self, at: &Context<'_>, id: u64, step: &UpdateStep) -> Option<bool> {
+        Some(match *step {
+            UpdateStep::Passed { version } => {
+                self.open_update().is_none() && self.version == version && self.mark_passed(version)
+            }
+            UpdateStep::Replaced { version } => {
+                self.version == version && !take(&mut self.earlier_limits).is_empty()
+            }
+            UpdateStep::Begin if id == 0 => take(&mut self.queued).then(|| self.begin(at)).is_some(),
+            _ => return None,
+        })
     }
 
     /// Returns whether it had not passed before.

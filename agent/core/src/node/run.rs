@@ -206,11 +206,8 @@ impl NodeCore {
             self.record_event(copy, "log_lost", text);
         }
         if unannounced {
-            self.record_event(
-                copy,
-                "no_notice",
-                format!("killed without SIGTERM; its grace period is {}", format_duration(grace_ms)),
-            );
+            let text = format!("killed without SIGTERM; its grace period is {}", format_duration(grace_ms));
+            self.record_event(copy, "no_notice", text);
         }
         self.dirty.insert(copy.key);
         match goal {

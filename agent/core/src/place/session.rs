@@ -86,8 +86,7 @@ impl Active {
             actions.push(PlacerAction::CloseSession { node: id, session: from.session });
             return self.on_session_closed(id, from.session, now);
         }
-        link.next += 1;
-        link.heard_ms = now.mono_ms;
+        (link.next, link.heard_ms) = (link.next + 1, now.mono_ms);
 
         let effect = match from.report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
