@@ -176,6 +176,10 @@ impl Route {
             let hint = "use the command line, or a key from `covey ui --key`";
             return Err(Refusal::new("denied", format!("a key of the page may not use {what}"), Some(hint)));
         }
+        if show_env && client.is_read_only() {
+            let hint = "use the command line, or a key that is not read-only";
+            return Err(Refusal::new("denied", "a read-only key may not use show_env", Some(hint)));
+        }
         Ok(Context {
             client,
             id: None,

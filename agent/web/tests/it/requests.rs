@@ -75,6 +75,7 @@ async fn a_read_only_key_may_try_a_change_but_not_make_it() {
     let site = Site::start(NewKey { read_only: true, ..FULL }).await;
     assert_eq!(site.status("POST /v1/nodes/7/drain").await, 403);
     assert_eq!(site.status("POST /v1/images/prune").await, 403);
+    assert_eq!(site.status("GET /v1/jobs/-/a?show_env").await, 403);
     assert_eq!(site.status("POST /v1/nodes/7/drain?dry_run").await, 200);
     assert_eq!(site.calls(), [json!({"read": {"what_if": {"drain": {"nodes": ["7"]}}}})]);
 }
