@@ -89,8 +89,9 @@ pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
             Some(VersionState::Running) | None => (text(&item.state), RowStyle::Plain),
         };
         let changed = match &item.reason {
-            Some(reason) => reason.clone(),
-            None => item.changed.clone(),
+            // A version that runs again has the reason for which it was once left.
+            Some(reason) if look != RowStyle::Plain => reason.clone(),
+            _ => item.changed.clone(),
         };
         let by = optional(item.by.as_ref().map(|by| &by.0));
         let node = optional(item.node.as_ref());

@@ -24,7 +24,8 @@ use crate::job::{expand, timing};
 /// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
 /// more keys of jobs (see `has_level_3_keys`).
 ///
-/// 4: quota counts the earlier limits of services until `UpdateStep::Replaced`; a job forgets failures and restarts beyond its count.
+/// 4: quota counts the earlier limits of services until `UpdateStep::Replaced`; a job forgets failures and restarts beyond its count;
+/// a rollback goes to the version that the last update has replaced.
 pub const LEVEL: u32 = 4;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced.

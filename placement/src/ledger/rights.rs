@@ -137,7 +137,7 @@ impl Ledger {
         let target = || {
             let record =
                 self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
-            let version = record.version_that_ran(key, to).ok()?;
+            let version = record.version_that_ran(key, to, self.level).ok()?;
             let known = record.versions.iter().find(|known| known.version == version)?;
             let mut job = Job::from_document(&known.document.value()).ok()?;
             // The quota decides about the band, also one that has expired.

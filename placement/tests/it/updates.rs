@@ -248,6 +248,10 @@ fn a_rollback_goes_to_a_version_that_ran_before() {
     // The next version gets a number that was never used.
     submit(&mut world, with("3"), false).unwrap();
     assert_eq!(record(&world).version.number, 3);
+    world = world.at_newest_level();
+    world.rest();
+    control(&mut world, UpdateVerb::Rollback { to: None }).unwrap();
+    assert_eq!(record(&world).version.number, 1, "not to the one that was taken back");
 }
 
 #[test]

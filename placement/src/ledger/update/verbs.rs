@@ -93,14 +93,19 @@ impl JobRecord {
         &self,
         key: &JobKey,
         to: Option<u64>,
+        level: u32,
     ) -> Result<Version, Refusal> {
         if self.document["kind"] == "alloc" {
             let message = format_args!("{key} is an alloc set, which has no rollback");
             return Err(Refusal::conflict(message, "run its earlier file, or change it with `covey set`"));
         }
         let mut newest_first = self.versions.iter().rev();
+        // The version with the next lower number may have been taken back before this update.
+        let last = self.update.as_ref().filter(|update| level >= 4 && update.state == UpdateState::Done);
+        let before = last.and_then(|update| self.version_record(update.from)).filter(|record| record.passed);
         let found = match to {
             Some(number) => newest_first.find(|record| record.version.number == number),
+            None if before.is_some() => before,
             None => newest_first.find(|record| record.version < self.version && record.passed),
         };
         let is_there = |version| version == self.version && self.open_update().is_none();
@@ -124,7 +129,7 @@ impl JobRecord {
         to: Option<u64>,
         by: &str,
     ) -> Result<bool, Refusal> {
-        let (version, present) = (self.version_that_ran(key, to)?, self.version);
+        let (version, present) = (self.version_that_ran(key, to, at.level)?, self.version);
         if version == present {
             return Ok(false);
         }
