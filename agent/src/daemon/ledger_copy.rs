@@ -5,7 +5,10 @@ use std::time::Duration;
 use agent_core::cell::copy_source;
 use gossip::transport::Stream;
 use ledger::{CopyError, LedgerCopy, LedgerUpdate, Role, known_level};
-use placement::{ids::NodeId, ledger::level::EntryLevel};
+use placement::{
+    ids::NodeId,
+    ledger::{CellGeneration, Refusal, level::EntryLevel},
+};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 use wire::peer_request::{PeerRequest, PeerResponse};
@@ -77,10 +80,15 @@ async fn pull(
     wait: Duration,
     mut copy: LedgerCopy,
 ) -> (LedgerCopy, Result<(), PullError>) {
+    let generation = copy.begin_pull();
     let pulled = async {
         let after = cell.ledger.state().applied;
-        let question =
-            PeerRequest::PullLedger { after, wait_ms: wait.as_millis() as u64, level: known_level() };
+        let question = PeerRequest::PullLedger {
+            after,
+            wait_ms: wait.as_millis() as u64,
+            level: known_level(),
+            generation,
+        };
         let mut answers = cell.peers.begin(from, &question).await?;
         let mut whole = String::new();
         loop {
@@ -122,14 +130,25 @@ enum Pulled {
 }
 
 /// Answers a `PullLedger` request.
-pub(super) async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms: u64, level: u32) {
+pub(super) async fn answer(
+    mut stream: Stream,
+    cell: &Cell,
+    (generation, after): (CellGeneration, u64),
+    wait_ms: u64,
+    level: u32,
+) {
     let mut applied = cell.ledger.applied_index();
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
-    if wait > Duration::ZERO {
+    let is_same = || cell.state().cell_generation() == generation;
+    if wait > Duration::ZERO && is_same() {
         let newer = applied.wait_for(|applied| *applied > after);
         let _ = timeout(wait, async { drop(newer.await) }).await;
     }
     let sent = match cell.ledger.updates_since(after) {
+        _ if !is_same() => {
+            let refusal = Refusal::new("conflict", "its ledger is of another cell generation", None);
+            stream.write(&PeerResponse::Refused(refusal)).await
+        }
         LedgerUpdate::Entries(entries) if entries.iter().all(|entry| entry_level(entry) <= level) => {
             stream.write(&PeerResponse::Entries { first: after + 1, entries }).await
         }
@@ -140,6 +159,13 @@ pub(super) async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms:
         Ok(()) => stream.finish().await,
         // The other node has disconnected, or pulls again.
         Err(error) => tracing::debug!("a copy of the ledger was not told: {error}"),
+    }
+}
+
+/// Answers a request for the whole ledger, of whatever cell generation.
+pub(super) async fn answer_whole(mut stream: Stream, cell: &Cell) {
+    if whole(&mut stream, &cell.state()).await.is_ok() {
+        stream.finish().await;
     }
 }
 

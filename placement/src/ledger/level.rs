@@ -23,7 +23,9 @@ use crate::job::{expand, timing};
 ///
 /// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
 /// more keys of jobs (see `has_level_3_keys`).
-pub const LEVEL: u32 = 3;
+///
+/// 4: recoveries.
+pub const LEVEL: u32 = 4;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -52,6 +54,8 @@ impl Command {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
+            Command::Recovery(_) => 4,
+            Command::Set { node_loss, .. } if node_loss.recover_after_ms.is_some() => 4,
             Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,

@@ -25,6 +25,7 @@ mod plan;
 mod plan_copies;
 mod plan_properties;
 mod quota;
+mod recovery;
 mod schedules;
 mod start_first;
 mod system;
