@@ -6,7 +6,7 @@ mod indexes;
 mod system;
 
 use alloc::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     string::{String, ToString},
     sync::Arc,
     vec::Vec,
@@ -32,6 +32,8 @@ pub struct Intent {
     /// The ledger's level: updates with stages need 2.
     pub level: u32,
     pub jobs: BTreeMap<JobKey, Arc<DesiredJob>>,
+    /// Nodes that a recovery has not heard, and that have neither returned nor been declared off.
+    pub unheard: BTreeSet<NodeId>,
     by_uid: BTreeMap<Uid, JobKey>,
 }
 
@@ -108,7 +110,7 @@ impl Intent {
     /// From jobs that were parsed before.
     pub fn from_jobs(cell: u64, applied: u64, jobs: BTreeMap<JobKey, Arc<DesiredJob>>) -> Intent {
         let by_uid = jobs.values().map(|w| (w.record.uid, w.key.clone())).collect();
-        Intent { cell, applied, level: level::LEVEL, jobs, by_uid }
+        Intent { cell, applied, level: level::LEVEL, jobs, unheard: BTreeSet::new(), by_uid }
     }
 
     /// The names of the jobs that were added, changed or removed since `before`, from which this one was read.

@@ -12,6 +12,7 @@ mod apply;
 mod bounds;
 mod change;
 pub mod grants;
+mod leases;
 pub mod level;
 mod origin;
 mod pairs;
@@ -44,6 +45,7 @@ pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT,
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
+pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{JobRecord, VersionRecord};
@@ -270,6 +272,8 @@ pub enum Command {
     },
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
+    /// The placer ends and grants leases of strict singletons.
+    Leases(LeaseChanges),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -342,6 +346,9 @@ pub struct Ledger {
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub rebalancing: bool,
+    /// Which copies of strict singletons may run.
+    #[serde(default, skip_serializing_if = "Leases::is_empty")]
+    pub leases: Leases,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -388,6 +395,7 @@ impl Default for Ledger {
             removals: BTreeMap::new(),
             settings: Settings::default(),
             rebalancing: false,
+            leases: Leases::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),

@@ -12,7 +12,7 @@ use wire::{
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
     gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, registries,
-    snapshot, usage, volume, watch,
+    snapshot, stop_here, usage, volume, watch,
 };
 use crate::removed;
 
@@ -79,6 +79,9 @@ pub(super) async fn route(
         Call::Usage { by } => out.item(usage::usage(services, by).await?).await,
         Call::Top => out.item(usage::top(services).await?).await,
         Call::Leave { deadline_ms } => leave::leave(services, &forwarded.request, deadline_ms, out).await,
+        Call::StopHere { job, index } => {
+            stop_here::stop(services, &stamp, (change::key(&stamp, &job), index), out).await
+        }
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,

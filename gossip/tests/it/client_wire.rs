@@ -186,6 +186,7 @@ pub(crate) fn requests() -> Vec<Request> {
             deadline_ms: Some(5000),
         }),
         Call::Leave { deadline_ms: Some(60_000) },
+        Call::StopHere { job: name(), index: Some(2) },
     ];
     let request = |call| Request {
         protocol: PROTOCOL.into(),

@@ -149,6 +149,7 @@ impl Ledger {
             } else {
                 CHANGED
             }),
+            Command::Leases(changes) => Ok(self.change_leases(at, changes)),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }

@@ -23,7 +23,9 @@ use crate::job::{expand, timing};
 ///
 /// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
 /// more keys of jobs (see `has_level_3_keys`).
-pub const LEVEL: u32 = 3;
+///
+/// 4: leases, and the keys `singleton` and `stop_after` of jobs.
+pub const LEVEL: u32 = 4;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -45,6 +47,9 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Leases(_) => 4,
+            Command::Submit { document, .. } if has_level_4_keys(document) => 4,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_4_keys(&new.document)) => 4,
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
             Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
             Command::Submit { document, .. } if has_level_3_keys(document) => 3,
@@ -81,6 +86,11 @@ impl Command {
             Command::Submit { .. } => 1,
         }
     }
+}
+
+/// Whether a job has keys that voters of level 3 refuse.
+fn has_level_4_keys(document: &Value) -> bool {
+    ["singleton", "lease", "stop_after"].iter().any(|key| document.get(*key).is_some())
 }
 
 /// Whether a job has keys or values that voters of level 2 refuse.

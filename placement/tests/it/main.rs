@@ -27,6 +27,7 @@ mod plan_properties;
 mod quota;
 mod schedules;
 mod start_first;
+mod strict;
 mod system;
 mod updates;
 mod updates_protection;
