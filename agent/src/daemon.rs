@@ -3,6 +3,7 @@
 
 mod assemble;
 mod duplicate_node;
+mod early_election;
 mod end;
 mod error;
 mod ledger_copy;
@@ -12,6 +13,7 @@ mod open;
 pub mod placer;
 mod raft_transport;
 mod session_stream;
+mod silent_machine;
 mod start;
 mod streams;
 mod voters;

@@ -22,6 +22,7 @@ mod rebalance;
 mod replace;
 mod request;
 mod settle;
+mod slow_nodes;
 mod start_first;
 pub mod system;
 mod update_in_place;

@@ -23,5 +23,6 @@ pub mod problems;
 pub mod record;
 mod refusal;
 pub mod services;
+pub mod slowness;
 pub mod summary;
 pub mod usage_summary;

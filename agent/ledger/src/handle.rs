@@ -91,6 +91,8 @@ pub struct LedgerHandle {
     admitted: Arc<AtomicBool>,
     /// Held during a change of voters.
     changing_voters: Arc<Semaphore>,
+    /// Held while a call is noted, and from the check of the silence until the core has the order to campaign.
+    campaigning: Arc<tokio::sync::Mutex<()>>,
     stop: Arc<watch::Sender<bool>>,
 }
 
@@ -153,6 +155,7 @@ impl LedgerHandle {
             core,
             admitted: Arc::default(),
             changing_voters,
+            campaigning: Arc::default(),
             stop,
         })
     }
@@ -280,7 +283,9 @@ impl LedgerHandle {
     /// Handles a call that another voter sent by its [`SendRpc`]. The caller must have authenticated the
     /// sender.
     pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
+        let campaigning = self.campaigning.lock().await;
         self.quorum_clock.record_call();
+        drop(campaigning);
         let core = self.core.borrow().clone();
         let core = core.ok_or(RaftCallError::Closed)?;
         if !is_empty(&core) {
@@ -295,6 +300,24 @@ impl LedgerHandle {
     pub fn allow_candidacy(&self, on: bool) {
         if let Some(core) = self.core.borrow().as_ref() {
             core.runtime_config().elect(on);
+        }
+    }
+
+    /// Milliseconds since another voter last called this node. None: none has since its start.
+    pub fn millis_since_call(&self) -> Option<u64> {
+        self.quorum_clock.since_call_ms()
+    }
+
+    /// Calls an election now, without Raft's random timeout (PROTOCOL 134). Does nothing within the leader's lease: a candidate
+    /// votes for itself.
+    pub async fn campaign(&self) {
+        let _alone = self.campaigning.lock().await;
+        let core = self.core.borrow().clone();
+        if let Some(core) = core
+            && self.millis_since_call().is_some_and(|silent| silent > core.config().election_timeout_max)
+        {
+            // It fails only if the core has stopped.
+            let _ = core.trigger().elect().await;
         }
     }
 

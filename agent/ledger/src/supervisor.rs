@@ -387,6 +387,11 @@ impl QuorumClock {
         self.called_ms.store(clock::now().mono_ms, Ordering::Relaxed);
     }
 
+    pub(super) fn since_call_ms(&self) -> Option<u64> {
+        let called_ms = self.called_ms.load(Ordering::Relaxed);
+        (called_ms > 0).then(|| clock::now().mono_ms.saturating_sub(called_ms))
+    }
+
     /// Whether this node leads, and has received neither a call nor a majority's answers for too long.
     pub(super) fn is_isolated(&self) -> bool {
         let called = clock::now().mono_ms.saturating_sub(self.called_ms.load(Ordering::Relaxed));

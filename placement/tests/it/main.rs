@@ -26,6 +26,7 @@ mod plan_copies;
 mod plan_properties;
 mod quota;
 mod schedules;
+mod slow_nodes;
 mod start_first;
 mod system;
 mod updates;

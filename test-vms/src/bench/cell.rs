@@ -3,6 +3,7 @@
 pub(crate) mod allocs;
 pub(crate) mod batch;
 pub(crate) mod crash;
+pub(crate) mod false_deaths;
 pub(crate) mod kills;
 pub(crate) mod placer;
 pub(crate) mod reclaimed;

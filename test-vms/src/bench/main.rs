@@ -95,6 +95,12 @@ const BENCHES: &[Bench] = &[
     ("cell-submit", "submit to all tasks healthy, five hosts, image present", 10, cell::submit::run),
     ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 5, cell::crash::run),
     ("cell-placer", "power loss of the placer, to the next job accepted", 5, cell::placer::run),
+    (
+        "false-deaths",
+        "N minutes of 20 hosts with overcommitted CPUs and packet loss",
+        10,
+        cell::false_deaths::run,
+    ),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
     ("placer-kills", "kills of the placer while clients on all nodes submit jobs", 200, cell::kills::run),
     (
@@ -125,13 +131,18 @@ const BENCHES: &[Bench] = &[
     (
         "death-50",
         "failure of one of 50 members, to its detection by all others",
-        10,
+        20,
         membership::failure_detection,
     ),
     ("page-render", "the page: size, first paint, and one render of 2,000 nodes", 15, |count| {
         Ok(page_render::run(count)?)
     }),
-    ("swim", "network traffic of membership for each node", 1, membership::traffic),
+    (
+        "swim",
+        "membership alone: traffic of each node, and deaths among 2,000 in virtual time",
+        1,
+        membership::traffic,
+    ),
     ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {
         Ok(placement::run(count)?)
     }),
