@@ -74,6 +74,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     let Opened { node, inbox, driver, addr, cell, copy, journal, mut warnings, .. } = opened;
     let (https, https_port) = https::open(&config.http, &dir, (&identity.name, addr.ip()))?.unzip();
     let mut info = info(config, &identity, &tree, addr);
+    warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
     let containers =

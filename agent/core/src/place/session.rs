@@ -92,7 +92,7 @@ impl Active {
         let effect = match from.report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
-                node.info = Some(info);
+                node.info = Some(info.believed(now.wall_ms));
                 (node.allocations, node.usage) = (allocations, usage);
                 apply_full_report(node, tasks, now);
                 self.sent_stops.retain(|(told, _)| *told != id);
@@ -192,7 +192,7 @@ fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
 fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
     let mut effect = Effect::Shown;
     if let Some(info) = delta.node {
-        node.info = Some(info);
+        node.info = Some(info.believed(now.wall_ms));
         effect = Effect::Replan;
     }
     if node.allocations != delta.allocations {

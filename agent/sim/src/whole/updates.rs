@@ -142,15 +142,18 @@ pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
         },
         _ => return,
     };
-    let tasks = match report {
+    tasks_mut(report).iter_mut().for_each(change);
+}
+
+pub(super) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
+    match report {
         AgentReport::Full { tasks, .. } => tasks,
         AgentReport::Delta(delta)
         | AgentReport::Accepted { delta, .. }
         | AgentReport::Refused { delta, .. }
         | AgentReport::StillReady { delta, .. }
         | AgentReport::UpdateRefused { delta, .. } => &mut delta.tasks,
-    };
-    tasks.iter_mut().for_each(change);
+    }
 }
 
 impl World {
