@@ -38,7 +38,7 @@ help:
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-vm and fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer system submissions placer-kills reclaimed allocs schedule pipeline whatif history names updates soak render death-50 page-render agents swim placement
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer recover system submissions placer-kills reclaimed allocs schedule pipeline whatif history names updates soak render death-50 page-render agents swim placement
 
 build:
 	$(needs) build
@@ -84,7 +84,7 @@ SEEDS ?= 2000
 sim:
 	$(needs) test
 	@SEEDS=$(SEEDS) cargo nextest run --release --locked --package agent-core --package simulation --profile long \
-	  -E 'test(=random::random) or test(=cell::random_cell) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost) or test(=whole::whole_cell)'
+	  -E 'test(=random::random) or test(=cell::random_cell) or test(recoveries::) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost) or test(=whole::whole_cell)'
 
 # A failure prints its seed; SEED=N repeats the same faults.
 MINUTES ?= 120

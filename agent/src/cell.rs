@@ -15,7 +15,10 @@ use placement::{
     ledger::Ledger,
 };
 use tokio::{sync::watch, time::timeout};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    recovery::{RecoveryRequest, Standing},
+};
 
 use crate::peers::Peers;
 
@@ -70,6 +73,14 @@ impl Cell {
             }
         };
         let _ = timeout(MAX_CATCH_UP, caught_up).await;
+    }
+
+    /// What another node has of the ledger. None: it has not answered within the time.
+    pub async fn standing(&self, node: NodeId, within: Duration) -> Option<Standing> {
+        match self.peers.ask_within(node, &PeerRequest::Recovery(RecoveryRequest::Standing), within).await {
+            Ok(PeerResponse::Standing(standing)) => Some(standing),
+            _ => None,
+        }
     }
 
     /// Whether the cell has admitted a node. A certificate alone does not say so: each former voter can issue one. Removed nodes are

@@ -197,7 +197,7 @@ async fn returned(
     let addresses: BTreeSet<SocketAddr> = known.chain(identity.members.iter().copied()).collect();
     let addresses: Vec<String> = addresses.iter().take(MAX_ASKED_NODES).map(ToString::to_string).collect();
     drop(state);
-    Ok(join::come_back(identity, &addresses).await?)
+    Ok(join::come_back(identity, &addresses).await?.0)
 }
 
 fn by_itself(cell: &Cell, held: &IdentityHandle, key: &Key) -> Option<Result<String, CertificateError>> {

@@ -60,9 +60,10 @@ pub struct Format {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 12] = [
+const OF_THE_CELL: [&str; 13] = [
     HTTP_KEYS,
     "identity.json",
+    SURPLUS,
     "authority.json",
     "joining.json",
     "members.json",
@@ -76,6 +77,9 @@ const OF_THE_CELL: [&str; 12] = [
 ];
 /// The hashes of the keys of the HTTP API.
 pub(crate) const HTTP_KEYS: &str = "http-keys.json";
+
+/// What this node had and the recovered cell lacks, until the placer has it.
+pub(crate) const SURPLUS: &str = "surplus.json";
 
 /// Marks the directory of a `covey dev`: no agent will be started with it again.
 pub(crate) const THROW_AWAY: &str = "throw-away";

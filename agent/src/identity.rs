@@ -56,6 +56,7 @@ pub struct Identity {
     pub name: String,
     /// The node's private key, PKCS#8 PEM. The node's id is the first 64 bits of the public key's SHA-256.
     pub key: String,
+    /// The fingerprint of the authority that the node trusts. It is the cell's id, unless a recovery has made a new authority.
     pub cell: CellId,
     pub cell_name: String,
     /// The newest certificate of this node, PEM. Identities of the first release do not have one.
@@ -89,7 +90,7 @@ impl fmt::Debug for Identity {
 }
 
 const IDENTITY: &str = "identity.json";
-/// `AuthorityKey`, readable by root alone. Only voters have it, and copies of the ledger never contain it.
+/// `AuthorityKey`, readable by root alone. Only voters and the second of two nodes have it, and copies of the ledger never contain it.
 const AUTHORITY: &str = "authority.json";
 /// The key of a node that has begun to join. If it has to begin again, it keeps its id in the cell.
 const JOINING: &str = "joining.json";

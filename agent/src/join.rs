@@ -84,10 +84,14 @@ pub async fn join(
 }
 
 /// Gets a new certificate for a member whose certificate expired while it was off. The member keeps its key.
-pub async fn come_back(identity: &Identity, addresses: &[String]) -> Result<String, JoinError> {
+/// Returns it with the authority's certificate.
+pub async fn come_back(
+    identity: &Identity,
+    addresses: &[String],
+) -> Result<(String, Option<String>), JoinError> {
     let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
     match enter(addresses, &identity.cell, &key, &JoinCredentials::Returning, |_| {}).await? {
-        (_, JoinResponse::Renewed { certificate }) => Ok(certificate),
+        (_, JoinResponse::Renewed { certificate, authority }) => Ok((certificate, authority)),
         (_, JoinResponse::Removed { proof }) => Err(JoinError::Removed { proof }),
         (asked, _) => Err(JoinError::Confused(asked)),
     }

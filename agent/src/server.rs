@@ -28,6 +28,7 @@ mod past;
 mod quota;
 mod reach;
 mod read;
+pub(crate) mod recover;
 mod registries;
 mod remark;
 mod request_limits;
@@ -107,6 +108,7 @@ pub(crate) struct Services {
     pub(crate) queries: past::Queries,
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
+    pub(crate) recovery: recover::State,
     /// This node's last diagnosis for `covey doctor`.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,

@@ -7,6 +7,7 @@ pub(crate) mod cell;
 mod image;
 pub(crate) mod node_values;
 mod overview;
+pub(crate) mod recover;
 mod render;
 mod run;
 mod select;
@@ -267,6 +268,7 @@ pub(crate) enum Verb {
         name: String,
     },
     Leave(cell::Leave),
+    Recover(recover::Recover),
     /// Remove dead nodes from the cell, and orphaned containers from hosts
     #[command(subcommand)]
     Node(cell::Node),

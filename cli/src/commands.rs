@@ -17,6 +17,7 @@ mod image;
 mod logs;
 mod node;
 mod once;
+mod recover;
 mod render;
 mod run;
 mod schema;
@@ -156,6 +157,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Label(args) => node::label(args, session, out).await,
         Verb::Drain { name, deadline } => node::drain(name, true, deadline, session, out).await,
         Verb::Undrain { name } => node::drain(name, false, None, session, out).await,
+        Verb::Recover(args) => recover::recover(args, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
         Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
@@ -219,6 +221,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Label(args) => format!("label node {}", args.name),
         Verb::Drain { name, .. } => format!("drain node {name}"),
         Verb::Undrain { name } => format!("undrain node {name}"),
+        Verb::Recover(args) => args.action().into(),
         Verb::Leave(_) => "leave the cell".into(),
         Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),

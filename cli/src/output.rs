@@ -16,6 +16,7 @@ mod overcommit;
 mod packing;
 mod past_usage;
 mod problems;
+mod recovery;
 mod schedule;
 mod table;
 mod task;
@@ -53,6 +54,7 @@ pub(crate) use self::{
     packing::{Packing, packing},
     past_usage::past_usage,
     problems::problems,
+    recovery::{recovered, resolved},
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,

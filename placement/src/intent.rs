@@ -18,9 +18,12 @@ use crate::{
     change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
-    ledger::{JobRecord, Ledger, Update, UpdateState, level},
+    ledger::{JobRecord, Ledger, Recoveries, Update, UpdateState, level},
     task::{Report, TaskSpec},
 };
+
+/// Why a task whose job a recovery has lost is left alone.
+pub const HELD: &str = "held after a recovery: see `covey doctor`";
 
 /// The ledger's jobs with their parsed documents. Parsing is expensive; `Intent::read` parses only what changed.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -32,9 +35,12 @@ pub struct Intent {
     /// The ledger's level: updates with stages need 2.
     pub level: u32,
     pub jobs: BTreeMap<JobKey, Arc<DesiredJob>>,
+    /// The nodes that a recovery has not heard, and that have neither returned nor been declared off.
+    pub unheard: BTreeSet<NodeId>,
     by_uid: BTreeMap<Uid, JobKey>,
     /// The jobs that may need a step by the clock (`crate::timed`).
     pub(crate) timed: BTreeSet<JobKey>,
+    recoveries: Arc<Recoveries>,
 }
 
 /// A job's record and its parsed document.
@@ -102,6 +108,7 @@ impl Intent {
     fn read_cell(&mut self, ledger: &Ledger) {
         self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
         (self.applied, self.level) = (ledger.applied, ledger.level);
+        (self.unheard, self.recoveries) = (ledger.unheard(), ledger.recoveries.clone());
     }
 
     /// Reads the jobs in which `ledger` differs from `before`, from which this was read. Returns their keys.
@@ -127,7 +134,7 @@ impl Intent {
     pub fn from_jobs(cell: u64, applied: u64, jobs: BTreeMap<JobKey, Arc<DesiredJob>>) -> Intent {
         let by_uid = jobs.values().map(|w| (w.record.uid, w.key.clone())).collect();
         let timed = jobs.values().filter(|job| job.is_timed()).map(|job| job.key.clone()).collect();
-        Intent { cell, applied, level: level::LEVEL, jobs, by_uid, timed }
+        Intent { cell, applied, level: level::LEVEL, jobs, by_uid, timed, ..Intent::default() }
     }
 
     /// The names of the jobs that were added, changed or removed since `before`, from which this one was read.
@@ -157,14 +164,19 @@ impl Intent {
         self.by_uid.get(&uid).and_then(|key| self.jobs.get(key)).map(|w| &**w)
     }
 
+    /// Whether the job was lost in a recovery, and no operator has decided on it (PROTOCOL 28).
+    pub fn is_held(&self, job: Uid) -> bool {
+        job.cell != self.cell && !self.by_uid.contains_key(&job) && !self.recoveries.has_known(job)
+    }
+
     /// Whether the task with this key should run.
     pub fn verdict(&self, key: TaskKey) -> Verdict {
         match self.by_uid(key.uid) {
             Some(wanted) => wanted.verdict(key.index),
-            None if key.uid.cell != self.cell => {
-                Verdict::Unmanaged("its job was created before this cell was recovered")
+            None if self.is_held(key.uid) => Verdict::Unmanaged(HELD),
+            None if key.uid.cell == self.cell && key.uid.index > self.applied => {
+                Verdict::Unmanaged("its job is newer than this ledger")
             }
-            None if key.uid.index > self.applied => Verdict::Unmanaged("its job is newer than this ledger"),
             None => Verdict::Unwanted("its job was deleted"),
         }
     }

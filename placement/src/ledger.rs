@@ -12,12 +12,14 @@ mod apply;
 mod bounds;
 mod change;
 pub mod grants;
+mod held;
 mod index;
 pub mod level;
 mod origin;
 mod pairs;
 mod quota;
 mod record;
+mod recovery;
 mod refusal;
 mod removal;
 mod requests;
@@ -46,10 +48,13 @@ pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT,
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
+pub use held::{Held, HeldChange, Item, Surplus};
 pub use index::JobIndex;
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
+pub use recovery::{CellGeneration, Recoveries, RecoveryStep};
+pub use roster::Member;
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
 pub use stored_document::StoredDocument;
@@ -274,6 +279,8 @@ pub enum Command {
     },
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
+    /// What follows a recovery.
+    Recovery(RecoveryStep),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -333,6 +340,8 @@ pub struct Ledger {
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub rebalancing: bool,
+    #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
+    pub recoveries: Arc<Recoveries>,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -380,6 +389,7 @@ impl Default for Ledger {
             removals: BTreeMap::new(),
             settings: Settings::default(),
             rebalancing: false,
+            recoveries: Arc::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
@@ -401,34 +411,6 @@ pub struct Cell {
     pub name: String,
     /// The cell generation. Each recovery increases it.
     pub generation: u64,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Member {
-    pub name: String,
-    /// Index of the entry that admitted it (PROTOCOL 8).
-    pub admitted: u64,
-    /// The hash of the token with which it joined.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-    /// Set by operators. They override the labels that the agent detects.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-    /// Last known address, `IP:PORT`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub addr: Option<String>,
-    /// It is being drained: its tasks move to other nodes, and it gets no new ones.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub draining: bool,
-    /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drain_deadline_ms: Option<u64>,
-    /// It is being drained in order to leave the cell, so it must not vote.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub leaving: bool,
-    /// Fields written by a later version of covey. Preserved.
-    #[serde(flatten)]
-    pub unknown_fields: UnknownFields,
 }
 
 /// Fields of a stored record that this build does not know. They are written back unchanged (docs/design.md, Formats).

@@ -60,15 +60,20 @@ pub fn may_campaign(voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>, leaving
     !leaving && (voters.is_empty() || voters.intersection(alive).count() * 2 > voters.len())
 }
 
-/// Whether a node may delete the certificate authority's key: it is neither a voter nor a learner, and
-/// another node is the placer.
-pub fn may_drop_authority(
-    me: NodeId,
-    voters: &BTreeSet<NodeId>,
-    is_learner: bool,
-    placer: Option<NodeId>,
-) -> bool {
-    !voters.is_empty() && !voters.contains(&me) && !is_learner && placer.is_some_and(|node| node != me)
+/// Whether a node may delete the certificate authority's key: it is neither a voter nor a learner, and at least two other nodes vote
+/// (PROTOCOL 118). `voters`: as the placer knows them.
+pub fn may_drop_authority(me: NodeId, voters: &BTreeSet<NodeId>, is_learner: bool) -> bool {
+    voters.len() >= 2 && !voters.contains(&me) && !is_learner
+}
+
+/// The node that gets the certificate authority's key although it does not vote: with a single voter, the oldest other member that is
+/// alive (PROTOCOL 118).
+pub fn second_holder(ledger: &Ledger, voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let others = ledger
+        .roster
+        .iter()
+        .filter(|(id, _)| voters.len() == 1 && alive.contains(id) && !voters.contains(id));
+    others.min_by_key(|(_, member)| member.admitted).map(|(id, _)| *id)
 }
 
 /// The node from which the next part of the ledger is copied. The placer has the complete ledger. If there is

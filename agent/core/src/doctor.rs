@@ -7,6 +7,7 @@ mod network;
 mod node;
 mod own;
 mod quota;
+mod recovery;
 mod reported;
 mod services;
 pub mod voter_loss;
@@ -15,10 +16,11 @@ mod voters;
 use std::{
     borrow::Borrow,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 pub use placement::node::Severity;
-use placement::{ids::NodeId, resources::Resources};
+use placement::{ids::NodeId, ledger::Held, resources::Resources};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
@@ -46,6 +48,10 @@ pub struct CellFacts {
     /// The voters, as far as this node knows.
     pub voters: BTreeSet<NodeId>,
     pub drained: BTreeSet<NodeId>,
+    /// The nodes that have not returned since a recovery.
+    pub unheard: BTreeSet<NodeId>,
+    /// The changes that wait for an operator, by name.
+    pub held: BTreeMap<String, Arc<Held>>,
     /// The reports of the nodes that answered.
     pub examined: BTreeMap<NodeId, NodeDiagnosis>,
     /// A ledger entry that other nodes than these are known to have.
@@ -89,6 +95,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
+    recovery::recovery(facts, &mut found);
     memory::killed(facts, &mut found);
     quota::promised(facts, &mut found);
     node::disks(facts, &mut found);

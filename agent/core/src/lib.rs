@@ -6,7 +6,7 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `place`, `doctor`, `api`, `problems`, `summary`.
+//! `services`, `node`, `place`, `recovery`, `doctor`, `api`, `problems`, `summary`.
 
 pub mod api;
 pub mod cell;
@@ -22,6 +22,7 @@ pub mod node;
 pub mod place;
 pub mod problems;
 pub mod record;
+pub mod recovery;
 mod refusal;
 pub mod services;
 pub mod summary;

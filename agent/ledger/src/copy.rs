@@ -4,11 +4,11 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, PoisonError},
 };
 
 use host::private_files;
-use placement::ledger::{Entry, Ledger};
+use placement::ledger::{CellGeneration, Entry, Ledger};
 use redb::{Database, DatabaseError, ReadableTable, ReadableTableMetadata, StorageError, TableDefinition};
 use serde_json::Value;
 
@@ -35,6 +35,8 @@ pub enum CopyError {
     Malformed(#[from] serde_json::Error),
     #[error("another node sent ledger entries from {first} on, but this node has only {has} entries")]
     Gap { first: u64, has: u64 },
+    #[error("another node sent the ledger of another cell generation")]
+    OtherGeneration,
     #[error("the task that writes the copy of the ledger failed")]
     TaskFailed,
 }
@@ -61,6 +63,8 @@ pub struct LedgerCopy {
     view: Arc<LedgerView>,
     /// The last entry in the file.
     stored_index: u64,
+    /// The cell generation of the last pull; before the first, that of the file.
+    generation: CellGeneration,
 }
 
 impl LedgerCopy {
@@ -82,15 +86,32 @@ impl LedgerCopy {
             }
         };
         let kept = ledger.applied;
-        if kept > 0 {
+        let (generation, entered) = (ledger.cell_generation(), view.ledger().cell_generation());
+        if kept > 0 && (generation == entered || generation.number > entered.number) {
             view.set_copy(Arc::new(ledger));
         }
-        Ok(LedgerCopy { db, path: path.to_owned(), view, stored_index: kept })
+        Ok(LedgerCopy { db, path: path.to_owned(), view, stored_index: kept, generation })
+    }
+
+    /// The cell generation to ask another node for. What is pulled is refused if this node has entered another one meanwhile.
+    pub fn begin_pull(&mut self) -> CellGeneration {
+        let present = self.view.ledger().cell_generation();
+        if std::mem::replace(&mut self.generation, present) != present {
+            self.stored_index = 0;
+        }
+        present
+    }
+
+    fn check_generation(&self, ledger: &Ledger) -> Result<(), CopyError> {
+        if ledger.cell_generation() == self.generation { Ok(()) } else { Err(CopyError::OtherGeneration) }
     }
 
     /// Adds entries. The first one has the index `first`.
     pub fn append(&mut self, first: u64, entries: &[Value]) -> Result<(), CopyError> {
+        let view = self.view.clone();
+        let _copying = view.copying.lock().unwrap_or_else(PoisonError::into_inner);
         let mut ledger = self.view.ledger();
+        self.check_generation(&ledger)?;
         let has = ledger.applied;
         if first > has + 1 {
             return Err(CopyError::Gap { first, has });
@@ -115,6 +136,9 @@ impl LedgerCopy {
     /// Replaces the whole ledger, if this one is newer.
     pub fn replace(&mut self, text: &str) -> Result<(), CopyError> {
         let ledger: Ledger = serde_json::from_str(text)?;
+        let view = self.view.clone();
+        let _copying = view.copying.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check_generation(&ledger).and(self.check_generation(&view.ledger()))?;
         if ledger.applied > self.view.ledger().applied {
             self.store(Some(&ledger), &[])?;
             self.view.set_copy(Arc::new(ledger));
@@ -278,6 +302,7 @@ mod tests {
             path,
             view: voted,
             stored_index: 2,
+            generation: CellGeneration::default(),
         };
         copy.append(6, &entries(5..7)).unwrap();
         assert_eq!(read(&copy.db).unwrap().applied, 7);

@@ -13,6 +13,8 @@ pub enum MetaKey {
     Committed,
     /// The last log entry that was purged.
     Purged,
+    /// The cell generation of the log, if it is not the first.
+    Generation,
 }
 
 impl MetaKey {
@@ -22,6 +24,7 @@ impl MetaKey {
             MetaKey::Vote => "vote",
             MetaKey::Committed => "committed",
             MetaKey::Purged => "purged",
+            MetaKey::Generation => "generation",
         }
     }
 }
@@ -38,6 +41,8 @@ pub enum DiskChange {
     Meta(MetaKey, Vec<u8>),
     /// Replaces the snapshot.
     Snapshot(Vec<u8>),
+    /// Deletes the log, the snapshot and the values of all `MetaKey`s.
+    Clear,
 }
 
 /// Storage for log, vote and snapshot. Reads are quick and may run on any thread; writes wait for the disk.

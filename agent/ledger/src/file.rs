@@ -333,6 +333,11 @@ fn commit<'a>(database: &Database, changes: impl Iterator<Item = &'a DiskChange>
                 DiskChange::TruncateFrom(index) => log.retain_in(*index.., |_, _| false)?,
                 DiskChange::PurgeUpTo(index) => log.retain_in(..=*index, |_, _| false)?,
                 DiskChange::Meta(note, record) => drop(meta.insert(note.name(), record.as_slice())?),
+                DiskChange::Clear => {
+                    log.retain(|_, _| false)?;
+                    meta.retain(|key, _| key == HEAD)?;
+                    write.open_table(SNAPSHOT)?.remove(CURRENT)?;
+                }
                 DiskChange::Snapshot(snapshot) => {
                     drop(write.open_table(SNAPSHOT)?.insert(CURRENT, snapshot.as_slice())?);
                 }

@@ -14,19 +14,19 @@ use host::{clock, supervision};
 use openraft::Raft;
 use placement::{
     ids::NodeId,
-    ledger::{Answer, Entry, Ledger},
+    ledger::{Answer, CellGeneration, Entry, Ledger},
     voters::{Unresponsive, VoterSet, VoterStep},
 };
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::{
-    Batch, CopyError, DiskError, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError, SendRpc,
-    TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, handle_rpc,
+    Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
+    SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, generation, handle_rpc,
     network::RaftTransport,
     no_transport, raft_config,
     responses::{ResponseTracker, track_responses},
     rpc::is_empty,
-    supervisor::{QuorumClock, RaftSupervisor, Request},
+    supervisor::{Halt, QuorumClock, RaftSupervisor, Request},
     voter_set,
 };
 
@@ -82,6 +82,8 @@ pub enum ProposeError {
 pub struct LedgerHandle {
     node: NodeId,
     requests: mpsc::Sender<Request>,
+    halts: mpsc::Sender<Halt>,
+    generation: watch::Receiver<CellGeneration>,
     view: Arc<LedgerView>,
     role: watch::Receiver<Role>,
     quorum_clock: Arc<QuorumClock>,
@@ -140,12 +142,15 @@ impl LedgerHandle {
         let supervisor =
             RaftSupervisor::start(file, node, config, view.clone(), quorum_clock.clone(), role, transport)
                 .await?;
-        let core = supervisor.core();
-        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, stopped)));
+        let (core, generation) = (supervisor.core(), supervisor.generation());
+        let (halts, halted) = mpsc::channel(1);
+        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
         let (stop, changing_voters) = (Arc::new(stop), Arc::new(Semaphore::new(1)));
         Ok(LedgerHandle {
             node,
             requests,
+            halts,
+            generation,
             view,
             role: roles,
             quorum_clock,
@@ -279,9 +284,11 @@ impl LedgerHandle {
     /// Handles a call that another voter sent by its [`SendRpc`]. The caller must have authenticated the
     /// sender.
     pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
-        self.quorum_clock.record_call();
         let core = self.core.borrow().clone();
         let core = core.ok_or(RaftCallError::Closed)?;
+        // Read after the core: if the generation has changed in between, that core has stopped.
+        let call = generation::unmarked(call, self.generation())?;
+        self.quorum_clock.record_call();
         if !is_empty(&core) {
             // Should the ledger get lost from now on, the node has to be admitted again.
             self.admitted.store(false, Ordering::Release);
@@ -295,6 +302,30 @@ impl LedgerHandle {
         if let Some(core) = self.core.borrow().as_ref() {
             core.runtime_config().elect(on);
         }
+    }
+
+    /// The cell generation of this node's log. Only voters of the same one get answers.
+    pub fn generation(&self) -> CellGeneration {
+        *self.generation.borrow()
+    }
+
+    /// The sets of voters of which the log needs a majority each (two during a change), and the log index that names them.
+    pub fn quorums(&self) -> (Vec<BTreeSet<NodeId>>, u64) {
+        let members =
+            self.core.borrow().as_ref().map(|core| core.metrics().borrow().membership_config.clone());
+        let members = members.unwrap_or_default();
+        (members.membership().get_joint_config().clone(), members.log_id().map_or(0, |at| at.index))
+    }
+
+    /// Stops the Raft core, so that the caller can replace the log by that of another cell generation. Open proposals fail. Callers
+    /// are served one at a time.
+    pub async fn halt(&self) -> Result<Halted, ProposeError> {
+        if *self.role.borrow() == Role::Broken {
+            return Err(ProposeError::Core { why: "its disk cannot be written to".into() });
+        }
+        let (caller, halted) = oneshot::channel();
+        self.halts.send(caller).await.map_err(|_| ProposeError::Closed)?;
+        halted.await.map_err(|_| ProposeError::Closed)?
     }
 
     /// Completes current work, closes the file and waits for both. Waiting proposals are rejected.

@@ -7,6 +7,7 @@
 //! - `record` is the format on disk, `rpc` the format between voters, `network` sends it.
 //! - `voter_change` changes who votes, `responses` notes which voters answer.
 //! - `copy` is the ledger on a node that does not vote.
+//! - `generation` replaces the log when the cell is recovered.
 //!
 //! Nothing here decides anything about jobs or nodes.
 
@@ -14,6 +15,7 @@ mod batch;
 mod copy;
 mod disk;
 mod file;
+mod generation;
 mod handle;
 mod log;
 mod log_limit;
@@ -36,6 +38,7 @@ pub use batch::{Batch, assume_level, known_level, read_entry};
 pub use copy::{CopyError, LedgerCopy};
 pub use disk::{Disk, DiskChange, DiskError, MetaKey};
 pub use file::LedgerFile;
+pub use generation::Halted;
 pub use handle::{LedgerHandle, ProposeError, Role};
 pub use log::RaftLog;
 pub use network::RaftTransport;

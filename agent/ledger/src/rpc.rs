@@ -99,6 +99,8 @@ pub enum RaftCallError {
     TooLarge { size: usize },
     #[error("a voter's message cannot be decoded: {why}")]
     Malformed { why: String },
+    #[error("the voter belongs to another cell generation")]
+    OtherGeneration,
     #[error("the ledger stopped: {why}; it restarts")]
     Core { why: String },
     #[error("the ledger is shut down")]

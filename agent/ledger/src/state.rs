@@ -41,6 +41,8 @@ pub struct LedgerView {
     applied: watch::Sender<u64>,
     recent: Mutex<Recent>,
     pub(super) log_bytes: Arc<LogBytes>,
+    /// Held while the copy grows, and while it is replaced by one of another cell generation.
+    pub(super) copying: Mutex<()>,
 }
 
 /// The last applied entries, without a gap. Kept as JSON text: parsed, they would take ten times as much
@@ -69,6 +71,7 @@ impl Default for LedgerView {
             applied: watch::Sender::new(0),
             recent: Mutex::default(),
             log_bytes: Arc::default(),
+            copying: Mutex::default(),
         }
     }
 }
@@ -115,6 +118,17 @@ impl LedgerView {
     pub(super) fn set_copy(&self, ledger: Arc<Ledger>) {
         *self.copy.write().unwrap_or_else(PoisonError::into_inner) = ledger;
         self.publish_index();
+    }
+
+    /// Forgets all of the present cell generation, if `ledger` is of another one.
+    pub(super) fn enter(&self, ledger: Arc<Ledger>) {
+        let _copying = self.copying.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.ledger().cell_generation() != ledger.cell_generation() {
+            *self.recent() = Recent::default();
+            self.set_copy(ledger);
+            self.update(|applied| *applied = Arc::default());
+            self.applied.send_modify(|_| {});
+        }
     }
 
     fn publish_index(&self) {

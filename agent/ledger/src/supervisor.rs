@@ -1,6 +1,8 @@
 //! Runs the Raft core: collects proposals into batches, and restarts the core after a disk error, since
 //! openraft stops permanently at the first failed write.
 
+mod halt;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -15,7 +17,10 @@ use openraft::{
     Config, EmptyNode, LogIdOptionExt, Raft, RaftMetrics, ServerState,
     error::{ClientWriteError, Fatal, RaftError},
 };
-use placement::{ids::NodeId, ledger::Answer};
+use placement::{
+    ids::NodeId,
+    ledger::{Answer, CellGeneration},
+};
 use tokio::{
     select,
     sync::{mpsc, oneshot, watch},
@@ -23,8 +28,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+pub(super) use self::halt::Halt;
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, log_limit::limit_log,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, generation, log_limit::limit_log,
     network::RaftTransport,
 };
 
@@ -58,6 +64,8 @@ pub(super) struct RaftSupervisor {
     transport: RaftTransport,
     raft: Raft<TokioTypeConfig>,
     core: watch::Sender<Option<Raft<TokioTypeConfig>>>,
+    /// The cell generation of the log. It changes only while there is no core.
+    generation: watch::Sender<CellGeneration>,
     starts: u64,
     started: Instant,
     /// Publishes the role of the current core.
@@ -81,7 +89,7 @@ impl RaftSupervisor {
         transport: RaftTransport,
     ) -> Result<RaftSupervisor, ProposeError> {
         let config = Arc::new(config);
-        let raft = start_core(&file, node, config.clone(), &view, &transport).await?;
+        let (raft, generation) = start_core(&file, node, config.clone(), &view, &transport).await?;
         let core = watch::Sender::new(Some(raft.clone()));
         let role = Arc::new(role);
         let role_task = publish_role(&raft, role.clone(), quorum_clock.clone(), 1);
@@ -96,6 +104,7 @@ impl RaftSupervisor {
             transport,
             raft,
             core,
+            generation: watch::Sender::new(generation),
             starts: 1,
             started,
             role_task,
@@ -107,9 +116,32 @@ impl RaftSupervisor {
         self.core.subscribe()
     }
 
+    /// The cell generation of the log.
+    pub(super) fn generation(&self) -> watch::Receiver<CellGeneration> {
+        self.generation.subscribe()
+    }
+
     /// Runs until stopped, or until the last handle is dropped.
-    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Request>, mut stop: watch::Receiver<bool>) {
-        while let End::Failed(error) = self.serve(&mut queue, &mut stop).await {
+    pub(super) async fn run(
+        mut self,
+        mut queue: mpsc::Receiver<Request>,
+        mut halts: mpsc::Receiver<Halt>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        loop {
+            let error = select! {
+                end = self.serve(&mut queue, &mut stop) => match end {
+                    End::Stopped => break,
+                    End::Failed(error) => error,
+                },
+                Some(caller) = halts.recv() => match self.halt(caller, &mut queue).await {
+                    Ok(()) => continue,
+                    Err(error) => {
+                        self.role.send_replace(Role::Broken);
+                        error
+                    }
+                },
+            };
             tracing::error!(%error, "the ledger is read-only: the Raft core stopped");
             if let End::Stopped = self.recover(error, &mut queue, &mut stop).await {
                 break;
@@ -230,7 +262,7 @@ impl RaftSupervisor {
         self.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
     }
 
-    async fn restart(&mut self) -> Result<(), ProposeError> {
+    async fn reopen(&mut self) -> Result<(), ProposeError> {
         let mut file = self.file.clone();
         let (file, opened) = spawn_blocking(move || {
             let opened = file.reopen();
@@ -239,9 +271,15 @@ impl RaftSupervisor {
         .await
         .map_err(|e| ProposeError::Core { why: e.to_string() })?;
         self.file = file;
-        opened?;
-        self.raft =
+        Ok(opened?)
+    }
+
+    async fn restart(&mut self) -> Result<(), ProposeError> {
+        self.reopen().await?;
+        let (raft, generation) =
             start_core(&self.file, self.node, self.config.clone(), &self.view, &self.transport).await?;
+        self.raft = raft;
+        self.generation.send_replace(generation);
         self.core.send_replace(Some(self.raft.clone()));
         self.starts += 1;
         self.started = Instant::now();
@@ -290,14 +328,19 @@ async fn start_core(
     config: Arc<Config>,
     view: &Arc<LedgerView>,
     transport: &RaftTransport,
-) -> Result<Raft<TokioTypeConfig>, ProposeError> {
+) -> Result<(Raft<TokioTypeConfig>, CellGeneration), ProposeError> {
     let (disk, shown) = (file.clone(), view.clone());
-    let machine = spawn_blocking(move || StateMachine::open(disk, shown))
-        .await
-        .map_err(|e| ProposeError::Core { why: e.to_string() })??;
-    let raft = Raft::new(node, config, transport.clone(), machine.log(), machine)
-        .await
-        .map_err(|e| reason(file, &e))?;
+    let open = move || {
+        let entered = generation::entered(&disk)?;
+        let generation = entered.as_ref().map(|ledger| ledger.cell_generation()).unwrap_or_default();
+        entered.into_iter().for_each(|ledger| shown.enter(ledger));
+        StateMachine::open(disk, shown).map(|machine| (machine, generation))
+    };
+    let (machine, generation) =
+        spawn_blocking(open).await.map_err(|e| ProposeError::Core { why: e.to_string() })??;
+    let transport = RaftTransport(generation::marked(transport.0.clone(), generation));
+    let raft =
+        Raft::new(node, config, transport, machine.log(), machine).await.map_err(|e| reason(file, &e))?;
     caught_up(&raft, node).await.map_err(|e| reason(file, &e))?;
     if file.has_large_log() {
         // After the timeout it continues in the background.
@@ -306,7 +349,7 @@ async fn start_core(
     if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
-    Ok(raft)
+    Ok((raft, generation))
 }
 
 /// Writes a snapshot and purges the log before it. Earlier versions accepted request ids of any length, and

@@ -54,6 +54,7 @@ impl PendingWrite {
                 DiskChange::PurgeUpTo(index) => stored.log = stored.log.split_off(&(index + 1)),
                 DiskChange::Meta(note, record) => drop(stored.notes.insert(note, record)),
                 DiskChange::Snapshot(snapshot) => stored.snapshot = Some(snapshot),
+                DiskChange::Clear => (stored.log, stored.notes, stored.snapshot) = Default::default(),
             }
         }
     }

@@ -121,6 +121,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         queries: Default::default(),
         computations: Default::default(),
         survey: Default::default(),
+        recovery: Default::default(),
         examined: Default::default(),
         storage: containers.storage.clone(),
         containers,

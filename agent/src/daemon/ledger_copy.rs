@@ -8,7 +8,10 @@ use agent_core::{
 };
 use gossip::transport::Stream;
 use ledger::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
-use placement::{ids::NodeId, ledger::level::EntryLevel};
+use placement::{
+    ids::NodeId,
+    ledger::{CellGeneration, Refusal, level::EntryLevel},
+};
 use serde::Deserialize;
 use tokio::{
     sync::watch,
@@ -106,10 +109,15 @@ async fn pull(
     mut copy: LedgerCopy,
     sources: &watch::Sender<CopySources>,
 ) -> (LedgerCopy, Result<(), PullError>) {
+    let generation = copy.begin_pull();
     let pulled = async {
         let after = cell.ledger.state().applied;
-        let question =
-            PeerRequest::PullLedger { after, wait_ms: wait.as_millis() as u64, level: known_level() };
+        let question = PeerRequest::PullLedger {
+            after,
+            wait_ms: wait.as_millis() as u64,
+            level: known_level(),
+            generation,
+        };
         let mut answers = cell.peers.begin(from, &question).await?;
         let mut whole = String::new();
         loop {
@@ -154,14 +162,25 @@ enum Pulled {
 }
 
 /// Answers a `PullLedger` request.
-pub async fn answer(mut stream: Stream, cell: &Cell, after: u64, wait_ms: u64, level: u32) {
+pub async fn answer(
+    mut stream: Stream,
+    cell: &Cell,
+    (generation, after): (CellGeneration, u64),
+    wait_ms: u64,
+    level: u32,
+) {
     let mut applied = cell.ledger.applied_index();
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
-    if wait > Duration::ZERO {
+    let is_same = || cell.state().cell_generation() == generation;
+    if wait > Duration::ZERO && is_same() {
         let newer = applied.wait_for(|applied| *applied > after);
         let _ = timeout(wait, async { drop(newer.await) }).await;
     }
     let sent = match cell.ledger.updates_since(after) {
+        _ if !is_same() => {
+            let refusal = Refusal::new("conflict", "its ledger is of another cell generation", None);
+            stream.write(&PeerResponse::Refused(refusal)).await
+        }
         LedgerUpdate::Entries(entries) if entries.iter().all(|entry| entry_level(entry) <= level) => {
             stream
                 .write(&PeerResponse::Entries { first: after + 1, entries, voters: present_voters(cell) })
@@ -185,6 +204,13 @@ fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
         Role::Broken => false,
     };
     Some(cell.ledger.voters()).filter(|voters| has_leader && voters.contains(&cell.me())).unwrap_or_default()
+}
+
+/// Answers a request for the whole ledger, of whatever cell generation.
+pub(super) async fn answer_whole(mut stream: Stream, cell: &Cell) {
+    if whole(&mut stream, &cell.state()).await.is_ok() {
+        stream.finish().await;
+    }
 }
 
 fn entry_level(entry: &serde_json::Value) -> u32 {

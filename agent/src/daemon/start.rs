@@ -19,7 +19,7 @@ use crate::{
     audit, certificates,
     config::Config,
     devices,
-    dir::reserve,
+    dir::{SURPLUS, reserve},
     discovery::{self, Discovery},
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
     gates, history_file, images, measure, memory, orphans, recording, removed,
@@ -70,6 +70,9 @@ impl Agent {
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
         start_cell(supervisor, &services);
+        supervisor
+            .spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
+        supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
         start_storage(supervisor, &services, config);
         start_evictors(supervisor, &services, tasks, config);
 

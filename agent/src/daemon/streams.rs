@@ -5,7 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use gossip::transport::{Event, Refused, Stream, StreamKind};
 use placement::ids::NodeId;
 use tokio::sync::mpsc;
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    recovery::RecoveryRequest,
+};
 
 use super::{ledger_copy, member_events, raft_transport, session_stream::SessionStream};
 use crate::{
@@ -106,8 +109,16 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         Err(error) => return tracing::debug!("a request of node {from}: {error}"),
     };
     match request {
-        PeerRequest::PullLedger { after, wait_ms, level } => {
-            ledger_copy::answer(stream, &services.cell, after, wait_ms, level).await
+        PeerRequest::PullLedger { after, wait_ms, level, generation } => {
+            services.recovery.saw(&services.cell, from, generation);
+            ledger_copy::answer(stream, &services.cell, (generation, after), wait_ms, level).await
+        }
+        PeerRequest::Recovery(RecoveryRequest::Ledger) => {
+            ledger_copy::answer_whole(stream, &services.cell).await
+        }
+        PeerRequest::Recovery(request) => {
+            let answer = server::recover::answer(services, from, request).await;
+            tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
         }
         PeerRequest::Image(request) => {
             images::handle_request(request, stream, &services.storage.images).await

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::{
-    cell::{VoterChange, may_campaign, may_drop_authority, next_voter_change},
+    cell::{VoterChange, may_campaign, may_drop_authority, next_voter_change, second_holder},
     place::node_liveness::NodeLiveness,
 };
 use host::{clock, ticks::tick};
@@ -13,7 +13,7 @@ use placement::{
     ledger::{Command, Entry, Ledger},
     voters::VoterStep,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::placer_handle::{AboutNode, PlacerHandle};
 use crate::{
@@ -28,12 +28,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval in a cell with a single node, where a joining node ends the wait early. `stand` uses half of
 /// it, since it is notified of most changes.
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the second node with the authority gets it again: it may have lost it.
+const ENTRUST_INTERVAL: Duration = Duration::from_secs(600);
 /// The label that names a node's failure domain.
 const RACK: &str = "rack";
 
 /// Runs until the ledger is shut down.
 pub(super) async fn run(cell: Cell, placer: PlacerHandle, who: IdentityHandle, journal: Journal) {
     let mut company = NodeLiveness::default();
+    // The node without a vote that has got the authority, and when to send it again.
+    let mut entrusted: Option<(NodeId, Instant)> = None;
     let (mut role, mut applied) = (cell.ledger.role(), cell.ledger.applied_index());
     loop {
         if role.wait_for(|role| role.is_leader()).await.is_err() {
@@ -56,7 +60,14 @@ pub(super) async fn run(cell: Cell, placer: PlacerHandle, who: IdentityHandle, j
             .ledger
             .voter_set()
             .and_then(|voters| next_voter_change(&ledger, &voters, nodes, &levels, now));
+        let second = second_holder(&ledger, &cell.ledger.voters(), &alive);
         drop(ledger);
+        entrusted.take_if(|(node, again)| Some(*node) != second || *again <= Instant::now());
+        if let (Some(node), None) = (second, entrusted)
+            && hand_authority(&cell, &who, node).await.is_ok()
+        {
+            entrusted = Some((node, Instant::now() + ENTRUST_INTERVAL));
+        }
         match change {
             Some(VoterChange::Step(step)) => match entrust(&cell, &who, step).await {
                 Ok(()) => take(&cell, &journal, step).await,
@@ -104,9 +115,16 @@ const DEMOTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Deletes the certificate authority's key from a node that is no longer a voter.
 pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
     loop {
+        // A node that has just got the key is about to become a learner.
+        let had_key = who.authority().is_some();
         sleep(DEMOTION_CHECK_INTERVAL).await;
-        let (voters, me) = (cell.ledger.voters(), cell.me());
-        if may_drop_authority(me, &voters, cell.ledger.is_learner(), cell.placer())
+        let me = cell.me();
+        let placer =
+            cell.placer().filter(|placer| had_key && *placer != me && !cell.ledger.voters().contains(&me));
+        let Some(placer) = placer else { continue };
+        let standing = cell.standing(placer, DEMOTION_CHECK_INTERVAL).await.filter(|placer| placer.is_placer);
+        let voters = standing.into_iter().flat_map(|placer| placer.quorums).flatten().collect();
+        if may_drop_authority(me, &voters, cell.ledger.is_learner())
             && let Err(error) = who.drop_authority()
         {
             tracing::warn!("the cell's authority stays on this node: {error}");

@@ -4,9 +4,11 @@
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::SystemTime,
 };
 
-use gossip::tls::{Authority, Credentials};
+use gossip::tls::{Authority, Credentials, Key};
+use placement::ids::CellId;
 use wire::AuthorityKey;
 
 use super::{AUTHORITY, Identity, IdentityError};
@@ -76,6 +78,41 @@ impl IdentityHandle {
         remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         Ok(())
+    }
+
+    /// Makes a new certificate authority, and trusts only it from now on. Returns the node's new credentials.
+    pub fn create_authority(&self) -> Result<Credentials, IdentityError> {
+        let Identity { key, name, cell_name, .. } = self.identity();
+        let held = Authority::create(&cell_name).map_err(IdentityError::Make)?;
+        let authority = Authority::open(&held, &cell_name).map_err(IdentityError::Make)?;
+        let issued =
+            Key::from_pem(&key).and_then(|key| authority.issue(key.public(), &name, SystemTime::now()));
+        let credentials =
+            self.trust(authority.cell(), issued.map_err(IdentityError::Make)?, held.certificate.clone())?;
+        self.keep_authority(&held)?;
+        Ok(credentials)
+    }
+
+    /// Trusts only the authority with this fingerprint from now on, which has issued `certificate`. The key of the old one is deleted.
+    pub fn trust(
+        &self,
+        fingerprint: &CellId,
+        certificate: String,
+        authority: String,
+    ) -> Result<Credentials, IdentityError> {
+        let mut state = self.state();
+        let (cell, certificate, authority) = (fingerprint.clone(), Some(certificate), Some(authority));
+        let new = Identity { cell, certificate, authority, ..state.identity.clone() };
+        let credentials = new.credentials().map_err(IdentityError::Make)?;
+        if credentials.cell != new.cell {
+            return Err(IdentityError::OtherAuthority);
+        }
+        // First: an agent does not start with the key of another authority.
+        remove(&self.dir.join(AUTHORITY))?;
+        state.authority = None;
+        new.write(&self.dir)?;
+        state.identity = new;
+        Ok(credentials)
     }
 
     /// While this node leaves, a proof of its removal is expected and ignored.

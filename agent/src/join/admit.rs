@@ -86,7 +86,7 @@ async fn admitted(
                 return Ok(JoinResponse::Removed { proof });
             }
             let certificate = renew(&ledger.state(), authority, key, now)?;
-            Ok(JoinResponse::Renewed { certificate })
+            Ok(JoinResponse::Renewed { certificate, authority: Some(authority.certificate().to_string()) })
         }
         JoinCredentials::Node { secret, name, cell: insists } => {
             if let Some(other) = insists.as_ref().filter(|name| **name != cell.name) {

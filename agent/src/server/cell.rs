@@ -139,7 +139,8 @@ pub(super) async fn token(
     }
     let cell = ledger.cell.as_ref();
     Ok(json!(Token {
-        cell: cell.map(|cell| cell.id.clone()),
+        // After a recovery with a new authority, this is not the cell's id any more.
+        cell: Some(services.identity.identity().cell),
         cell_name: cell.map(|cell| cell.name.clone()),
         role: role.into(),
         is_team: name.as_deref().is_some_and(|name| quota::is_team(&ledger, name)),

@@ -21,7 +21,9 @@ use wire::{
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota, remark::remark};
+use super::{
+    Services, access, cell, forward::ForwardError, image, invalid, member, quota, recover, remark::remark,
+};
 use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -104,6 +106,9 @@ pub(super) async fn decide(
         }
         ChangeCall::RemoveToken { id } => quota::remove_token(services, stamp, id).await,
         ChangeCall::Label { node, labels } => member::label(services, stamp, node, labels.clone()).await,
+        ChangeCall::Resolve { verb, names, all } => {
+            recover::resolve(services, stamp, *verb, (names, *all)).await
+        }
         ChangeCall::NodeRemove { node, leaves, force } => {
             member::remove(services, stamp, node, (*leaves, *force)).await
         }

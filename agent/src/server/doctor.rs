@@ -41,6 +41,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of nodes that each node pings. In a larger cell, each node pings the nodes that follow it
 /// in the order of ids, so that every node is pinged equally often.
 pub(super) const MAX_PINGED_NODES: usize = 32;
+/// Maximum number of jobs with held tasks that are named.
+const MAX_HELD_JOBS: usize = 1_000;
 
 /// The findings of all nodes, as a `Doctor` document.
 pub(super) async fn doctor(services: &Services) -> Value {
@@ -63,6 +65,8 @@ pub(super) async fn doctor(services: &Services) -> Value {
         roster: ledger.roster.iter().map(|(id, member)| (*id, member.name.clone())).collect(),
         voters: cell.ledger.voters(),
         drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
+        unheard: ledger.unheard(),
+        held: ledger.recoveries.held.clone(),
         ..CellFacts::default()
     };
     if removed {
@@ -124,6 +128,7 @@ pub(super) async fn examine_with(
     });
     let silent = silent.await.flatten();
     let brake = services.placer.read(|core| core.brake()).await.flatten();
+    let held_jobs = super::recover::held_jobs(services).await.into_keys().take(MAX_HELD_JOBS).collect();
     let orphans = orphans::list(services.containers.tree.clone()).await;
     let mut peers: Vec<Reachability> = Vec::new();
     while let Some(reached) = reaching.join_next().await {
@@ -152,6 +157,7 @@ pub(super) async fn examine_with(
         certificate_ends_ms: certificate.map(|(_, until)| until),
         not_reporting: silent.unwrap_or_default(),
         brake,
+        held_jobs,
         warnings: services.journal.warnings(),
         oom_killed,
         peers,

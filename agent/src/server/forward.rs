@@ -204,7 +204,7 @@ fn minority(
         voters.len(),
         missing.join(", ")
     );
-    let hint = "repair the network or start these nodes; if they are one side of a network partition, that side accepts changes";
+    let hint = "repair the network or start these nodes; if they are one side of a network partition, that side accepts changes; if they are lost: covey recover";
     Some(Refusal::new("no_quorum", message, Some(hint)))
 }
 

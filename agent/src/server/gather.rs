@@ -255,7 +255,12 @@ pub(super) async fn newest(
     if newest.applied <= ledger.applied {
         return ledger;
     }
-    let question = PeerRequest::PullLedger { after: ledger.applied, wait_ms: 0, level: known_level() };
+    let question = PeerRequest::PullLedger {
+        after: ledger.applied,
+        wait_ms: 0,
+        level: known_level(),
+        generation: ledger.cell_generation(),
+    };
     let pulled = async {
         let mut answers = services.cell.peers.begin(newest.node.id, &question).await.ok()?;
         let mut whole = String::new();

@@ -3,6 +3,7 @@
 
 use estimate::advice::AdviceOptions;
 use placement::ledger::RequestStamp;
+use serde_json::json;
 use wire::{
     Call, ReadCall, Request,
     image::Login,
@@ -11,8 +12,8 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
-    gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, registries,
-    snapshot, usage, volume, watch,
+    gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
+    registries, snapshot, usage, volume, watch,
 };
 use crate::removed;
 
@@ -79,6 +80,12 @@ pub(super) async fn route(
         Call::Usage { by } => out.item(usage::usage(services, by).await?).await,
         Call::Top => out.item(usage::top(services).await?).await,
         Call::Leave { deadline_ms } => leave::leave(services, &forwarded.request, deadline_ms, out).await,
+        Call::Recover(call) => {
+            out.item(json!(recover::recover(services, &call, &stamp.principal.0).await?)).await
+        }
+        Call::Trust { address, fingerprint } => {
+            out.item(json!(recover::trust(services, address, fingerprint).await?)).await
+        }
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,

@@ -111,7 +111,8 @@ impl Volumes {
         let mut expired = Vec::new();
         for (job, dir) in self.jobs() {
             let mark = dir.join(ENDED_FILE);
-            let wanted = ledger.jobs.get(&job).is_some_and(|record| !record.stopped);
+            let wanted = ledger.jobs.get(&job).is_some_and(|record| !record.stopped)
+                || ledger.recoveries.held.contains_key(&job.to_string());
             if wanted || mounted.iter().any(|source| source.starts_with(&dir)) {
                 let _ = fs::remove_file(&mark);
                 continue;

@@ -203,7 +203,7 @@ async fn a_member_whose_certificate_expired_comes_back() {
     let held = IdentityHandle::new(&dir, node.clone()).unwrap();
     let credentials = held.renewed(old).unwrap();
     assert!(credentials.validity().unwrap().1 < SystemTime::now());
-    let renewed = join::come_back(&held.identity(), &founder.at()).await.unwrap();
+    let (renewed, _) = join::come_back(&held.identity(), &founder.at()).await.unwrap();
     let (from, until) = held.renewed(renewed).unwrap().validity().unwrap();
     assert!(from < SystemTime::now() && until > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);
     // Also by a token, as anybody else, under its own name and id; this one may be used up by others.

@@ -227,6 +227,9 @@ pub(crate) enum CellVerb {
     ///
     /// rebalance-after: how long a node that was gone or drained must be back before tasks move to restore the spread of their
     /// jobs; default 30s.
+    ///
+    /// recover-after: after this time without a majority, a node runs `covey recover` by itself; at least 5s, default never. A
+    /// node that is only cut off does so too: the changes of the other side are held afterwards.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     Set {
         /// The setting and its new value
@@ -243,6 +246,8 @@ pub(crate) enum Setting {
     BrakeNodes(u32),
     BrakeRate(u32),
     RebalanceAfter(DurationArg),
+    /// None: never.
+    RecoverAfter(Option<DurationArg>),
 }
 
 impl std::str::FromStr for Setting {
@@ -257,6 +262,8 @@ impl std::str::FromStr for Setting {
             "brake-nodes" => number().map(Setting::BrakeNodes),
             "brake-rate" => number().map(Setting::BrakeRate),
             "rebalance-after" => value.parse().map(Setting::RebalanceAfter),
+            "recover-after" if value == "never" => Ok(Setting::RecoverAfter(None)),
+            "recover-after" => value.parse().map(Some).map(Setting::RecoverAfter),
             "host-network" => match value {
                 "all" => Ok(Setting::HostNetwork(HostNetwork::All)),
                 "granted" => Ok(Setting::HostNetwork(HostNetwork::Granted)),
@@ -264,7 +271,7 @@ impl std::str::FromStr for Setting {
             },
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, host-network, brake-nodes, brake-rate, \
-                 rebalance-after"
+                 rebalance-after, recover-after"
             )),
         }
     }

@@ -28,7 +28,7 @@ Resources
   usage, top, advise         what tasks use; live; better limits
   snapshot, simulate         save the cell's state; try policies offline
 Nodes and the cell
-  nodes, doctor              list nodes; find problems and their solution
+  nodes, doctor, recover     list nodes; find problems; replace a lost majority
   token, agent               create a join token; run the agent of a node
   drain, undrain, leave      empty a node; use it again; take it away
   label, node, cell          labels; removal of dead nodes; settings

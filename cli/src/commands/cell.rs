@@ -22,6 +22,10 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Ou
                     Setting::HostNetwork(who) => host_network = Some(who),
                     Setting::BrakeNodes(nodes) => node_loss.brake_nodes = Some(nodes),
                     Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
+                    // 0 would mean never.
+                    Setting::RecoverAfter(after) => {
+                        node_loss.recover_after_ms = Some(after.map_or(0, |after| after.millis().max(1)))
+                    }
                     Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
                 }
             }

@@ -13,6 +13,9 @@ pub(crate) fn cell(cell: &Cell) -> String {
     text.push('\n');
     let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<15} {value}\n"));
     line("id", optional(cell.id.as_ref().map(|id| &id.0)));
+    if let Some(generation) = cell.generation.filter(|number| *number > 1) {
+        line("generation", generation.to_string());
+    }
     line("nodes", cell.nodes.to_string());
     line("placer", optional(cell.placer.as_ref()));
     line("voters", joined(&cell.voters, ", "));

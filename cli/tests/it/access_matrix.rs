@@ -93,6 +93,9 @@ const CALLS: &str = r#"
 {"image_logout": {"registry": "127.0.0.1:1"}}
 {"volume_rm": {JOB, "index": 0}}
 {"node_prune": {"node": "none"}}
+{"recover": {"dry_run": true}}
+{"trust": {"address": "none:1", "fingerprint": ""}}
+{"change": {"resolve": {"verb": "drop", "names": ["none"]}}}
 {"leave": {}}
 "#;
 

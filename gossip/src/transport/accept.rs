@@ -52,7 +52,7 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                 let mut limit = limit.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                 limit.attempt(from.ip().to_canonical(), begun.elapsed())
             };
-            let shaken = handshake(&transport.shared.cell, incoming, attempt).await;
+            let shaken = handshake(&transport.cell(), incoming, attempt).await;
             drop(permit);
             match shaken {
                 Ok((connection, Some(CertificateIdentity::Node(subject))))

@@ -39,13 +39,13 @@ impl Transport {
 
     /// The uptime of an agent with this node's own key at this address. None if there is none.
     pub async fn duplicate_at(&self, addr: SocketAddr) -> Option<Duration> {
-        let name = Subject::server_name(self.shared.links.me(), &self.shared.cell);
+        let name = Subject::server_name(self.shared.links.me(), &self.cell());
         let connecting = match self.shared.links.renewed() {
             Some(config) => self.shared.endpoint.connect_with(config, addr, &name),
             None => self.shared.endpoint.connect(addr, &name),
         };
         let connection = timeout(super::CONNECT_TIMEOUT, connecting.ok()?).await.ok()?.ok()?;
-        match accept::who(&connection, &self.shared.cell) {
+        match accept::who(&connection, &self.cell()) {
             Some(Ok(CertificateIdentity::Node(subject))) if subject.node == self.shared.links.me() => {
                 Some(age(&connection).await)
             }

@@ -18,6 +18,7 @@ use wire::{
     peer_request::{
         ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeSelector,
     },
+    recovery::{RecoveryRequest, ReportPart},
     usage::EndedRuns,
 };
 
@@ -74,7 +75,7 @@ fn questions() -> Vec<PeerRequest> {
     let job = JobKey { owner: "ann".into(), name: "db".into() };
     let of = VolumeSelector { job, index: 2, name: Some("data".into()) };
     vec![
-        PeerRequest::PullLedger { after: 7, wait_ms: 500, level: 1 },
+        PeerRequest::PullLedger { after: 7, wait_ms: 500, level: 1, generation: Default::default() },
         PeerRequest::Snapshot,
         PeerRequest::Runs { task: TASK, job: None },
         PeerRequest::Runs { task: TASK, job: Some(of.job.clone()) },
@@ -83,6 +84,13 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::EndOrphans,
         PeerRequest::StoreAudit { entries: Vec::new() },
         PeerRequest::Audit { filter: Default::default(), after: [(NodeId(7), 9)].into() },
+        PeerRequest::Recovery(RecoveryRequest::Standing),
+        PeerRequest::Recovery(RecoveryRequest::Claim { number: 2 }),
+        PeerRequest::Recovery(RecoveryRequest::Ledger),
+        PeerRequest::Recovery(RecoveryRequest::Report {
+            generation: placement::ledger::CellGeneration { number: 2, by: Some(NodeId(7)) },
+            part: ReportPart::End,
+        }),
     ]
 }
 
@@ -132,6 +140,7 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::Entries { first: 8, entries: vec![json!({"x": 1})], voters: [].into() },
         PeerResponse::Entries { first: 8, entries: vec![], voters: [NodeId(0xA1)].into() },
         PeerResponse::LedgerPart { text: "{}".into(), last: true },
+        PeerResponse::Standing(Default::default()),
         PeerResponse::Snapshot(Box::new(own)),
         PeerResponse::Runs {
             newest: Some("1.7.2-1.3.5-0".into()),

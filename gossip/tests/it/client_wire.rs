@@ -186,6 +186,17 @@ pub(crate) fn requests() -> Vec<Request> {
             deadline_ms: Some(5000),
         }),
         Call::Leave { deadline_ms: Some(60_000) },
+        Call::Recover(wire::recovery::RecoverCall {
+            dry_run: true,
+            off: vec!["n2".into()],
+            new_authority: false,
+        }),
+        Call::Trust { address: "n1:7411".into(), fingerprint: "ab".repeat(32) },
+        Call::Change(ChangeCall::Resolve {
+            verb: wire::recovery::Resolution::Adopt,
+            names: vec!["web".into()],
+            all: false,
+        }),
     ];
     let request = |call| Request {
         protocol: PROTOCOL.into(),

@@ -38,7 +38,7 @@ impl Member {
                 tokio::spawn(async move {
                     let decide = |wanted: CertificateRequest| async move {
                         tell.send(wanted).unwrap();
-                        JoinResponse::Renewed { certificate: "C".into() }
+                        JoinResponse::Renewed { certificate: "C".into(), authority: None }
                     };
                     end.send(join::answer(stream, binding, decide).await).unwrap();
                 });
@@ -63,7 +63,7 @@ async fn what_a_stranger_wants_is_passed_on_and_answered() {
     let mut member = Member::new(&cell);
     let key = Key::generate().unwrap();
     let joined = join::request_join(member.addr, &cell.id(), &key, secret()).await.unwrap();
-    assert_eq!(joined, JoinResponse::Renewed { certificate: "C".into() });
+    assert_eq!(joined, JoinResponse::Renewed { certificate: "C".into(), authority: None });
     let wanted = member.asked.recv().await.unwrap();
     assert_eq!(wanted, CertificateRequest { public_key: key.public().clone(), credentials: secret() });
     assert!(!format!("{wanted:?}").contains("\"s\""));

@@ -60,7 +60,7 @@ fn joined() -> Vec<JoinResponse> {
     vec![
         JoinResponse::Node(Box::new(node)),
         JoinResponse::Principal(Box::new(principal)),
-        JoinResponse::Renewed { certificate },
+        JoinResponse::Renewed { certificate, authority: None },
         JoinResponse::Refused(refusal),
         JoinResponse::Removed { proof: "30".into() },
     ]
@@ -76,7 +76,7 @@ fn questions() -> Vec<PeerRequest> {
 }
 
 fn told() -> Vec<PeerResponse> {
-    let joined = JoinResponse::Renewed { certificate: "C".into() };
+    let joined = JoinResponse::Renewed { certificate: "C".into(), authority: None };
     vec![
         PeerResponse::Joined(Box::new(joined)),
         PeerResponse::Renewed { certificate: "C".into() },

@@ -118,6 +118,7 @@ verbs! {
     NodeRm: "node rm", Admin, AtEnd;
     NodePrune: "node prune", Admin, AtEnd;
     Leave: "leave", Admin, AtStart;
+    Recover: "recover", Admin, AtEnd;
     ImageRm: "image rm", Admin, AtEnd;
     ImagePrune: "image prune", Admin, AtEnd;
     ImageLogin: "image login", Admin, AtEnd;

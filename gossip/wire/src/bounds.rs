@@ -15,6 +15,7 @@ use super::{
     AttachCall, Call, ChangeCall, EventsCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob,
     Secret, WhatIfCall,
     audit::AuditFilter,
+    recovery::RecoverCall,
     series::{SeriesCall, UsageSinceCall},
 };
 
@@ -237,6 +238,15 @@ impl Call {
             Call::Change(ChangeCall::NodeRemove { node, leaves: _, force: _ })
             | Call::Change(ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ }) => {
                 text("node", node, MAX_NAME)
+            }
+            Call::Recover(RecoverCall { off: names, dry_run: _, new_authority: _ })
+            | Call::Change(ChangeCall::Resolve { names, verb: _, all: _ }) => {
+                items("names", names.len(), MAX_NODES)?;
+                names.iter().try_for_each(|name| text("names", name, MAX_LABEL))
+            }
+            Call::Trust { address, fingerprint } => {
+                text("address", address, MAX_REGISTRY)?;
+                text("fingerprint", fingerprint, MAX_HASH)
             }
             Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
         }

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{AttachCall, audit::AuditFilter, usage::UsageBy};
+use crate::{AttachCall, Secret, audit::AuditFilter, usage::UsageBy};
 
 /// A client's first frame on a stream. The node answers with `Reply` frames.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -136,6 +136,13 @@ pub enum Call {
     Snapshot,
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
+    /// The node that takes the request recovers the cell: a `documents::recovery::Recovered`.
+    Recover(crate::recovery::RecoverCall),
+    /// That node trusts the new authority of its cell: a `documents::recovery::Trusted`.
+    Trust {
+        address: String,
+        fingerprint: String,
+    },
     /// Stops orphaned containers on a node's host. None: on that of the node that takes the request. Answered by a
     /// `documents::node::Pruned`.
     NodePrune {
@@ -325,6 +332,13 @@ pub enum ChangeCall {
         node: String,
         labels: BTreeMap<String, Option<String>>,
     },
+    /// Decides on nodes or held changes after a recovery. Answered by a `documents::recovery::Resolved`.
+    Resolve {
+        verb: crate::recovery::Resolution,
+        names: Vec<String>,
+        #[serde(default)]
+        all: bool,
+    },
     /// Removes a dead node from the cell for good. Answered by a `documents::node::Removed`.
     NodeRemove {
         node: String,
@@ -347,17 +361,6 @@ pub enum ChangeCall {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         deadline_ms: Option<u64>,
     },
-}
-
-/// A secret. Its debug output hides the value, since that gets into logs.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Secret(pub String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("…")
-    }
 }
 
 /// A job's name as users write it: `NAME` for their own jobs, `OWNER/NAME` for any.

@@ -51,6 +51,9 @@ pub struct NodeDiagnosis {
     /// If it is the placer, and the brake is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brake: Option<BrakeState>,
+    /// If it is the placer: the jobs whose tasks are held after a recovery.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held_jobs: Vec<JobKey>,
     /// Warnings since the agent's start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<NodeWarning>,

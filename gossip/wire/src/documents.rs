@@ -14,6 +14,7 @@ pub mod image;
 pub mod job;
 pub mod node;
 mod open_enum;
+pub mod recovery;
 pub mod schedule;
 pub mod task;
 pub mod usage;

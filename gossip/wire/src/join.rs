@@ -73,6 +73,9 @@ pub enum JoinResponse {
     /// A renewed certificate for a member.
     Renewed {
         certificate: String,
+        /// The authority's certificate, for a member that trusted another one before.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        authority: Option<String>,
     },
     /// For a returning member that was removed from the cell. See `tls::Credentials::is_removal`.
     Removed {

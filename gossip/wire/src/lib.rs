@@ -19,6 +19,7 @@ mod keys;
 pub mod peer_request;
 pub mod problems;
 pub mod profile;
+pub mod recovery;
 pub mod selector;
 pub mod series;
 pub mod service;
@@ -33,11 +34,10 @@ pub use self::{
     bounds::{TooLong, parsed_bytes},
     client::{
         Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request, RunJob,
-        Secret,
     },
     event::{EventRecord, EventsCall, MAX_LISTED_EVENTS},
     job_schema::job_schema,
-    keys::{AuthorityKey, BadPublicKey, PublicKey, hex, unhex},
+    keys::{AuthorityKey, BadPublicKey, PublicKey, Secret, hex, unhex},
     session::{
         AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,
         UpdateRefusal, Welcome,

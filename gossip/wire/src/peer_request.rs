@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{
     ids::{Activation, JobKey, NodeId, TaskKey},
     job::Band,
-    ledger::Refusal,
+    ledger::{CellGeneration, Refusal},
     node::{Allocations, NodeInfo},
     resources::Resources,
     task::{Report, ResourcePressure},
@@ -21,6 +21,7 @@ use super::{
     history::{Answer, Batch, FileId, Position, Query},
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
+    recovery::{RecoveryRequest, Standing},
     usage::EndedRuns,
 };
 use crate::{AuthorityKey, PublicKey};
@@ -66,7 +67,11 @@ pub enum PeerRequest {
         /// The newest ledger level that the copy's node knows: entries above it are sent as the whole ledger.
         #[serde(default = "crate::diagnosis::first_level", skip_serializing_if = "is_first_level")]
         level: u32,
+        /// The cell generation of the copy. A node with another one refuses.
+        #[serde(default, skip_serializing_if = "CellGeneration::is_first")]
+        generation: CellGeneration,
     },
+    Recovery(RecoveryRequest),
     /// The node's own state, shown to users while no placer answers. Answered by `Snapshot`.
     Snapshot,
     /// Answered at once by `Pong`.
@@ -157,6 +162,7 @@ pub enum PeerResponse {
         last: bool,
     },
     Snapshot(Box<NodeSnapshot>),
+    Standing(Standing),
     Pong {
         /// Index of the last ledger entry that it has applied.
         #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -151,6 +151,7 @@ impl Ledger {
             } else {
                 CHANGED
             }),
+            Command::Recovery(step) => self.step_recovery(at, step),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }

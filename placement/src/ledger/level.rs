@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::{
     Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp, UpdateStep,
     apply::{CHANGED, UNCHANGED},
+    recovery::RECOVERY_LEVEL,
 };
 use crate::job::{expand, timing};
 
@@ -26,7 +27,9 @@ use crate::job::{expand, timing};
 ///
 /// 4: quota counts the earlier limits of services until `UpdateStep::Replaced`; a job forgets failures and restarts beyond its count;
 /// a rollback goes to the version that the last update has replaced.
-pub const LEVEL: u32 = 4;
+///
+/// 5: recoveries, strict singletons and `stop_after`.
+pub const LEVEL: u32 = 5;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
@@ -59,6 +62,8 @@ impl Command {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
+            Command::Recovery(_) => RECOVERY_LEVEL,
+            Command::Set { node_loss, .. } if node_loss.recover_after_ms.is_some() => RECOVERY_LEVEL,
             Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,

@@ -193,6 +193,7 @@ fn may(
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)
+        | Command::Recovery(_)
         | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,

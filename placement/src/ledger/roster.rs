@@ -1,9 +1,10 @@
 //! The roster: the members of the cell and their labels.
 
 use alloc::{collections::BTreeMap, string::String};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger, Member, Refusal,
+    Answer, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
 };
 use crate::{ids::NodeId, job::name};
@@ -14,6 +15,35 @@ const MAX_LABEL_BYTES: usize = 253;
 const MAX_DRAIN_MS: u64 = 366 * 24 * 3_600_000;
 /// Hex digits of a signature on P-256, which has at most 72 bytes.
 const MAX_PROOF_BYTES: usize = 144;
+
+/// A node in the roster.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Member {
+    pub name: String,
+    /// Index of the entry that admitted it (PROTOCOL 8).
+    pub admitted: u64,
+    /// The hash of the token with which it joined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// Set by operators. They override the labels that the agent detects.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Last known address, `IP:PORT`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addr: Option<String>,
+    /// It is being drained: its tasks move to other nodes, and it gets no new ones.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub draining: bool,
+    /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_deadline_ms: Option<u64>,
+    /// It is being drained in order to leave the cell, so it must not vote.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub leaving: bool,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
 
 /// A node that asks to be admitted.
 pub(super) struct NewNode<'a> {

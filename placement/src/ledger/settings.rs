@@ -11,6 +11,8 @@ use super::{
 /// Allowed values of `lost_after_ms`. Shorter ones would move tasks after each short network failure; longer ones are
 /// typing errors.
 pub const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
+/// With a shorter `recover_after_ms`, an election or the restart of an agent would lead to a recovery.
+const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -41,6 +43,9 @@ pub struct NodeLossSettings {
     /// How long a node must be back before spreads are restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance_after_ms: Option<u64>,
+    /// After so long without a majority, a node recovers the cell by itself. 0: never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recover_after_ms: Option<u64>,
 }
 
 impl NodeLossSettings {
@@ -48,12 +53,13 @@ impl NodeLossSettings {
         *self == NodeLossSettings::default()
     }
 
-    /// The same with a value in each field.
+    /// The same with a value in each field that has a default.
     pub fn with_defaults(&self) -> NodeLossSettings {
         NodeLossSettings {
             brake_nodes: Some(self.brake_nodes()),
             brake_rate: Some(self.brake_rate()),
             rebalance_after_ms: Some(self.rebalance_after_ms()),
+            recover_after_ms: self.recover_after_ms(),
         }
     }
 
@@ -70,6 +76,11 @@ impl NodeLossSettings {
     /// How long a node must be back before spreads are restored, in milliseconds.
     pub fn rebalance_after_ms(&self) -> u64 {
         self.rebalance_after_ms.unwrap_or(30_000)
+    }
+
+    /// After how many milliseconds without a majority a node recovers the cell by itself. None: never.
+    pub fn recover_after_ms(&self) -> Option<u64> {
+        self.recover_after_ms.filter(|ms| *ms > 0)
     }
 }
 
@@ -131,7 +142,11 @@ impl Ledger {
         if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
             return Err(Refusal::invalid("brake-nodes must be at least 2"));
         }
+        if node_loss.recover_after_ms().is_some_and(|ms| ms < MIN_RECOVER_AFTER_MS) {
+            return Err(Refusal::invalid("recover-after must be at least 5 s, or `never`"));
+        }
         new.node_loss = NodeLossSettings {
+            recover_after_ms: node_loss.recover_after_ms.or(new.node_loss.recover_after_ms),
             brake_nodes: node_loss.brake_nodes.or(new.node_loss.brake_nodes),
             brake_rate: node_loss.brake_rate.or(new.node_loss.brake_rate),
             rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),

@@ -337,6 +337,7 @@ fn entries_about_the_loss_of_nodes() {
         brake_nodes: Some(3),
         brake_rate: Some(5),
         rebalance_after_ms: Some(1_000),
+        recover_after_ms: None,
     };
     let set = Command::Set { lost_after_ms: None, host_network: None, node_loss };
     frozen("node_loss", &[set, Command::Rebalancing(true)]);

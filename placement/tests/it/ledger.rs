@@ -51,6 +51,10 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn continuing(ledger: Ledger) -> Run {
+        Run { index: ledger.applied, ledger, ..Run::default() }
+    }
+
     pub(crate) fn line(&mut self, line: &str) -> String {
         let (stamp, line) = match line.strip_prefix('@') {
             Some(rest) => {

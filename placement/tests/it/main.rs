@@ -26,6 +26,7 @@ mod plan;
 mod plan_copies;
 mod plan_properties;
 mod quota;
+mod recovery;
 mod schedules;
 mod shared_map;
 mod start_first;

@@ -6,6 +6,7 @@ pub(crate) mod crash;
 pub(crate) mod kills;
 pub(crate) mod placer;
 pub(crate) mod reclaimed;
+pub(crate) mod recover;
 pub(crate) mod submissions;
 pub(crate) mod submit;
 pub(crate) mod system;

@@ -96,6 +96,12 @@ const BENCHES: &[Bench] = &[
     ("cell-submit", "submit to all tasks healthy, five hosts, image present", 10, cell::submit::run),
     ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 5, cell::crash::run),
     ("cell-placer", "power loss of the placer, to the next job accepted", 5, cell::placer::run),
+    (
+        "recover",
+        "power loss of all voters but one, to all tasks running after one command",
+        5,
+        cell::recover::run,
+    ),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
     (
         "submissions",

@@ -23,6 +23,7 @@ mod page;
 mod placer_crashed;
 mod preemption;
 mod private_network;
+mod recovery;
 mod remote_access;
 mod split;
 mod system_job;

@@ -7,13 +7,13 @@ use placement::{
 };
 use wire::diagnosis::NodeDiagnosis;
 
-use super::{CellFacts, Finding, node, voters};
+use super::{CellFacts, Finding, node, recovery, voters};
 use crate::api::Seen;
 
 /// The checks of voters only ask whether there are other nodes that could vote. More than these make no difference.
 const MAX_OTHER_NODES: usize = 16;
 
-/// Notes and hints about versions and voters. What is wrong with voters is a problem of its own kind.
+/// Notes and hints about versions and voters, and what a recovery has left. What is wrong with voters is a problem of its own kind.
 pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     fn live<'a>((id, node): (&NodeId, &'a NodeView)) -> Option<(NodeId, &'a NodeInfo)> {
         node.info.as_ref().filter(|_| node.status == NodeStatus::Live).map(|info| (*id, info))
@@ -27,13 +27,18 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
         )
     };
     let voting = || seen.voters.iter().filter_map(|id| view.nodes.get_key_value(id));
-    let named = voting().chain(view.nodes.iter().take(MAX_OTHER_NODES));
+    let (unheard, held) = (seen.ledger.unheard(), seen.ledger.recoveries.held.clone());
+    let returning = unheard.iter().chain(held.values().map(|held| &held.node));
+    let returning = returning.filter_map(|id| view.nodes.get_key_value(id));
+    let named = voting().chain(returning).chain(view.nodes.iter().take(MAX_OTHER_NODES));
     let facts = CellFacts {
         ledger_level: seen.ledger.level,
         roster: named.map(|(id, node)| (*id, node.name.clone())).collect(),
         voters: seen.voters.clone(),
         drained: voting().filter(|(_, node)| node.draining).map(|(id, _)| *id).collect(),
         examined: voting().filter_map(live).chain(nodes().take(MAX_OTHER_NODES)).map(diagnosis).collect(),
+        unheard,
+        held,
         ..CellFacts::default()
     };
     let mut found = Vec::from_iter(node::versions(nodes().map(|(_, info)| (&*info.name, &*info.version))));
@@ -41,5 +46,6 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     voters::votes_at_risk(&facts, &mut found);
     voters::ledger_level(&facts, &mut found);
     found.retain(|finding| !finding.severity.is_problem());
+    recovery::recovery(&facts, &mut found);
     found
 }

@@ -30,6 +30,7 @@ fn well() -> CellFacts {
         certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
         not_reporting: Vec::new(),
         brake: None,
+        held_jobs: Vec::new(),
         warnings: Vec::new(),
         oom_killed: Vec::new(),
         peers: ids

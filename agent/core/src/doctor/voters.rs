@@ -14,18 +14,18 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
     let majority = here.len() * 2 > voters.len();
     let has_placer = facts.examined.values().any(|node| node.is_placer);
     if !majority {
-        let text = format!(
-            "{} of {} voters answer; missing: {}",
-            here.len(),
-            voters.len(),
-            list(&facts.names(away.iter().copied()))
-        );
+        let missing = list(&facts.names(away.iter().copied()));
+        let text = match voters.len() {
+            // A node that never voted does not know the voters.
+            0 => "no voter answers".to_owned(),
+            all => format!("{} of {all} voters answer; missing: {missing}", here.len()),
+        };
         found.push(finding(
             "no_majority",
             facts.names(away),
             text,
             "the cell takes no changes and places no tasks; running tasks continue, and displayed data may be old",
-            "bring back voters until a majority answers",
+            "bring back voters until a majority answers; if they are lost: covey recover",
         ));
     } else if !has_placer {
         found.push(finding(
@@ -111,7 +111,7 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
     if facts.roster.len() == 2 && voters.len() == 1 && voters.is_subset(&here) {
         let names = facts.names(voters);
         let text = format!("of two nodes, only {} votes", list(&names));
-        let means = "if it fails, the cell takes no changes until it is back";
+        let means = "if it fails, the cell takes no changes until it is back, or until covey recover";
         let finding = finding("one_voter", names, text, means, "add a third node: then any one can fail");
         found.push(Finding { severity: Severity::Hint, ..finding });
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use placement::{
     change::Change,
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
-    intent::{DesiredJob, Verdict},
+    intent::{DesiredJob, HELD, Verdict},
     ledger::truncate,
     node::{FailureRecord, NodeInfo, PredictedUsage},
     plan::is_current,
@@ -225,6 +225,11 @@ impl Active {
                 (State::Unknown, Some(format!("{who} has no connection to the placer")))
             }
             (_, NodeStatus::Live) if stopping => (State::Stopping, report.reason.clone()),
+            (state, NodeStatus::Live)
+                if !self.ledger.recoveries.is_empty() && self.intent.is_held(report.key.uid) =>
+            {
+                (state, Some(HELD.into()))
+            }
             (state, NodeStatus::Live) => {
                 let stuck = self.plan.blocked.get(&report.key).and_then(|o| o.first());
                 let wanted = self.intent.by_uid(report.key.uid);

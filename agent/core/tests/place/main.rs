@@ -7,5 +7,6 @@ mod dice;
 mod large_update;
 mod models;
 mod profiles;
+mod recoveries;
 mod script;
 mod survey;

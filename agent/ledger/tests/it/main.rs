@@ -1,5 +1,6 @@
 //! Tests of the crate's public interface.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod generations;
 mod ledger;
 mod voters;

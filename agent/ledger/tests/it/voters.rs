@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 #[derive(Clone, Default)]
-struct Nodes(Arc<Mutex<BTreeMap<NodeId, LedgerHandle>>>);
+pub(crate) struct Nodes(Arc<Mutex<BTreeMap<NodeId, LedgerHandle>>>);
 
 impl Nodes {
     fn ask(&self) -> SendRpc {
@@ -31,7 +31,7 @@ impl Nodes {
         })
     }
 
-    async fn start(&self, dir: &TempDir, id: u64) -> LedgerHandle {
+    pub(crate) async fn start(&self, dir: &TempDir, id: u64) -> LedgerHandle {
         let path = dir.path().join(format!("{id}.redb"));
         let ledger = LedgerHandle::open_with_peers(&path, NodeId(id), self.ask()).await.unwrap();
         // As the daemon does when a leader sends it the cell's authority.
@@ -45,11 +45,11 @@ fn entry(command: Command) -> Entry {
     Entry::new(None, 0, command)
 }
 
-fn admit(id: u64) -> Entry {
+pub(crate) fn admit(id: u64) -> Entry {
     entry(Command::Admit { node: NodeId(id), name: format!("n{id}") })
 }
 
-fn found() -> Entry {
+pub(crate) fn found() -> Entry {
     entry(Command::CreateCell { cell: CellId("ab".repeat(32)), name: "home".into(), generation: 1 })
 }
 

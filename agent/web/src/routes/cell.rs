@@ -106,8 +106,10 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/cell", "Changes settings of the cell", (
             lost_after_ms: Option<u64>, host_network: Option<HostNetwork>,
             brake_nodes: Option<u32>, brake_rate: Option<u32>, rebalance_after_ms: Option<u64>,
+            /// 0: never.
+            recover_after_ms: Option<u64>,
         ) -> Cell, |_| {
-            let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms };
+            let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
             ChangeCall::CellSet { lost_after_ms, host_network, node_loss }
         }),
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
@@ -128,6 +130,9 @@ pub(super) fn changes() -> Vec<Route> {
             /// Also a node that is alive.
             force: bool = false,
         ) -> Removed, |c| ChangeCall::NodeRemove { node: c.path("node")?, leaves: false, force }),
+        route!(POST "/v1/recovery", "After a recovery: declares nodes off, or adopts or drops held changes",
+            (verb: wire::recovery::Resolution, names: Vec<String>, all: bool = false) -> wire::documents::recovery::Resolved,
+            |_| ChangeCall::Resolve { verb, names, all }),
         route!(POST "/v1/leave", "Drains and removes the node that answers", (deadline_ms: Option<u64>) -> Left,
             |_| Call::Leave { deadline_ms }),
     ]

@@ -51,6 +51,10 @@ impl Action {
             Call::Doctor => by.asks(Verb::Doctor),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::Leave { .. } => by.asks(Verb::Leave),
+            Call::Recover(call) => by.asks(Verb::Recover).fields(call),
+            Call::Trust { address, fingerprint } => {
+                by.asks(Verb::Recover).each("", ["trust", address, fingerprint])
+            }
         }
     }
 
@@ -185,6 +189,9 @@ impl Asker<'_> {
                 let removed =
                     labels.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| format!("{key}-"));
                 self.asks(Verb::Label).with(node).fields(labels).each("", removed)
+            }
+            ChangeCall::Resolve { verb, names, all } => {
+                self.asks(Verb::Recover).with(verb.name()).each("", names).flag("--all", *all)
             }
             ChangeCall::NodeRemove { node, force, .. } => {
                 self.asks(Verb::NodeRm).with(node).flag("--force", *force)

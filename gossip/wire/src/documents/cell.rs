@@ -21,7 +21,7 @@ pub struct Cell {
     /// None: the node has no copy of the ledger yet.
     pub id: Option<CellId>,
     pub name: Option<String>,
-    /// Counts the cell's recoveries from lost ledgers.
+    /// The cell generation. It is 1 at first, and each recovery increases it.
     pub generation: Option<u64>,
     /// The placer's name.
     pub placer: Option<String>,

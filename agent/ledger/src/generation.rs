@@ -1,0 +1,128 @@
+//! Each cell generation has a Raft log of its own (PROTOCOL 114). This module replaces the log of one generation by that of the next, and
+//! keeps the voters of different generations apart.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use placement::{
+    ids::NodeId,
+    ledger::{CellGeneration, Ledger},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::{
+    Disk, DiskChange, DiskError, MetaKey, ProposeError, RaftCallError, SendRpc,
+    log::{decode, encode},
+    record::{FORMAT, LogPosition, LogRecord, Members, Payload, Snapshot, VoteRecord, written_by},
+};
+
+/// Begins the line with the generation before a call. The calls of the first generation have none.
+const MARK: u8 = b'#';
+
+/// The ledger while its Raft core is stopped: it neither votes nor commits. If this is dropped, the core continues with its log.
+#[derive(Debug)]
+pub struct Halted {
+    /// The state that is known to be committed.
+    pub committed: Arc<Ledger>,
+    /// The state with all entries of the log. A voter does not know which of the last ones were acknowledged.
+    pub newest: Arc<Ledger>,
+    pub(super) next: oneshot::Sender<Replacement>,
+}
+
+#[derive(Debug)]
+pub(super) struct Replacement {
+    pub(super) ledger: Arc<Ledger>,
+    pub(super) leads: bool,
+    pub(super) done: oneshot::Sender<Result<(), ProposeError>>,
+}
+
+impl Halted {
+    /// Replaces the log in one write. This node is then the only voter of the generation of `ledger`, and leads it.
+    pub async fn lead(self, ledger: Arc<Ledger>) -> Result<(), ProposeError> {
+        self.replace(ledger, true).await
+    }
+
+    /// Deletes the log in one write. This node then has no vote, and `ledger` is its copy.
+    pub async fn follow(self, ledger: Arc<Ledger>) -> Result<(), ProposeError> {
+        self.replace(ledger, false).await
+    }
+
+    async fn replace(self, ledger: Arc<Ledger>, leads: bool) -> Result<(), ProposeError> {
+        let (done, result) = oneshot::channel();
+        self.next.send(Replacement { ledger, leads, done }).map_err(|_| ProposeError::Closed)?;
+        result.await.map_err(|_| ProposeError::Closed)?
+    }
+}
+
+/// The record under [`MetaKey::Generation`]: the state with which this node has entered the generation.
+#[derive(Serialize, Deserialize)]
+struct Entered {
+    ledger: Arc<Ledger>,
+}
+
+/// The state with which the node has entered the generation of its log. None: the first generation.
+pub(super) fn entered(disk: &impl Disk) -> Result<Option<Arc<Ledger>>, DiskError> {
+    let record = disk.meta(MetaKey::Generation)?;
+    record.map(|text| Ok(decode::<Entered>(disk, &text, "the cell generation")?.ledger)).transpose()
+}
+
+/// The changes that replace all on the disk. `leader`: this node, if it is to be the only voter.
+pub(super) fn replacement(
+    disk: &impl Disk,
+    ledger: Arc<Ledger>,
+    leader: Option<NodeId>,
+) -> Result<Vec<DiskChange>, DiskError> {
+    let entered = encode(disk, &Entered { ledger: ledger.clone() })?;
+    let mut changes = vec![DiskChange::Clear, DiskChange::Meta(MetaKey::Generation, entered)];
+    let Some(node) = leader else { return Ok(changes) };
+    // As if the log had been compacted: other nodes get the snapshot.
+    let last = Some(LogPosition { index: 1, term: 1, leader: node });
+    let members = Members { voters: vec![BTreeSet::from([node])], learners: BTreeSet::new() };
+    let snapshot =
+        Snapshot { format: FORMAT, written_by: written_by(), last, members_at: last, members, ledger };
+    changes.extend([
+        DiskChange::Snapshot(encode(disk, &snapshot)?),
+        DiskChange::Meta(MetaKey::Purged, encode(disk, &last)?),
+        DiskChange::Meta(MetaKey::Vote, encode(disk, &VoteRecord { term: 1, node, committed: true })?),
+    ]);
+    Ok(changes)
+}
+
+/// The stored snapshot with all entries of the log, committed or not.
+pub(super) fn replay(disk: &impl Disk) -> Result<Ledger, DiskError> {
+    let snapshot =
+        disk.snapshot()?.map(|text| decode::<Snapshot>(disk, &text, "the snapshot")).transpose()?;
+    let next = snapshot.as_ref().and_then(|snapshot| snapshot.last).map_or(0, |last| last.index + 1);
+    let mut ledger = snapshot.map(|snapshot| snapshot.ledger).unwrap_or_default();
+    for text in disk.log_entries(next..u64::MAX)? {
+        let Payload::Entries(batch) = decode::<LogRecord>(disk, &text, "a log entry")?.payload else {
+            continue;
+        };
+        for entry in batch.entries() {
+            let entry = entry.map_err(|e| disk.damaged_record("a log entry".into(), e.to_string()))?;
+            ledger.apply(ledger.applied + 1, &entry);
+        }
+    }
+    Ok(ledger)
+}
+
+fn mark(generation: CellGeneration) -> Vec<u8> {
+    generation
+        .by
+        .map_or_else(Vec::new, |by| format!("{}{} {by}\n", char::from(MARK), generation.number).into())
+}
+
+/// Wraps a transport so that each call names its generation.
+pub(super) fn marked(send: SendRpc, generation: CellGeneration) -> SendRpc {
+    if generation.is_first() {
+        return send;
+    }
+    let mark = mark(generation);
+    Arc::new(move |node, call| send(node, [mark.as_slice(), &call].concat()))
+}
+
+/// The call without its generation, which must be this one.
+pub(super) fn unmarked(call: &[u8], generation: CellGeneration) -> Result<&[u8], RaftCallError> {
+    let rest = call.strip_prefix(mark(generation).as_slice());
+    rest.filter(|rest| rest.first() != Some(&MARK)).ok_or(RaftCallError::OtherGeneration)
+}

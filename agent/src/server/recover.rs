@@ -1,0 +1,120 @@
+//! `covey recover`: this node continues the ledger under a new cell generation, as its only voter (docs/recovery.md).
+//!
+//! `survey` asks the other nodes, `give_way` is their side, `resolve` is the placer's side afterwards, `authority` replaces the cell's
+//! authority, and `automatic` recovers without an operator.
+
+mod authority;
+pub(crate) mod automatic;
+pub(crate) mod give_way;
+mod resolve;
+mod survey;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use agent_core::recovery::{
+    Survey, check_needed, names, needs_authority, newest_copy, next_number, recovered_by,
+};
+use host::clock;
+use placement::{
+    ids::NodeId,
+    ledger::{Ledger, Refusal},
+};
+use tokio::time::timeout;
+use wire::{documents::recovery::Recovered, recovery::RecoverCall};
+
+pub(crate) use self::survey::{State, answer};
+pub(super) use self::{
+    authority::trust,
+    resolve::{held_jobs, resolve},
+};
+use super::{Services, member};
+use crate::journal::of_cell;
+
+/// How long the command waits until this node is the placer, and the nodes that have answered follow it.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Recovers the cell. `by`: who has decided it, for the event.
+///
+/// # Errors
+/// The cell needs no recovery, another node is making one, or this node cannot make it. The ledger is unchanged then.
+pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -> Result<Recovered, Refusal> {
+    let (cell, me) = (&services.cell, services.cell.me());
+    let survey = survey::survey(services).await;
+    let own = cell.state();
+    check_needed(me, &survey, &own)?;
+    let new_authority = needs_authority(me, &survey, &own, call.new_authority)?;
+    let source = newest_copy(me, &survey);
+    let copy = if source == me { own } else { survey::fetch(cell, source).await? };
+    let off = nodes_off(&copy, &survey, &call.off)?;
+    let Some((number, owner)) = next_number(&survey, &copy).filter(|_| copy.roster.contains_key(&me)) else {
+        let message = "no node that answers has a copy of the ledger in which this node is a member";
+        return Err(Refusal::new("conflict", message, Some("run `covey recover` on an older node")));
+    };
+    let unheard =
+        copy.roster.keys().copied().filter(|node| !survey.contains_key(node) && !off.contains(node));
+    let mut document = Recovered {
+        cell: services.identity.identity().cell_name,
+        copy_of: names(&copy, [source]).concat(),
+        applied: copy.applied,
+        changed: clock::rfc3339(copy.clock_ms),
+        heard: names(&copy, survey.keys().copied()),
+        unheard: names(&copy, unheard),
+        off: names(&copy, off.iter().copied()),
+        new_authority,
+        ..Recovered::default()
+    };
+    if call.dry_run {
+        return Ok(document);
+    }
+    survey::claim(services, owner, number).await?;
+    let halted = cell.ledger.halt().await.map_err(failed)?;
+    let reached = halted.newest.cell_generation();
+    if reached.number > copy.cell_generation().number {
+        return Err(recovered_by(&names(&copy, reached.by).concat()));
+    }
+    let age = |ledger: &Ledger| (ledger.cell_generation().number, ledger.applied);
+    let (newest, committed) =
+        if age(&copy) > age(&halted.newest) { (&copy, &copy) } else { (&halted.newest, &halted.committed) };
+    (document.applied, document.changed) = (newest.applied, clock::rfc3339(newest.clock_ms));
+    let ledger = Arc::new(newest.recovered(committed, (number, me), &off, clock::now().wall_ms));
+    if new_authority {
+        document.command = Some(authority::replace(services)?);
+    }
+    halted.lead(ledger).await.map_err(failed)?;
+    let Recovered { copy_of, changed, .. } = &document;
+    let text = format!(
+        "{by} recovered the cell as generation {number}, from the ledger of {copy_of} as of {changed}"
+    );
+    tracing::warn!("{text}");
+    services.journal.add(of_cell("recovered", text));
+    // They reach this node only once they trust the new authority.
+    let followers = survey.into_keys().filter(|_| !new_authority).collect();
+    let ledger = await_followers(services, followers).await;
+    Ok(Recovered { generation: Some(number), unheard: names(&ledger, ledger.unheard()), ..document })
+}
+
+/// The nodes that the operator has declared off. None of them may have answered.
+fn nodes_off(ledger: &Ledger, survey: &Survey, off: &[String]) -> Result<BTreeSet<NodeId>, Refusal> {
+    let node = |name: &String| match member::find(ledger, name)? {
+        node if survey.contains_key(&node) => Err(Refusal::new(
+            "invalid",
+            format_args!("{name} is not off: it answers"),
+            Some("leave it out of --off"),
+        )),
+        node => Ok(node),
+    };
+    off.iter().map(node).collect()
+}
+
+/// The ledger once this node is the placer and the nodes have returned, or after the timeout.
+async fn await_followers(services: &Services, nodes: BTreeSet<NodeId>) -> Arc<Ledger> {
+    let mut applied = services.cell.ledger.applied_index();
+    let is_whole = |ledger: Arc<Ledger>| ledger.placer.is_some() && ledger.unheard().is_disjoint(&nodes);
+    let whole = async { while !is_whole(services.cell.state()) && applied.changed().await.is_ok() {} };
+    let _ = timeout(FOLLOW_TIMEOUT, whole).await;
+    services.cell.state()
+}
+
+fn failed(error: impl std::fmt::Display) -> Refusal {
+    Refusal::new("io", error, Some("repair that, and repeat the command"))
+}

@@ -1,0 +1,52 @@
+//! A new certificate authority, for a cell that has lost all nodes with the key of the old one (PROTOCOL 118).
+
+use gossip::tls::Credentials;
+use placement::{ids::CellId, ledger::Refusal};
+use wire::documents::recovery::Trusted;
+
+use super::failed;
+use crate::{
+    identity::Identity,
+    join,
+    server::{Services, invalid},
+};
+
+/// Makes a new authority, and trusts only it. Returns the command that makes another node trust it.
+pub(super) fn replace(services: &Services) -> Result<String, Refusal> {
+    let credentials = services.identity.create_authority().map_err(failed)?;
+    present(services, &credentials)?;
+    Ok(format!("covey recover trust {} {}", services.addr, credentials.cell.0))
+}
+
+/// `covey recover trust`: gets a certificate from the node at `address`, which must show the authority with this fingerprint, and
+/// must have this node in its roster.
+pub(crate) async fn trust(
+    services: &Services,
+    address: String,
+    fingerprint: String,
+) -> Result<Trusted, Refusal> {
+    if fingerprint.len() != 64 || wire::unhex(&fingerprint).is_none() {
+        return Err(invalid("the fingerprint of an authority has 64 hex digits".into()));
+    }
+    let identity = Identity { cell: CellId(fingerprint.to_lowercase()), ..services.identity.identity() };
+    if identity.cell != services.identity.identity().cell {
+        let hint = "copy the command that `covey recover --new-authority` has printed";
+        let refused = |why: String| Refusal::new("conflict", why, Some(hint));
+        let renewed = join::come_back(&identity, &[address]).await;
+        let (certificate, authority) = renewed.map_err(|error| refused(error.to_string()))?;
+        let authority =
+            authority.ok_or_else(|| refused("that node runs an older version of covey".into()))?;
+        let credentials = services.identity.trust(&identity.cell, certificate, authority).map_err(failed)?;
+        present(services, &credentials)?;
+    }
+    Ok(Trusted { name: identity.name, authority: identity.cell.0 })
+}
+
+/// Uses the credentials of another authority, and closes the connections that were made with the old ones.
+fn present(services: &Services, credentials: &Credentials) -> Result<(), Refusal> {
+    let transport = services.cell.peers.transport();
+    transport.renew(credentials).map_err(failed)?;
+    services.cell.state().roster.keys().for_each(|node| transport.disconnect(*node));
+    services.journal.node("new_authority", format!("trusts only the authority {} now", credentials.cell.0));
+    Ok(())
+}

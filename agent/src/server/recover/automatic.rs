@@ -1,0 +1,49 @@
+//! Recovers the cell without an operator, if its setting `recover-after` says so (PROTOCOL 119).
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use wire::recovery::RecoverCall;
+
+use super::{recover, survey};
+use crate::server::Services;
+
+/// Interval between two questions to the placer.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two looks at the setting, while it is off.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs as long as the agent.
+pub(crate) async fn run(services: Arc<Services>) {
+    // A placer was last known to have a majority.
+    let mut since = Instant::now();
+    loop {
+        let after = services.cell.state().settings.node_loss.recover_after_ms().map(Duration::from_millis);
+        // It never makes a new authority, so only nodes with the key take part.
+        let Some(after) = after.filter(|_| {
+            services.identity.authority().is_some() && services.identity.identity().removed.is_none()
+        }) else {
+            sleep(IDLE_INTERVAL).await;
+            since = Instant::now();
+            continue;
+        };
+        if has_placer(&services).await {
+            since = Instant::now();
+        } else if since.elapsed() >= after {
+            if let Err(why) = recover(&services, &RecoverCall::default(), "the setting recover-after").await {
+                tracing::warn!("the cell has no placer, and this node does not recover it: {why}");
+            }
+            since = Instant::now();
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn has_placer(services: &Services) -> bool {
+    let cell = &services.cell;
+    match cell.placer() {
+        Some(node) if node == cell.me() => survey::standing(services).await.is_placer,
+        Some(node) => cell.standing(node, survey::patience(cell, node)).await.is_some_and(|it| it.is_placer),
+        None => false,
+    }
+}

@@ -1,0 +1,139 @@
+//! A node that meets a newer cell generation gives way: it notes what it alone had, replaces its ledger, and reports to the new placer
+//! (PROTOCOL 116).
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use agent_core::recovery::gives_way;
+use placement::{
+    ids::NodeId,
+    ledger::{Refusal, Surplus},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+use wire::recovery::{RecoveryRequest, ReportPart};
+
+use super::{failed, survey};
+use crate::{
+    dir::{read_json, remove, write_json},
+    server::{Services, no_quorum},
+};
+
+/// Pause after a failed attempt.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The same if the disk has failed.
+const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Most completions in one entry.
+const MAX_COMPLETIONS: usize = 1_000;
+
+/// Runs as long as the agent. `path`: the file in which the [`Surplus`] stays until it is reported.
+pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
+    let cell = &services.cell;
+    let (mut acting, mut newer) = (cell.acting(), services.recovery.newer.subscribe());
+    acting.mark_changed();
+    newer.mark_changed();
+    let mut must_report = path.exists() || cell.state().unheard().contains(&cell.me());
+    // The node whose generation has to be compared, and whether it is the placer that this node obeys.
+    let mut other: Option<(NodeId, bool)> = None;
+    loop {
+        tokio::select! {
+            Ok(()) = acting.changed() => {
+                let own = cell.ledger.generation().number;
+                let placer = acting.borrow_and_update().filter(|placer| placer.activation.cell >= own.max(2));
+                other = placer.map(|placer| (placer.node, true)).filter(|(node, _)| *node != cell.me());
+            }
+            Ok(()) = newer.changed() => other = newer.borrow_and_update().map(|node| (node, false)).or(other),
+            () = sleep(RETRY_INTERVAL), if must_report || other.is_some() => {}
+            else => return,
+        }
+        if let Some((node, is_promised)) = other {
+            match give_way(&services, node, is_promised, &path).await {
+                Ok(has_changed) => (other, must_report) = (None, must_report || has_changed),
+                Err(why) if why.code == "no_quorum" => {
+                    tracing::debug!("the cell generation of another node: {why}")
+                }
+                Err(why) => {
+                    services.journal.warn(format!("cannot follow the recovered cell: {why}"));
+                    sleep(DISK_RETRY_INTERVAL).await;
+                }
+            }
+        }
+        if must_report {
+            let reported = report(&services, &path).await;
+            must_report = reported
+                .inspect_err(|why| tracing::debug!("not reported after the recovery yet: {why}"))
+                .is_err();
+        }
+    }
+}
+
+/// Enters the generation of `node`, if that is newer. Returns whether it has.
+async fn give_way(
+    services: &Services,
+    node: NodeId,
+    is_promised: bool,
+    path: &Path,
+) -> Result<bool, Refusal> {
+    let (cell, me) = (&services.cell, services.cell.me());
+    let standing = cell.standing(node, survey::patience(cell, node)).await;
+    let standing = standing.ok_or_else(|| no_quorum(format!("{} does not answer", cell.name(node))))?;
+    if !gives_way(cell.ledger.generation(), standing.generation, is_promised) {
+        return Ok(false);
+    }
+    let ledger = survey::fetch(cell, node).await?;
+    let halted = cell.ledger.halt().await.map_err(failed)?;
+    let generation = ledger.cell_generation();
+    if !gives_way(halted.newest.cell_generation(), generation, is_promised)
+        && (halted.newest.cell_generation() != generation || cell.ledger.generation() == generation)
+    {
+        return Ok(false);
+    }
+    let (own, theirs, path) = (halted.newest.clone(), ledger.clone(), path.to_owned());
+    let noted = spawn_blocking(move || {
+        let (new, mut all) = (own.surplus(me, &theirs), read(&path)?);
+        let count = new.held.len();
+        all.held.extend(new.held);
+        all.succeeded.extend(new.succeeded);
+        if all != Surplus::default() {
+            write_json(&path, &all, 0o600).map_err(failed)?;
+        }
+        Ok::<usize, Refusal>(count)
+    });
+    let count = noted.await.map_err(failed)??;
+    let is_new = halted.newest.cell.is_none();
+    halted.follow(ledger).await.map_err(failed)?;
+    if !is_new {
+        let number = generation.number;
+        let text =
+            format!("follows generation {number} of the recovered cell; changes that it lacks: {count}");
+        tracing::warn!("this node {text}");
+        services.journal.node("gave_way", text);
+    }
+    Ok(true)
+}
+
+fn read(path: &Path) -> Result<Surplus, Refusal> {
+    Ok(read_json(path, "changes from before a recovery").map_err(failed)?.unwrap_or_default())
+}
+
+/// Reports all to the placer. It is safe to repeat this.
+async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
+    let cell = &services.cell;
+    let placer = cell.placer().ok_or_else(|| no_quorum("no placer is known".into()))?;
+    let (file, generation) = (path.to_owned(), cell.ledger.generation());
+    let Surplus { mut held, succeeded } = spawn_blocking(move || read(&file)).await.map_err(failed)??;
+    held.retain(|held| cell.state().is_news(held));
+    let succeeded: Vec<_> =
+        succeeded.chunks(MAX_COMPLETIONS).map(|done| ReportPart::Succeeded(done.to_vec())).collect();
+    let parts: Vec<_> = succeeded
+        .into_iter()
+        .chain(held.into_iter().map(ReportPart::Held))
+        .chain([ReportPart::End])
+        .collect();
+    for part in parts {
+        survey::ask(services, placer, RecoveryRequest::Report { generation, part }).await?;
+    }
+    remove(path).map_err(failed)
+}

@@ -1,0 +1,137 @@
+//! The placer's part after a recovery: it takes the reports of nodes that have given way, and the decisions of operators.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent_core::recovery::names;
+use host::clock;
+use placement::{
+    ids::{JobKey, NodeId, Uid},
+    ledger::{Answer, CellGeneration, Command, Entry, Ledger, RecoveryStep, Refusal, RequestStamp},
+    view::NodeStatus,
+};
+use serde_json::{Value, json};
+use wire::{
+    documents::recovery::Resolved,
+    recovery::{ReportPart, Resolution},
+};
+
+use crate::{
+    journal::of_cell,
+    server::{Services, change::propose, forward::ForwardError, member, no_quorum},
+};
+
+/// Commits a part of a node's report.
+pub(super) async fn take_report(
+    services: &Services,
+    from: NodeId,
+    generation: CellGeneration,
+    part: ReportPart,
+) -> Result<(), Refusal> {
+    let is_live =
+        services.placer.read(move |core| Some(core.view()?.1.nodes.get(&from)?.status == NodeStatus::Live));
+    // Until the placer knows the node's tasks, it may start a second copy of one (PROTOCOL 117).
+    let is_live = is_live.await.flatten() == Some(true);
+    let ledger = services.cell.state();
+    if !is_live || ledger.cell_generation() != generation {
+        return Err(no_quorum("the node has no session with this placer".into()));
+    }
+    let command = match part {
+        ReportPart::Held(held) if !ledger.is_news(&held) => return Ok(()),
+        ReportPart::Held(held) => {
+            ledger.check_room_to_hold().map(|()| Command::Recovery(RecoveryStep::Hold(held)))?
+        }
+        ReportPart::Succeeded(done) => Command::Complete { done },
+        ReportPart::End if !ledger.unheard().contains(&from) => return Ok(()),
+        ReportPart::End => Command::Recovery(RecoveryStep::Returned(from)),
+    };
+    drop(ledger);
+    match services.cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
+        Ok(Answer::Done { .. }) => Ok(()),
+        Ok(Answer::Refused(refusal)) => Err(refusal),
+        Err(error) => Err(no_quorum(error.to_string())),
+    }
+}
+
+/// On the placer: the jobs whose tasks are held (PROTOCOL 28).
+pub(crate) async fn held_jobs(services: &Services) -> BTreeMap<JobKey, BTreeSet<Uid>> {
+    let mut jobs = BTreeMap::<JobKey, BTreeSet<Uid>>::new();
+    if services.cell.state().recoveries.is_empty() {
+        return jobs;
+    }
+    let read = services.placer.read(move |core| {
+        let (intent, view) = core.view()?;
+        let nodes = view.nodes.values().filter(|node| node.status != NodeStatus::Gone);
+        for task in nodes.flat_map(|node| node.tasks.values()).filter(|task| intent.is_held(task.key.uid)) {
+            jobs.entry(task.job.clone()).or_default().insert(task.key.uid);
+        }
+        Some(jobs)
+    });
+    read.await.flatten().unwrap_or_default()
+}
+
+/// Commits an operator's decision on the named nodes or changes. `all`: on all held changes.
+pub(in crate::server) async fn resolve(
+    services: &Services,
+    stamp: &RequestStamp,
+    verb: Resolution,
+    (given, all): (&[String], bool),
+) -> Result<Value, ForwardError> {
+    let tasks = held_jobs(services).await;
+    let ledger = services.cell.state();
+    let is_repeated = ledger.previous_answer(stamp).is_some();
+    let (decided, step) = match verb {
+        Resolution::Off => {
+            let find = |name: &String| match name.parse() {
+                Ok(id) if ledger.unheard().contains(&id) => Ok(id),
+                _ => member::find(&ledger, name),
+            };
+            let nodes = given.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
+            (names(&ledger, nodes.iter().copied()), RecoveryStep::Off(nodes))
+        }
+        Resolution::Adopt | Resolution::Drop => {
+            let adopt = verb == Resolution::Adopt;
+            let tasks: BTreeMap<String, _> =
+                tasks.into_iter().map(|(job, uids)| (job.to_string(), uids)).collect();
+            let full = |name: &String| {
+                if name.contains(['/', ':']) { name.clone() } else { format!("{}/{name}", stamp.principal.0) }
+            };
+            let mut names: BTreeSet<String> = given.iter().map(full).collect();
+            if all {
+                names.extend(ledger.recoveries.held.keys().chain(tasks.keys().filter(|_| !adopt)).cloned());
+            }
+            if !is_repeated {
+                names
+                    .iter()
+                    .try_for_each(|name| check_held(&ledger, name, tasks.contains_key(name), adopt))?;
+            }
+            let jobs = names.iter().filter_map(|name| tasks.get(name)).flatten().copied().collect();
+            (names.iter().cloned().collect(), RecoveryStep::Decide { names, adopt, jobs })
+        }
+    };
+    drop(ledger);
+    let changed = !decided.is_empty() && propose(services, stamp, Command::Recovery(step)).await?.1;
+    if changed {
+        let (kind, did) = match verb {
+            Resolution::Off => ("declared_off", "declared these nodes off"),
+            Resolution::Adopt => ("adopted", "adopted these held changes"),
+            Resolution::Drop => ("dropped", "dropped these held changes"),
+        };
+        let text = format!("{} {did}: {}", stamp.principal.0, decided.join(", "));
+        services.journal.by(&stamp.principal, of_cell(kind, text));
+    }
+    let ledger = services.cell.state();
+    Ok(json!(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed }))
+}
+
+fn check_held(ledger: &Ledger, name: &str, has_tasks: bool, adopt: bool) -> Result<(), Refusal> {
+    if ledger.recoveries.held.contains_key(name) || has_tasks && !adopt {
+        return Ok(());
+    }
+    if !has_tasks {
+        let message = format_args!("nothing is held under the name `{}`", name.escape_debug());
+        return Err(Refusal::new("not_found", message, Some("`covey doctor` lists what is held")));
+    }
+    let message = format_args!("only tasks of {name} are left: no node has reported their job");
+    let hint = format!("wait for a node that has it; or `covey recover drop {name}`, and run its file again");
+    Err(Refusal::new("conflict", message, Some(&hint)))
+}

@@ -1,0 +1,181 @@
+//! The questions of a recovery to other nodes, and this node's answers.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use agent_core::{
+    place::lease::MAX_QUORUM_AGE_MS,
+    recovery::{Survey, recovered_by},
+};
+use placement::{
+    ids::NodeId,
+    ledger::{CellGeneration, Ledger, Refusal},
+};
+use tokio::{
+    sync::watch,
+    task::{JoinSet, spawn_blocking},
+    time::{Instant, timeout},
+};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    recovery::{RecoveryRequest, Standing},
+};
+
+use super::resolve;
+use crate::{cell::Cell, peers::AskError, server::Services};
+
+/// Timeout for the answer of a node that membership sees alive.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for any other node. It is asked all the same: membership may be wrong.
+const DEAD_NODE_TIMEOUT: Duration = Duration::from_millis(700);
+/// Timeout for each part of a ledger.
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
+/// For so long a claim keeps other nodes from recovering. By then its node is the placer, or has failed.
+const CLAIM_DURATION: Duration = Duration::from_secs(5);
+
+/// What this node remembers of recoveries while its agent runs.
+#[derive(Default)]
+pub(crate) struct State {
+    claim: Mutex<Option<Claim>>,
+    /// A node that has shown a newer cell generation.
+    pub(super) newer: watch::Sender<Option<NodeId>>,
+}
+
+/// The last number that was claimed from this node.
+#[derive(Clone, Copy)]
+struct Claim {
+    number: u64,
+    by: NodeId,
+    at: Instant,
+}
+
+impl State {
+    /// Notes the generation that another node has named in a request.
+    pub(crate) fn saw(&self, cell: &Cell, node: NodeId, generation: CellGeneration) {
+        if generation.number > cell.ledger.generation().number {
+            self.newer.send_replace(Some(node));
+        }
+    }
+
+    fn claim(&self) -> MutexGuard<'_, Option<Claim>> {
+        self.claim.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Asks all members.
+pub(super) async fn survey(services: &Services) -> Survey {
+    let cell = &services.cell;
+    let nodes: BTreeSet<NodeId> = cell.state().roster.keys().copied().chain(cell.peers.alive()).collect();
+    let mut asked = JoinSet::new();
+    for node in nodes.into_iter().filter(|node| *node != cell.me()) {
+        let cell = cell.clone();
+        asked.spawn(async move { Some((node, cell.standing(node, patience(&cell, node)).await?)) });
+    }
+    let mut survey = Survey::new();
+    while let Some(answer) = asked.join_next().await {
+        survey.extend(answer.ok().flatten());
+    }
+    survey.insert(cell.me(), standing(services).await);
+    survey
+}
+
+pub(super) fn patience(cell: &Cell, node: NodeId) -> Duration {
+    if cell.peers.is_alive(node) { ANSWER_TIMEOUT } else { DEAD_NODE_TIMEOUT }
+}
+
+/// This node's answer.
+pub(super) async fn standing(services: &Services) -> Standing {
+    let cell = &services.cell;
+    let has_quorum = || cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS);
+    let is_placer = has_quorum() && services.placer.read(|core| core.activation()).await.flatten().is_some();
+    let promise = services.node.read(|core| core.promise()).await.unwrap_or_default();
+    let (ledger, claim) = (cell.state(), *services.recovery.claim());
+    let (generation, (quorums, quorums_index)) = (ledger.cell_generation(), cell.ledger.quorums());
+    Standing {
+        generation,
+        applied: ledger.applied,
+        changed_ms: ledger.clock_ms,
+        highest_number: generation.number.max(promise.cell).max(claim.map_or(0, |claim| claim.number)),
+        claimed_by: claim.filter(|claim| claim.at.elapsed() < CLAIM_DURATION).map(|claim| claim.by),
+        is_placer,
+        quorums,
+        quorums_index,
+        has_authority: services.identity.authority().is_some(),
+    }
+}
+
+/// Claims the number of a cell generation from the node that it belongs to.
+pub(super) async fn claim(services: &Services, owner: NodeId, number: u64) -> Result<(), Refusal> {
+    ask(services, owner, RecoveryRequest::Claim { number }).await
+}
+
+/// Sends a request that is answered by `Done`. The node may be this one.
+pub(super) async fn ask(services: &Services, node: NodeId, request: RecoveryRequest) -> Result<(), Refusal> {
+    let cell = &services.cell;
+    if node == cell.me() {
+        return answer(services, node, request).await.map(drop);
+    }
+    match cell.peers.ask(node, &PeerRequest::Recovery(request)).await {
+        Ok(_) => Ok(()),
+        Err(AskError::Refused { refusal, .. }) => Err(refusal),
+        Err(error) => Err(no_answer(cell, node, error.of_it())),
+    }
+}
+
+/// Answers a request of the node `from`, other than that for the ledger.
+pub(crate) async fn answer(
+    services: &Services,
+    from: NodeId,
+    request: RecoveryRequest,
+) -> Result<PeerResponse, Refusal> {
+    match request {
+        RecoveryRequest::Standing => return Ok(PeerResponse::Standing(standing(services).await)),
+        RecoveryRequest::Claim { number } => match &mut *services.recovery.claim() {
+            Some(earlier) if earlier.number >= number => {
+                return Err(recovered_by(&services.cell.name(earlier.by)));
+            }
+            claim => *claim = Some(Claim { number, by: from, at: Instant::now() }),
+        },
+        RecoveryRequest::Report { generation, part } => {
+            resolve::take_report(services, from, generation, part).await?
+        }
+        RecoveryRequest::Ledger => return Err(crate::server::invalid("the ledger is sent in parts".into())),
+    }
+    Ok(PeerResponse::Done)
+}
+
+/// The whole ledger of another node.
+pub(super) async fn fetch(cell: &Cell, node: NodeId) -> Result<Arc<Ledger>, Refusal> {
+    let fetched = async {
+        let silent = |_| AskError::Silent { node, after: PART_TIMEOUT };
+        let request = PeerRequest::Recovery(RecoveryRequest::Ledger);
+        let mut answers = timeout(PART_TIMEOUT, cell.peers.begin(node, &request)).await.map_err(silent)??;
+        let mut whole = String::new();
+        while let PeerResponse::LedgerPart { text, last } =
+            timeout(PART_TIMEOUT, answers.next()).await.map_err(silent)??
+        {
+            whole.push_str(&text);
+            if last {
+                return Ok(whole);
+            }
+        }
+        Err(AskError::Closed(node))
+    };
+    let text = fetched.await.map_err(|error| no_answer(cell, node, error.of_it()))?;
+    let read = spawn_blocking(move || serde_json::from_str::<Ledger>(&text)).await.map_err(super::failed)?;
+    let ledger =
+        read.map_err(|error| no_answer(cell, node, format!("its ledger cannot be read: {error}")))?;
+    match (&ledger.cell, &cell.state().cell) {
+        (Some(theirs), Some(own)) if theirs.id != own.id => {
+            Err(no_answer(cell, node, "it has the ledger of another cell".into()))
+        }
+        _ => Ok(Arc::new(ledger)),
+    }
+}
+
+fn no_answer(cell: &Cell, node: NodeId, why: String) -> Refusal {
+    Refusal::new("no_quorum", format_args!("{}: {why}", cell.name(node)), Some("repeat the command"))
+}

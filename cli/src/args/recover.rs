@@ -1,0 +1,78 @@
+//! `covey recover`.
+
+use clap::{Args, Subcommand};
+
+use crate::address::HostPort;
+
+/// Make a cell work again that has lost the majority of its voters
+///
+/// Run it on a node that is left. That node continues the ledger from the newest copy that it can reach, under a new cell
+/// generation. Running tasks go on. The command says what may be missing, and asks first. It is refused while a majority answers.
+///
+/// Nodes that return follow by themselves. Changes that only they had are held: `covey doctor` lists them, and `covey recover adopt`
+/// or `drop` decides.
+///
+/// Nodes that do not answer may still run behind a network failure. So strict singletons start anew only when each of them has
+/// returned, or was named in --off. That can be done later, too.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey recover\n  covey recover --yes --off n1,n2\n  covey recover adopt web",
+    args_conflicts_with_subcommands = true
+)]
+pub(crate) struct Recover {
+    #[command(subcommand)]
+    pub(crate) verb: Option<RecoverVerb>,
+    /// Do not ask; needed without a terminal
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Nodes that you know to be switched off
+    #[arg(long, value_name = "NODE[,…]", value_delimiter = ',')]
+    pub(crate) off: Vec<String>,
+    /// If no node with the cell's certificate authority is left: make a new one
+    #[arg(long)]
+    pub(crate) new_authority: bool,
+}
+
+impl Recover {
+    /// What it does, to complete "cannot …" in errors.
+    pub(crate) fn action(&self) -> &'static str {
+        match self.verb {
+            None => "recover the cell",
+            Some(RecoverVerb::Adopt(_)) => "adopt held changes",
+            Some(RecoverVerb::Drop(_)) => "drop held changes",
+            Some(RecoverVerb::Trust { .. }) => "trust the new authority",
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RecoverVerb {
+    /// Let held changes take effect
+    #[command(after_help = "Examples:\n  covey recover adopt web user:ann\n  covey recover adopt --all")]
+    Adopt(Held),
+    /// Delete held changes, and end their tasks
+    #[command(after_help = "Examples:\n  covey recover drop web\n  covey recover drop --all")]
+    Drop(Held),
+    /// Make this node trust the cell's new certificate authority
+    ///
+    /// `covey recover --new-authority` prints this command. The node keeps its id, its name and its tasks.
+    #[command(after_help = "Example: covey recover trust 10.0.0.4:7411 FINGERPRINT")]
+    Trust {
+        /// A node that trusts the new authority
+        #[arg(value_name = "HOST:PORT")]
+        address: HostPort,
+        /// The fingerprint of the new authority
+        #[arg(value_name = "FINGERPRINT")]
+        fingerprint: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Held {
+    /// Names as `covey doctor` shows them
+    #[arg(value_name = "NAME", required_unless_present = "all")]
+    pub(crate) names: Vec<String>,
+    /// All that is held
+    #[arg(long, conflicts_with = "names")]
+    pub(crate) all: bool,
+}

@@ -1,0 +1,77 @@
+//! `covey recover`.
+
+use std::io::{IsTerminal, Write, stderr, stdin};
+
+use placement::ledger::Refusal;
+use wire::{
+    Call, ChangeCall,
+    documents::recovery::Trusted,
+    recovery::{HAS_MAJORITY, RecoverCall, Resolution},
+};
+
+use crate::{
+    args::recover::{Held, Recover, RecoverVerb},
+    document,
+    failure::Failure,
+    output::{self, Output, printable},
+    session::Session,
+};
+
+pub(super) async fn recover(args: Recover, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let Recover { verb, yes, off, new_authority } = args;
+    match verb {
+        Some(RecoverVerb::Adopt(held)) => resolve(Resolution::Adopt, held, session, out).await,
+        Some(RecoverVerb::Drop(held)) => resolve(Resolution::Drop, held, session, out).await,
+        Some(RecoverVerb::Trust { .. }) if !session.is_local() => {
+            Err(Failure::LocalOnly("`covey recover trust` changes the node on which it runs"))
+        }
+        Some(RecoverVerb::Trust { address, fingerprint }) => {
+            let done = session.ask(Call::Trust { address: address.to_string(), fingerprint }).await?;
+            out.print(&done, |done: &Trusted| format!("{} trusts the new authority", printable(&done.name)))
+        }
+        None => {
+            let call = RecoverCall { dry_run: false, off: off.clone(), new_authority };
+            match recover_cell(call, yes, session, out).await {
+                Err(Failure::Refused(refusal)) if refusal.code == HAS_MAJORITY && !off.is_empty() => {
+                    resolve(Resolution::Off, Held { names: off, all: false }, session, out).await
+                }
+                done => done,
+            }
+        }
+    }
+}
+
+async fn recover_cell(
+    call: RecoverCall,
+    yes: bool,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    if !yes {
+        let planned = session.ask(Call::Recover(RecoverCall { dry_run: true, ..call.clone() })).await?;
+        say!("{}", output::recovered(&document::read(&planned)?).trim_end());
+        confirm()?;
+    }
+    out.print(&session.ask(Call::Recover(call)).await?, output::recovered)
+}
+
+fn confirm() -> Result<(), Failure> {
+    if !stdin().is_terminal() {
+        let message = "this needs a confirmation, and there is no terminal to ask on";
+        return Err(Refusal::new("invalid", message, Some("repeat the command with --yes")).into());
+    }
+    let mut answer = String::new();
+    write!(stderr(), "Recover the cell? [y/N] ")
+        .and_then(|()| stdin().read_line(&mut answer))
+        .map_err(|source| Failure::System { what: "ask for the confirmation", source })?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Refusal::new("interrupted", "it was not confirmed; nothing has changed", None).into()),
+    }
+}
+
+async fn resolve(verb: Resolution, held: Held, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let done =
+        session.ask(Call::Change(ChangeCall::Resolve { verb, names: held.names, all: held.all })).await?;
+    out.print(&done, |done| output::resolved(verb, done))
+}

@@ -1,0 +1,73 @@
+//! `covey recover`.
+
+use std::time::SystemTime;
+
+use wire::{
+    documents::recovery::{Recovered, Resolved},
+    recovery::Resolution,
+};
+
+use super::{joined, text, units::age};
+
+/// Longer lists of nodes are cut.
+const MAX_LISTED_NODES: usize = 10;
+
+/// What a recovery has done, or would do.
+pub(crate) fn recovered(done: &Recovered) -> String {
+    let mut all = match done.generation {
+        Some(number) => format!("recovered the cell {} as generation {number}\n", text(&done.cell)),
+        None => format!("the cell {} has no majority, and can be recovered\n", text(&done.cell)),
+    };
+    let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<10} {value}\n"));
+    let (node, ago) = (text(&done.copy_of), age(&done.changed, SystemTime::now()));
+    line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.changed)));
+    for (name, nodes) in [("heard", &done.heard), ("not heard", &done.unheard), ("off", &done.off)] {
+        if !nodes.is_empty() {
+            line(name, nodes_text(nodes));
+        }
+    }
+    all.push_str(
+        "Later changes are missing. If a node returns with some, they are held: see `covey doctor`.\n",
+    );
+    if !done.unheard.is_empty() {
+        all.push_str(match done.generation {
+            Some(_) => "Strict singletons wait for the nodes not heard. If those are off: covey recover --off NODE,…\n",
+            None => "If the nodes not heard run behind a network failure, tasks run twice until it ends.\n",
+        });
+    }
+    match &done.command {
+        Some(command) => all.push_str(&format!(
+            "The cell has a new authority. Users must log in again. Run this on each other node:\n  {}\n",
+            text(command)
+        )),
+        None if done.new_authority => {
+            all.push_str("The cell gets a new authority: each other node needs a command, and users must log in again.\n");
+        }
+        None => {}
+    }
+    all
+}
+
+/// What an operator has decided after a recovery.
+pub(crate) fn resolved(verb: Resolution, done: &Resolved) -> String {
+    let names = joined(&done.names, ", ");
+    match verb {
+        Resolution::Off if done.unheard.is_empty() => {
+            format!("{names}: off; strict singletons wait for no node")
+        }
+        Resolution::Off => {
+            format!("{names}: off; strict singletons still wait for {}", nodes_text(&done.unheard))
+        }
+        _ if done.names.is_empty() => "nothing is held".to_owned(),
+        Resolution::Adopt => format!("adopted {names}"),
+        Resolution::Drop => format!("dropped {names}"),
+    }
+}
+
+fn nodes_text(nodes: &[String]) -> String {
+    let listed = joined(nodes.iter().take(MAX_LISTED_NODES), ", ");
+    match nodes.len().saturating_sub(MAX_LISTED_NODES) {
+        0 => listed,
+        more => format!("{listed} and {more} more"),
+    }
+}

@@ -1,0 +1,91 @@
+//! The messages of a recovery (docs/recovery.md): those of clients, and those between nodes.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use placement::{
+    ids::NodeId,
+    ledger::{CellGeneration, Completion, Held},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The code of the refusal to recover a cell whose majority answers.
+pub const HAS_MAJORITY: &str = "has_majority";
+
+/// Asks the node that takes the request to recover the cell.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecoverCall {
+    /// Only says what would happen.
+    pub dry_run: bool,
+    /// Names or ids of nodes that the operator knows to be off.
+    pub off: Vec<String>,
+    /// Makes a new certificate authority if no node that answers has the cell's.
+    pub new_authority: bool,
+}
+
+/// What an operator decides after a recovery: that nodes are off, that held changes take effect, or that they are deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Resolution {
+    Off,
+    Adopt,
+    Drop,
+}
+
+impl Resolution {
+    /// As on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Resolution::Off => "--off",
+            Resolution::Adopt => "adopt",
+            Resolution::Drop => "drop",
+        }
+    }
+}
+
+/// A request to another node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecoveryRequest {
+    /// Answered by `Standing`.
+    Standing,
+    /// The sender wants to begin the cell generation of this number, which belongs to the receiver (PROTOCOL 31). Answered by `Done`.
+    Claim { number: u64 },
+    /// Answered by the `LedgerPart`s of the whole ledger.
+    Ledger,
+    /// To the placer, from a node that has given way to its generation. Answered by `Done` when it is committed.
+    Report { generation: CellGeneration, part: ReportPart },
+}
+
+/// What a node reports after it has given way.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReportPart {
+    Held(Arc<Held>),
+    Succeeded(Vec<Completion>),
+    /// That was all.
+    End,
+}
+
+/// What a node has of the ledger, and what it knows about the voters.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standing {
+    pub generation: CellGeneration,
+    /// The index of its last entry, and that entry's time in milliseconds since 1970.
+    pub applied: u64,
+    pub changed_ms: u64,
+    /// The highest number of a cell generation that it has heard of.
+    pub highest_number: u64,
+    /// The node that has just claimed a number from it.
+    pub claimed_by: Option<NodeId>,
+    /// It is the placer, and a majority answers it.
+    pub is_placer: bool,
+    /// The sets of voters in its log: none, one, or two during a change.
+    pub quorums: Vec<BTreeSet<NodeId>>,
+    /// The index in its log that names them.
+    pub quorums_index: u64,
+    /// It has the key of the cell's authority.
+    pub has_authority: bool,
+}

@@ -1,0 +1,352 @@
+//! Held changes: what a node had in its ledger, and the copy from which the cell was recovered had not (PROTOCOL 116). They have no
+//! effect until an operator adopts them.
+//!
+//! The node compares three states: its own, the recovered one, and the digests of the state from which both come.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{
+    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Refusal, Settings, TokenRecord,
+    apply::Context,
+};
+use crate::{
+    ids::{JobKey, NodeId, Principal, Uid},
+    job::Band,
+};
+
+/// The most held changes. Nodes keep further ones until there is room.
+const MAX_HELD: usize = 1_000;
+
+/// A change that waits for an operator.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Held {
+    pub item: Item,
+    pub change: HeldChange,
+    /// The node that has reported it.
+    pub node: NodeId,
+    /// The cell generation and the last index of that node's ledger. Of two reports the later one counts.
+    pub as_of: (u64, u64),
+}
+
+/// What happened to an item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HeldChange {
+    Created,
+    Changed,
+    Removed,
+}
+
+/// A part of the ledger that is compared, held and adopted as a whole.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Item {
+    Job(JobKey, Arc<JobRecord>),
+    Node(NodeId, Member),
+    User(Principal, PrincipalRecord),
+    /// The quotas of an owner.
+    Quota(String, BTreeMap<Band, Quota>),
+    /// By its hash.
+    Token(String, TokenRecord),
+    Settings(Settings),
+}
+
+/// What a node has that the recovered ledger lacks.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Surplus {
+    pub held: Vec<Arc<Held>>,
+    /// Successes of batch tasks. They are final (PROTOCOL 24), so they need no decision.
+    pub succeeded: Vec<Completion>,
+}
+
+impl Item {
+    /// The name by which an operator adopts or drops it.
+    pub fn name(&self) -> String {
+        match self {
+            Item::Job(key, _) => key.to_string(),
+            Item::Node(_, member) => format!("node:{}", member.name),
+            Item::User(user, _) => format!("user:{}", user.0),
+            Item::Quota(owner, _) => format!("quota:{owner}"),
+            Item::Token(hash, _) => format!("token:{hash:.12}"),
+            Item::Settings(_) => "cell:settings".into(),
+        }
+    }
+
+    /// Covers what people have asked for, and nothing that changes by itself.
+    fn digest(&self) -> u64 {
+        let content = match self {
+            Item::Job(_, job) if job.stopped => digest(&job.uid),
+            Item::Job(_, job) => digest(&(job.uid, &job.document, &job.images, &job.stopped_indexes)),
+            Item::Node(id, member) => digest(&(id, &member.labels, member.draining)),
+            Item::User(_, user) => digest(user),
+            Item::Quota(_, bands) => digest(bands),
+            Item::Token(_, token) => digest(&token.expires_ms),
+            Item::Settings(settings) => digest(settings),
+        };
+        digest(&(self.name(), content))
+    }
+
+    /// Whether it has no effect any more. `now_ms`: milliseconds since 1970.
+    fn has_ended(&self, now_ms: u64) -> bool {
+        match self {
+            Item::Job(_, job) => job.is_ended(),
+            Item::Token(_, token) => token.expires_ms <= now_ms,
+            _ => false,
+        }
+    }
+}
+
+impl Held {
+    /// What happened, in one word.
+    pub fn verb(&self) -> &'static str {
+        match (&self.item, self.change) {
+            (Item::Job(_, job), HeldChange::Changed) if job.stopped => "stopped",
+            (Item::Job(..), HeldChange::Removed) => "stopped",
+            (Item::Node(..), HeldChange::Created) => "added",
+            (_, HeldChange::Created) => "created",
+            (_, HeldChange::Changed) => "changed",
+            (_, HeldChange::Removed) => "removed",
+        }
+    }
+
+    fn digest(&self) -> u64 {
+        digest(&(self.item.digest(), self.change == HeldChange::Removed))
+    }
+}
+
+fn digest(value: &impl Serialize) -> u64 {
+    let hash = Sha256::digest(serde_json::to_vec(value).unwrap_or_default());
+    hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+impl Ledger {
+    /// Without the runs of schedules, which no user has asked for one by one.
+    fn items(&self) -> impl Iterator<Item = Item> {
+        let jobs = self.jobs.iter().filter(|(_, job)| job.run.is_none());
+        let jobs = jobs.map(|(key, job)| Item::Job(key.clone(), job.clone()));
+        jobs.chain(self.roster.iter().map(|(id, member)| Item::Node(*id, member.clone())))
+            .chain(self.principals.iter().map(|(name, user)| Item::User(name.clone(), user.clone())))
+            .chain(self.quotas.iter().map(|(owner, bands)| Item::Quota(owner.clone(), bands.clone())))
+            .chain(self.tokens.iter().map(|(hash, token)| Item::Token(hash.clone(), token.clone())))
+            .chain([Item::Settings(self.settings.clone())])
+    }
+
+    /// For each item: the digest of its name, and that of its content.
+    pub(super) fn digests(&self) -> impl Iterator<Item = u64> {
+        self.items().flat_map(|item| [digest(&item.name()), item.digest()])
+    }
+
+    /// What this ledger of `node` has got since it separated from the ledger `recovered`, and that one lacks.
+    pub fn surplus(&self, node: NodeId, recovered: &Ledger) -> Surplus {
+        let fork = self.recoveries.fork(&recovered.recoveries).filter(|fork| self.applied > fork.index);
+        let Some(base) = fork.map(|fork| &fork.digests) else { return Surplus::default() };
+        let (now_ms, as_of) = (self.clock_ms, (self.cell_generation().number, self.applied));
+        let mut theirs: BTreeMap<String, Item> = recovered.items().map(|item| (item.name(), item)).collect();
+        let mut changes = Vec::new();
+        for item in self.items() {
+            let (other, content) = (theirs.remove(&item.name()), item.digest());
+            let change = match (&item, &other) {
+                _ if base.contains(&content) => continue,
+                (_, Some(other)) if item.has_ended(now_ms) && other.has_ended(now_ms) => continue,
+                // Only the summary of a job that has finished is left.
+                (Item::Job(_, job), Some(Item::Job(_, other)))
+                    if job.uid == other.uid && job.summary.is_some() && !job.stopped =>
+                {
+                    continue;
+                }
+                (_, Some(_)) => HeldChange::Changed,
+                (_, None) => HeldChange::Created,
+            };
+            changes.push((item, change));
+        }
+        let removed =
+            theirs.into_iter().filter(|(name, _)| base.contains(&digest(name))).map(|(_, item)| item);
+        changes
+            .extend(removed.filter(|item| !item.has_ended(now_ms)).map(|item| (item, HeldChange::Removed)));
+        let new = changes.into_iter().map(|(item, change)| Arc::new(Held { item, change, node, as_of }));
+        let held = self.recoveries.held.values().cloned().chain(new);
+        Surplus {
+            held: held.filter(|held| recovered.is_news(held)).collect(),
+            succeeded: self.successes(recovered),
+        }
+    }
+
+    fn successes(&self, recovered: &Ledger) -> Vec<Completion> {
+        let mut all = Vec::new();
+        for (key, job) in self.jobs.iter() {
+            let Some(other) = recovered.jobs.get(key).filter(|other| other.uid == job.uid) else { continue };
+            let is_new = |done: &&Completion| done.success && !other.finished.contains_key(&done.index);
+            all.extend(job.finished.values().filter(is_new).cloned());
+        }
+        all
+    }
+
+    /// This ledger's state of the same item.
+    fn present(&self, item: &Item) -> Option<Item> {
+        Some(match item {
+            Item::Job(key, _) => Item::Job(key.clone(), self.jobs.get(key)?.clone()),
+            Item::Node(id, _) => Item::Node(*id, self.roster.get(id)?.clone()),
+            Item::User(name, _) => Item::User(name.clone(), self.principals.get(name)?.clone()),
+            Item::Quota(owner, _) => Item::Quota(owner.clone(), self.quotas.get(owner)?.clone()),
+            Item::Token(hash, _) => Item::Token(hash.clone(), self.tokens.get(hash)?.clone()),
+            Item::Settings(_) => Item::Settings(self.settings.clone()),
+        })
+    }
+
+    /// Whether a reported change is neither in effect, nor decided, nor held in this or a later state.
+    pub fn is_news(&self, held: &Held) -> bool {
+        let wanted = (held.change != HeldChange::Removed).then(|| held.item.digest());
+        let is_newer = |known: &Arc<Held>| known.as_of < held.as_of && known.digest() != held.digest();
+        self.present(&held.item).map(|item| item.digest()) != wanted
+            && !self.recoveries.decided.contains(&held.digest())
+            && self.recoveries.held.get(&held.item.name()).is_none_or(is_newer)
+    }
+
+    /// Whether one more change can be held.
+    ///
+    /// # Errors
+    /// `conflict`: an operator has to decide on others first.
+    pub fn check_room_to_hold(&self) -> Result<(), Refusal> {
+        if self.recoveries.held.len() < MAX_HELD {
+            return Ok(());
+        }
+        Err(Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "adopt or drop some of them"))
+    }
+
+    /// Returns whether the ledger has changed.
+    pub(super) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Refusal> {
+        if !self.is_news(held) {
+            return Ok(false);
+        }
+        self.check_room_to_hold()?;
+        let stranger = self.stranger(held);
+        let recoveries = Arc::make_mut(&mut self.recoveries);
+        recoveries.unheard.extend(stranger);
+        recoveries.held.insert(held.item.name(), held.clone());
+        Ok(true)
+    }
+
+    /// A node that has joined only the other generation. It may run tasks, too.
+    fn stranger(&self, held: &Held) -> Option<NodeId> {
+        let Item::Node(id, _) = &held.item else { return None };
+        (!self.roster.contains_key(id)).then_some(*id)
+    }
+
+    pub(super) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Refusal> {
+        let Some(held) = self.recoveries.held.get(name).filter(|_| adopt) else { return Ok(()) };
+        let Item::Node(id, member) = &held.item else { return Ok(()) };
+        let is_namesake =
+            |(other, known): (&NodeId, &Member)| other != id && known.name.eq_ignore_ascii_case(&member.name);
+        let why = match held.change {
+            HeldChange::Removed if self.placer == Some(*id) => "the node is the placer",
+            HeldChange::Removed => return Ok(()),
+            _ if self.removed.contains(id) => "the node was removed from the cell",
+            _ if self.roster.iter().any(is_namesake) => "another node has this name",
+            _ => return Ok(()),
+        };
+        let hint = format!("`covey recover drop {name}` drops it");
+        Err(Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), &hint))
+    }
+
+    /// Adopts or drops a change, if it is held.
+    pub(super) fn decide(&mut self, at: &Context<'_>, name: &str, adopt: bool) {
+        let Some(held) = self.recoveries.held.get(name).cloned() else { return };
+        let mut uids = BTreeSet::<Uid>::new();
+        if let Item::Job(key, job) = &held.item {
+            uids.extend(self.jobs.get(key).map(|present| present.uid).into_iter().chain([job.uid]));
+        }
+        let dropped_node = self.stranger(&held).filter(|_| !adopt);
+        let recoveries = Arc::make_mut(&mut self.recoveries);
+        recoveries.held.remove(name);
+        recoveries.decided.insert(held.digest());
+        recoveries.known_jobs.extend(uids);
+        recoveries.unheard.retain(|node| Some(*node) != dropped_node);
+        match (adopt, held.change, &held.item) {
+            (true, HeldChange::Removed, item) => self.adopt_removal(at, item),
+            (true, _, item) => self.adopt(at, item.clone()),
+            (false, _, Item::Job(key, job)) => self.supersede(at, key, job),
+            (false, ..) => {}
+        }
+    }
+
+    /// What is gone already needs no removal, so refusals are ignored.
+    fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) {
+        match item {
+            Item::Job(key, _) => drop(self.stop(at, key, None)),
+            Item::Node(id, _) => drop(self.remove(*id, None)),
+            Item::User(user, _) => drop(self.remove_user(user, None)),
+            Item::Quota(owner, _) => drop(self.quotas.remove(owner)),
+            Item::Token(hash, _) => drop(self.tokens.remove(hash)),
+            Item::Settings(_) => {}
+        }
+    }
+
+    fn adopt(&mut self, at: &Context<'_>, item: Item) {
+        match item {
+            Item::Job(key, job) => self.adopt_job(at, key, Arc::unwrap_or_clone(job)),
+            Item::Node(id, member) => {
+                let admitted = self.roster.get(&id).map_or(member.admitted, |known| known.admitted);
+                self.roster.insert(id, Member { admitted, ..member });
+            }
+            Item::User(name, user) => {
+                self.removed_users.remove(&name);
+                self.principals.insert(name, user);
+            }
+            Item::Quota(owner, bands) => drop(self.quotas.insert(owner, bands)),
+            Item::Token(hash, token) => drop(self.tokens.insert(hash, token)),
+            Item::Settings(settings) => self.settings = settings,
+        }
+    }
+
+    /// The job keeps its uid and its version, so that its tasks go on.
+    fn adopt_job(&mut self, at: &Context<'_>, key: JobKey, mut job: JobRecord) {
+        let present = self.jobs.get(&key).cloned();
+        let is_free = |address: &u16| self.jobs.values().all(|other| other.service_address != Some(*address));
+        job.service_address = match job.service_address.filter(is_free) {
+            Some(address) if present.is_none() => Some(address),
+            _ => self.assign_service_address(&key),
+        };
+        if let Some(present) = present.filter(|present| present.uid == job.uid) {
+            // Copies of a version that the record lacks would stay (PROTOCOL 29).
+            job.versions.extend(present.versions.iter().cloned());
+            job.versions.sort_by_key(|known| known.version);
+            job.versions.dedup_by_key(|known| known.version);
+            let successes = present.finished.values().filter(|done| done.success);
+            job.finished.extend(successes.map(|done| (done.index, done.clone())));
+            job.restarts.extend(present.restarts.iter().map(|(index, entry)| (*index, *entry)));
+            job.revision = job.revision.max(present.revision) + 1;
+        }
+        if let Some(update) = &mut job.update {
+            update.progress_ms = at.ms;
+        }
+        job.changed_ms = at.ms;
+        self.jobs.insert(key, Arc::new(job));
+    }
+
+    /// Copies of a dropped version stay until the job has a newer one (PROTOCOL 29). This gives it one, with the present document.
+    fn supersede(&mut self, at: &Context<'_>, key: &JobKey, dropped: &JobRecord) {
+        let is_behind = |job: &&Arc<JobRecord>| {
+            job.uid == dropped.uid
+                && !job.is_ended()
+                && job.versions.iter().all(|old| old.version < dropped.version)
+        };
+        let Some(present) = self.jobs.get(key).filter(is_behind).cloned() else { return };
+        let mut job = JobRecord::clone(&present);
+        job.change(at, present.document.clone(), present.images.clone());
+        job.revision += 1;
+        if let Some(update) = job.update.as_mut().filter(|update| update.state.is_open()) {
+            update.given_up.insert(update.to);
+            update.to = job.version;
+        }
+        self.jobs.insert(key.clone(), Arc::new(job));
+    }
+}

@@ -1,0 +1,178 @@
+use std::{slice::from_ref, thread};
+
+use serde_json::{Value, json};
+
+use crate::fixture::{Cell, names};
+
+/// The texts of the findings of one kind.
+fn findings(cell: &Cell, host: &str, kind: &str) -> Vec<String> {
+    let output = cell.exec(host, "covey").unwrap().args(["doctor", "--json"]).output().unwrap();
+    let doctor: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let found = doctor["items"].as_array().unwrap().iter().filter(|finding| finding["kind"] == kind);
+    found.map(|finding| finding["text"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Waits until all nodes have returned. Returns the first words of the findings about held changes.
+fn held(cell: &Cell, host: &str) -> Vec<String> {
+    cell.wait_settled(host, &cell.hosts().unwrap());
+    cell.wait("all nodes have returned", || findings(cell, host, "unheard").pop().map_or(Ok(()), Err));
+    findings(cell, host, "held")
+        .iter()
+        .map(|text| text.split(" in a part").next().unwrap().to_owned())
+        .collect()
+}
+
+/// Recovers the cell, as soon as the host has noticed that the majority is gone.
+fn recover(cell: &Cell, host: &str, more: &[&str]) -> Value {
+    cell.wait(&format!("{host} recovers the cell"), || {
+        cell.json(host, &[&["recover", "--yes"], more].concat()).map_err(|why| why.to_string())
+    })
+}
+
+fn containers(cell: &Cell) -> Vec<i64> {
+    cell.hosts().unwrap().iter().flat_map(|host| cell.containers(host)).collect()
+}
+
+/// Two of three voters lose power, after they have acknowledged changes that the third lacks.
+#[test]
+fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
+    let cell = Cell::new("recovery", 3);
+    cell.run("h1", &cell.web_job("web", 3));
+    let before = cell.wait_running("h1", "web", 3, &cell.hosts().unwrap());
+    let refused = cell.refused("h3", &["recover", "--yes"]);
+    assert!(refused.contains("a majority of the voters answers"), "{refused}");
+
+    cell.cut(&["h3"], &["h1", "h2"], false).unwrap();
+    cell.wait("the majority accepts a job", || {
+        cell.covey("h1", &["run", &cell.web_job("late", 1)]).map_err(|why| why.to_string())
+    });
+    // The last entry: no voter has stored that it is committed.
+    cell.covey("h1", &["scale", "web", "1"]).unwrap();
+    ["h1", "h2"].into_iter().for_each(|host| cell.crash(host).unwrap());
+    cell.heal().unwrap();
+    let asked = cell.refused("h3", &["recover"]);
+    assert!(asked.contains("not heard  h1, h2") && asked.contains("--yes"), "{asked}");
+    let done = recover(&cell, "h3", &[]);
+    assert_eq!((&done["copy_of"], &done["unheard"]), (&json!("h3"), &json!(["h1", "h2"])));
+    let after = cell.wait_running("h3", "web", 3, &names(&["h3"]));
+    for (index, task) in before {
+        let is_new = after[&index].generation[0] == done["generation"];
+        assert!(if task.node == "h3" { after[&index].pid == task.pid } else { is_new }, "{after:?}");
+    }
+    assert_eq!(cell.json("h3", &["recover", "--off", "h1"]).unwrap()["unheard"], json!(["h2"]));
+    // The new generation is on disk.
+    cell.kill_agent("h3").unwrap();
+    cell.start_agent("h3").unwrap();
+
+    ["h1", "h2"].into_iter().for_each(|host| cell.boot(host, None).unwrap());
+    assert_eq!(held(&cell, "h3"), ["root/late was created", "root/web was changed"]);
+    cell.covey("h1", &["recover", "adopt", "late"]).unwrap();
+    cell.covey("h2", &["recover", "drop", "web"]).unwrap();
+    cell.wait_running("h2", "late", 1, &cell.hosts().unwrap());
+    // The old voters vote in the new generation.
+    cell.crash("h3").unwrap();
+    cell.wait_running("h1", "web", 3, &names(&["h1", "h2"]));
+    cell.run("h1", &cell.web_job("next", 1));
+}
+
+/// The majority is alive behind a network failure, and goes on to accept jobs.
+#[test]
+fn a_recovery_beside_a_live_majority_loses_nothing() {
+    let cell = Cell::new("recovery-split", 3);
+    let alone = cell.others(&[&cell.placer("h1")]).remove(0);
+    let rest = cell.others(&[&alone]);
+    cell.cut(&[&alone], &[&rest[0], &rest[1]], false).unwrap();
+    recover(&cell, &alone, &[]);
+    cell.run(&alone, &cell.web_job("new", 1));
+    ["kept", "unwanted"].into_iter().for_each(|job| cell.run(&rest[0], &cell.web_job(job, 1)));
+    let kept = cell.wait_running(&rest[0], "kept", 1, &rest)[&0].pid;
+    let all = containers(&cell);
+
+    cell.heal().unwrap();
+    assert_eq!(held(&cell, &alone), ["root/kept was created", "root/unwanted was created"]);
+    assert_eq!(containers(&cell), all, "held tasks go on");
+    cell.covey(&rest[0], &["recover", "adopt", "kept"]).unwrap();
+    cell.covey(&rest[1], &["recover", "drop", "--all"]).unwrap();
+    cell.wait("the dropped task ends", || {
+        Some(containers(&cell).len()).filter(|n| *n == 2).ok_or(String::new())
+    });
+    assert_eq!(cell.wait_running(&alone, "kept", 1, &rest)[&0].pid, kept);
+    assert_eq!(held(&cell, &rest[0]), [""; 0]);
+}
+
+/// Two survivors recover the cell at once: first without a connection to each other, then with one.
+#[test]
+fn of_two_recoveries_at_once_one_wins() {
+    let cell = Cell::new("recovery-twice", 5);
+    let both = |attempt: &(dyn Fn(&str) -> bool + Sync)| {
+        thread::scope(|scope| {
+            ["h4", "h5"].map(|host| scope.spawn(move || attempt(host))).map(|it| it.join().unwrap())
+        })
+    };
+    cell.cut(&["h4"], &["h1", "h2", "h3", "h5"], false).unwrap();
+    cell.cut(&["h5"], &["h1", "h2", "h3"], false).unwrap();
+    both(&|host| {
+        recover(&cell, host, &[]);
+        cell.run(host, &cell.web_job(&format!("of-{host}"), 1));
+        true
+    });
+    cell.heal().unwrap();
+    assert_eq!(held(&cell, "h5"), ["root/of-h4 was created"], "the higher number wins");
+    cell.covey("h4", &["recover", "adopt", "--all"]).unwrap();
+    cell.wait_running("h1", "of-h4", 1, &names(&["h4"]));
+    assert_eq!(containers(&cell).len(), 2);
+
+    ["h1", "h2", "h3"].into_iter().for_each(|host| cell.crash(host).unwrap());
+    let won = cell.wait("one of the two recovers the cell", || {
+        let won = both(&|host| cell.covey(host, &["recover", "--yes"]).is_ok());
+        if won.contains(&true) { Ok(won) } else { Err("both were refused".into()) }
+    });
+    assert_ne!(won, [true, true]);
+    ["h4", "h5"].into_iter().for_each(|host| cell.run(host, &cell.web_job(&format!("after-{host}"), 1)));
+}
+
+/// Of two nodes one votes, and both have the authority.
+#[test]
+fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
+    let cell = Cell::new("recovery-after", 2);
+    cell.covey("h1", &["cell", "set", "recover-after=5s"]).unwrap();
+    cell.run("h1", &cell.web_job("web", 2));
+    cell.crash("h1").unwrap();
+    cell.wait_running("h2", "web", 2, &names(&["h2"]));
+    assert_eq!(findings(&cell, "h2", "unheard"), ["not heard since the recovery: h1"]);
+    cell.boot("h1", None).unwrap();
+    assert_eq!(held(&cell, "h2"), [""; 0]);
+    cell.wait_containers("h1", "web", 2);
+}
+
+/// All voters are lost, and the authority with them.
+#[test]
+fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
+    let cell = Cell::new("recovery-authority", 4);
+    let nodes = cell.nodes("h1").unwrap();
+    let last = nodes.iter().find(|node| node["voter"] == false).unwrap()["name"].as_str().unwrap().to_owned();
+    let (voters, id) = (cell.others(&[&last]), cell.json("h1", &["cell"]).unwrap()["id"].clone());
+    cell.run("h1", &cell.web_job("web", 2));
+    // It may have had the key while the cell had one voter.
+    let list = format!("ls {}/data", cell.dir(&last).display());
+    cell.wait("it has no key", || {
+        let files = cell.run_script(&last, &list);
+        if files.contains("identity.json") && !files.contains("authority.json") { Ok(()) } else { Err(files) }
+    });
+    voters.iter().for_each(|host| cell.crash(host).unwrap());
+    let refused = cell.refused(&last, &["recover", "--yes"]);
+    assert!(refused.contains("only the voters have it") && refused.contains("--new-authority"), "{refused}");
+
+    let done = recover(&cell, &last, &["--new-authority"]);
+    cell.wait_running(&last, "web", 2, from_ref(&last));
+    let command: Vec<&str> = done["command"].as_str().unwrap().split(' ').skip(1).collect();
+    for host in &voters {
+        cell.boot(host, None).unwrap();
+        cell.refused(host, &[&command[..3], &[&"0".repeat(64)]].concat());
+        cell.covey(host, &command).unwrap();
+    }
+    assert_eq!(held(&cell, &last), [""; 0]);
+    assert_eq!(cell.json(&voters[0], &["cell"]).unwrap()["id"], id);
+    // Tokens name the new authority.
+    cell.add("h5").unwrap();
+}
