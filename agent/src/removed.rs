@@ -58,8 +58,7 @@ fn stop(record: &mut TaskRecord) {
     if record.outcome.is_none() {
         record.stopping.get_or_insert_with(|| Stopping {
             reason: NODE_REMOVED_REASON.to_string(),
-            sigterm_ms: None,
-            preempted_by: None,
+            ..Stopping::default()
         });
     }
     if let Some(newer) = &mut record.newer {

@@ -5,6 +5,7 @@ mod arguments;
 mod containers;
 mod devices;
 mod fetch;
+mod leases;
 mod network;
 pub(crate) mod prepare;
 mod update;
@@ -35,6 +36,7 @@ use tokio::{
 };
 
 pub use self::containers::{Containers, Storage};
+pub use self::leases::Deadlines;
 pub(crate) use self::watch::oom_cause;
 use self::watch::{Watched, ended, main_begins};
 use crate::{
@@ -183,6 +185,9 @@ impl Runner {
     }
 
     pub fn start(&mut self, start: StartRun) {
+        if let Some(kill_at_ms) = start.kill_at_ms {
+            self.containers.deadlines.set(start.run, kill_at_ms);
+        }
         let watched = Watched {
             containers: self.containers.clone(),
             node: self.node.clone(),
@@ -194,6 +199,18 @@ impl Runner {
         self.starts.retain(|_, start| !start.is_closed());
         self.starts.insert(start.run, call_off);
         tokio::spawn(async move { watched.start(start, called_off).await });
+    }
+
+    /// Tells the shim of a strict singleton when to kill it.
+    pub fn set_lease(&self, run: RunId, kill_at_ms: u64) {
+        leases::renew(self.containers.clone(), run, kill_at_ms);
+    }
+
+    /// Kills a run without a record before the node reports, since the placer then takes its lease for ended (PROTOCOL 122).
+    pub fn kill_orphan(&self, run: RunId) {
+        if let Some(init) = self.inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run) {
+            tell(run, init, libc::SIGKILL);
+        }
     }
 
     /// Cancels a start if its shim was not spawned yet.

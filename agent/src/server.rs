@@ -35,6 +35,7 @@ mod request_limits;
 mod route;
 pub(crate) mod self_check;
 pub(crate) mod snapshot;
+mod stop_here;
 mod survey;
 mod usage;
 mod volume;

@@ -156,7 +156,7 @@ pub(crate) enum Verb {
     /// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
     /// stopping.
     #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
-    Stop(Targets),
+    Stop(select::Stop),
     /// Remove a job that has ended
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.

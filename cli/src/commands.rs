@@ -151,7 +151,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
             update::control(args.job, UpdateVerb::Rollback { to: args.version }, session, out).await
         }
         Verb::History(args) => update::history(args.job, session, out).await,
-        Verb::Stop(targets) => change::each(change::Action::Stop, targets, session, out).await,
+        Verb::Stop(args) => change::stop(args.targets, args.here, session, out).await,
         Verb::Rm(targets) => change::each(change::Action::Remove, targets, session, out).await,
         Verb::Restart(targets) => change::each(change::Action::Restart, targets, session, out).await,
         Verb::Label(args) => node::label(args, session, out).await,
@@ -201,7 +201,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Abort(args) => format!("abort the update of {}", JobDisplay(&args.job)),
         Verb::Rollback(args) => format!("roll back {}", JobDisplay(&args.job)),
         Verb::History(args) => format!("list the versions of {}", JobDisplay(&args.job)),
-        Verb::Stop(target) => format!("stop {target}"),
+        Verb::Stop(args) => format!("stop {}", args.targets),
         Verb::Restart(target) => format!("restart {target}"),
         Verb::Rm(target) => format!("remove {target}"),
         Verb::Scale { job, .. } => format!("scale {}", JobDisplay(job)),

@@ -178,6 +178,7 @@ def refusals():
     call("POST", "/session", {"code": "0"}, status=401)
     call("POST", "/images/pull", {"reference": "NONE"}, status=400)
     call("POST", "/images/load", {"path": "none"}, status=400)
+    call("POST", JOB + "/stop-here", {"index": 99}, status=404)
     call("DELETE", "/images", query={"reference": "none:1"}, status=404)
     call("POST", "/registries/{registry}", {"user": "a", "password": "b"}, status=503)
     call("DELETE", "/registries/{registry}", status=404)

@@ -4,12 +4,15 @@
 //! bundle.json   agent → shim: layers, id map, cgroup, limits, log cap       config.json   agent → shim: the OCI runtime spec
 //! rootfs/ upper/ work/ etc/    log/STREAM.OFFSET                            lock          held by the shim for its life
 //! state.json    shim → agent: the container runs (the same file as lock)    exit.json     shim → agent: how it ended
+//! lease         agent → shim: when to kill a strict singleton (see `waiter::lease`)
 //! ```
 //! Shims outlive upgrades of the agent, so every document has a version. Older ones are accepted, newer ones are
 //! refused with an error that says so, and unknown fields are ignored.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -321,6 +324,24 @@ impl Bundle {
         let text = serde_json::to_vec(state).map_err(|source| Error::Parse { path: path.clone(), source })?;
         // Complete before it gets its name.
         let written = lock.write_all_at(&text, 0).and_then(|()| fs::hard_link(self.lock(), &path));
+        written.map_err(|source| Error::Io { op: "write", path, source })
+    }
+    /// Give the run a lease, before its shim starts. The shim kills the container at `kill_at_ms` of `CLOCK_BOOTTIME`.
+    pub fn create_lease(&self, kill_at_ms: u64) -> Result<(), Error> {
+        self.write_lease(kill_at_ms, true)
+    }
+    /// Change that time. It needs no disk space. An error if the run has no lease, or that has ended.
+    pub fn renew_lease(&self, kill_at_ms: u64) -> Result<(), Error> {
+        self.write_lease(kill_at_ms, false)
+    }
+    /// Whether the shim has seen the end of the run's lease.
+    pub fn has_lost_lease(&self) -> bool {
+        self.dir.join(OsStr::from_bytes(waiter::lease::ENDED_FILE.to_bytes())).exists()
+    }
+    fn write_lease(&self, kill_at_ms: u64, create: bool) -> Result<(), Error> {
+        let path = self.dir.join(OsStr::from_bytes(waiter::lease::FILE.to_bytes()));
+        let file = File::options().create(create).truncate(false).write(true).mode(0o600).open(&path);
+        let written = file.and_then(|file| file.write_all_at(&waiter::lease::bytes(kill_at_ms), 0));
         written.map_err(|source| Error::Io { op: "write", path, source })
     }
     /// Reserve disk space for the exit record, so that it can be written even when the disk is full.

@@ -219,6 +219,10 @@ pub struct Job {
     pub alloc: Option<String>,
     /// Whether its tasks may be moved to restore its spread.
     pub rebalance: bool,
+    /// The length of the lease of a strict singleton. None: it is not one.
+    pub lease_ms: Option<u64>,
+    /// A node stops its tasks when no placer has answered for so long. None: they keep running.
+    pub stop_after_ms: Option<u64>,
 }
 
 /// No digest was recorded for an image of the job.
@@ -280,6 +284,8 @@ impl Job {
             overrides: BTreeMap::new(),
             alloc: None,
             rebalance: true,
+            lease_ms: None,
+            stop_after_ms: None,
         }
     }
 

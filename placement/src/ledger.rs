@@ -14,6 +14,7 @@ mod change;
 pub mod grants;
 mod held;
 mod index;
+mod leases;
 pub mod level;
 mod origin;
 mod pairs;
@@ -50,6 +51,7 @@ pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
 pub use held::{Held, HeldChange, Item, Surplus};
 pub use index::JobIndex;
+pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
@@ -281,6 +283,8 @@ pub enum Command {
     Rebalancing(bool),
     /// What follows a recovery.
     Recovery(RecoveryStep),
+    /// The placer ends and grants leases of strict singletons.
+    Leases(LeaseChanges),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -342,6 +346,9 @@ pub struct Ledger {
     pub rebalancing: bool,
     #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
     pub recoveries: Arc<Recoveries>,
+    /// Which copies of strict singletons may run.
+    #[serde(default, skip_serializing_if = "Leases::is_empty")]
+    pub leases: Leases,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -390,6 +397,7 @@ impl Default for Ledger {
             settings: Settings::default(),
             rebalancing: false,
             recoveries: Arc::default(),
+            leases: Leases::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),

@@ -1,5 +1,7 @@
 //! Reasons why a task cannot run, as values with an explanation for people.
 
+mod amounts;
+
 use alloc::{
     format,
     string::{String, ToString},
@@ -7,10 +9,9 @@ use alloc::{
 };
 use core::fmt;
 
-use crate::{
-    ids::Generation,
-    resources::{CPU, DISK, MEMORY},
-};
+use self::amounts::Amounts;
+pub use self::amounts::{format_amount, resource_name, shortage_text};
+use crate::{ids::Generation, job::quantity::format_duration};
 
 /// An obstacle names so many nodes, and counts the others.
 pub const MAX_NAMED_NODES: usize = 20;
@@ -109,8 +110,16 @@ pub enum Infeasible {
     Alloc(String),
     /// Its alloc, `SET/INDEX`, is being placed or moved.
     AllocNotReady(String),
-    /// The node's version of covey does not know allocs.
-    NoAllocs,
+    /// The node's version of covey does not know what the job needs.
+    OldVersion {
+        feature: &'static str,
+    },
+    /// It is a strict singleton, and the lease of its copy on that node may not have ended.
+    Lease {
+        lease_ms: u64,
+    },
+    /// It is a strict singleton, and a recovery has not heard these nodes.
+    Unheard,
     /// So many nodes were lost at once, and so many tasks a second are replaced.
     Brake {
         nodes: u32,
@@ -158,6 +167,7 @@ impl Infeasible {
                 | Infeasible::StoppingCopy { .. }
                 | Infeasible::AllocNotReady(_)
                 | Infeasible::Brake { .. }
+                | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
                 | Infeasible::DisruptionLimit { .. }
@@ -199,7 +209,21 @@ impl fmt::Display for Obstacle {
         match &self.reason {
             Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
             Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
-            Infeasible::NoAllocs => write!(f, "{nodes} {has} a version of covey without allocs"),
+            Infeasible::OldVersion { feature } => {
+                write!(f, "{nodes} {has} a version of covey without {feature}")
+            }
+            Infeasible::Lease { lease_ms } => write!(
+                f,
+                "it is a strict singleton and may still run on {nodes}: it starts when its lease of {} has ended",
+                format_duration(*lease_ms)
+            ),
+            Infeasible::Unheard => write!(
+                f,
+                "it is a strict singleton and may run on {nodes}, which the recovery has not heard; if {} off: \
+                 `covey recover --off {}`",
+                if many { "they are" } else { "it is" },
+                self.nodes.join(",")
+            ),
             Infeasible::Brake { nodes, rate } => write!(
                 f,
                 "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
@@ -212,7 +236,7 @@ impl fmt::Display for Obstacle {
                 write!(f, "{name}: needs {wanted}, {most}{left} free on {nodes}")
             }
             Infeasible::ReservedForProd { resource, reserved } => {
-                let (name, reserved) = (units(resource).0, format_amount(resource, *reserved));
+                let (name, reserved) = (resource_name(resource), format_amount(resource, *reserved));
                 write!(f, "{name}: less than {reserved} free on {nodes}, reserved for production")
             }
             Infeasible::InsufficientPorts { wanted, free } => {
@@ -297,116 +321,10 @@ impl fmt::Display for Names<'_> {
     }
 }
 
-/// "memory: needs 9 GiB, 3.2 GiB free": for a node whose capacity is not known to the caller.
-pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
-    let (name, unit) = units(resource);
-    if wanted <= free {
-        // There is enough, but it is reserved for production.
-        return format!("{name}: the rest is reserved for production");
-    }
-    let (wanted, free) = (unit(wanted, Round::Up), unit(free, Round::Down));
-    format!("{name}: needs {}, {} free", join(&wanted), join(&free))
-}
-
-/// Formats an amount as in a job file: `3.2GiB`, `250m`. Rounded down.
-pub fn format_amount(resource: &str, amount: u64) -> String {
-    match resource {
-        CPU if amount.is_multiple_of(1000) => (amount / 1000).to_string(),
-        CPU => format!("{amount}m"),
-        MEMORY | DISK => {
-            let (number, unit) = bytes(amount, Round::Down);
-            // Fractions of a MiB do not matter.
-            let number =
-                if unit == "GiB" { number.as_str() } else { number.split('.').next().unwrap_or(&number) };
-            format!("{number}{unit}")
-        }
-        _ => amount.to_string(),
-    }
-}
-
-/// The name that users write: `cpu`, `memory`.
-pub fn resource_name(resource: &str) -> &str {
-    units(resource).0
-}
-
-fn units(resource: &str) -> (&str, Unit) {
-    match resource {
-        MEMORY => ("memory", bytes),
-        DISK => ("disk", bytes),
-        CPU => ("cpu", cores),
-        other => (other, plain),
-    }
-}
-
-fn join((number, unit): &(String, &str)) -> String {
-    match *unit {
-        "" => number.clone(),
-        unit => format!("{number} {unit}"),
-    }
-}
-
-struct Amounts<'a> {
-    resource: &'a str,
-    wanted: u64,
-    free: u64,
-    capacity: u64,
-}
-
-impl Amounts<'_> {
-    /// Returns the resource's name, the requested amount, and "3.2 of 4 GiB". The request is rounded up and the free
-    /// amount down, so that the shortage stays visible.
-    fn text(&self) -> (&str, String, String) {
-        let Amounts { resource, wanted, free, capacity } = *self;
-        let (name, unit) = units(resource);
-        let (free, capacity) = (unit(free, Round::Down), unit(capacity, Round::Down));
-        let left = if free.1 == capacity.1 || free.0 == "0" {
-            format!("{} of {}", free.0, join(&capacity))
-        } else {
-            format!("{} of {}", join(&free), join(&capacity))
-        };
-        (name, join(&unit(wanted, Round::Up)), left)
-    }
-}
-
-/// Formats an amount as a number and its unit.
-type Unit = fn(u64, Round) -> (String, &'static str);
-
-#[derive(Clone, Copy, PartialEq)]
-enum Round {
-    Up,
-    Down,
-}
-
-fn plain(amount: u64, _: Round) -> (String, &'static str) {
-    (amount.to_string(), "")
-}
-
-fn cores(milli: u64, _: Round) -> (String, &'static str) {
-    let text = format!("{}.{:03}", milli / 1000, milli % 1000);
-    let text = text.trim_end_matches('0').trim_end_matches('.').to_string();
-    (text, if milli == 1000 { "core" } else { "cores" })
-}
-
-fn bytes(amount: u64, round: Round) -> (String, &'static str) {
-    const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    let Some((unit, size)) = UNITS.into_iter().find(|(_, size)| amount >= *size) else {
-        return (amount.to_string(), "B");
-    };
-    let scaled = u128::from(amount) * 10;
-    let tenths = match round {
-        Round::Up => scaled.div_ceil(u128::from(size)),
-        Round::Down => scaled / u128::from(size),
-    };
-    let number = match tenths % 10 {
-        0 => format!("{}", tenths / 10),
-        rest => format!("{}.{rest}", tenths / 10),
-    };
-    (number, unit)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resources::{CPU, MEMORY};
     use alloc::vec;
 
     fn short(resource: &str, wanted: u64, free: u64, capacity: u64, nodes: &[&str]) -> String {

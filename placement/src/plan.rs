@@ -24,6 +24,7 @@ mod replace;
 mod request;
 mod settle;
 mod start_first;
+mod strict;
 pub mod system;
 mod update_in_place;
 mod update_step;

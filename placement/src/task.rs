@@ -90,6 +90,7 @@ pub enum Cause {
     Preempted,
     #[serde(rename = "disk")]
     Disk,
+    /// A strict singleton was killed at the end of its lease.
     #[serde(rename = "node_lost")]
     NodeLost,
     /// The shim ended without an exit record.
@@ -129,7 +130,8 @@ impl fmt::Display for Exit {
             Cause::OomHost => ": the machine was out of memory",
             Cause::Reclaimed => ": evicted",
             Cause::Preempted => ": preempted",
-            Cause::Exited | Cause::Disk | Cause::NodeLost | Cause::ShimLost => "",
+            Cause::NodeLost => ": its lease has ended",
+            Cause::Exited | Cause::Disk | Cause::ShimLost => "",
         })
     }
 }
@@ -185,6 +187,12 @@ pub struct TaskSpec {
     pub gate: Option<Gate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alloc: Option<Box<InAlloc>>,
+    /// The length of the lease of a strict singleton.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
+    /// The node stops the task when no placer has answered for so long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_after_ms: Option<u64>,
 }
 
 fn usual() -> bool {

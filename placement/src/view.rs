@@ -13,6 +13,7 @@ use crate::{
     capacity::FreeCapacity,
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Band, Kind},
+    ledger::{Holder, IndexName},
     node::{Allocations, NodeInfo},
     preemption::Victim,
     resources::Resources,
@@ -50,6 +51,8 @@ pub struct View {
     pub rebalancing: BTreeSet<JobKey>,
     /// Set while many nodes were lost at once (PROTOCOL 107).
     pub brake: Option<Brake>,
+    /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
+    pub leases: BTreeMap<IndexName, Holder>,
 }
 
 /// Limits how fast lost tasks are replaced.

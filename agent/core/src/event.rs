@@ -127,6 +127,11 @@ pub enum Event {
     DiskPressure(Option<u64>),
     /// The node was removed from its cell, as a signed proof says.
     NodeRemoved,
+    /// The operator of the node stops these copies, which are in order (PROTOCOL 126).
+    StopHere {
+        copies: Vec<CopyId>,
+        reason: String,
+    },
     /// The time of the last `SetTimer` has come.
     TimerFired,
 }
@@ -187,6 +192,8 @@ pub struct ContainerExit {
     pub oom: Option<Cause>,
     /// The shim left no record.
     pub shim_lost: bool,
+    /// The shim killed it at the end of its lease.
+    pub lease_ended: bool,
     /// Bytes of its log that were lost because the disk was full.
     pub log_bytes_lost: u64,
     /// For a container with several processes: which of them ended it, for users.
@@ -210,6 +217,7 @@ impl ContainerExit {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: true,
+            lease_ended: false,
             reason: None,
             at_ms,
         }
@@ -260,6 +268,11 @@ pub enum Action {
     Signal {
         run: RunId,
         signal: Signal,
+    },
+    /// Tell the shim of a strict singleton at which monotonic time it must kill the container.
+    SetLease {
+        run: RunId,
+        kill_at_ms: u64,
     },
     /// Change the limits of a running container, or of an alloc; answered by `Updated`. Idempotent.
     Update(Box<UpdateRun>),
@@ -350,6 +363,8 @@ pub struct StartRun {
     pub devices: Vec<Device>,
     /// The alloc in which it runs, and its CPU limit in thousandths of a core.
     pub alloc: Option<(CopyId, u64)>,
+    /// Of a strict singleton: as in `SetLease`.
+    pub kill_at_ms: Option<u64>,
 }
 
 /// New limits for a running container.

@@ -7,6 +7,7 @@
 
 mod admit;
 mod alloc;
+mod cut_off;
 mod devices;
 mod env;
 mod estimate;
@@ -25,6 +26,7 @@ mod restore;
 mod run;
 mod serve;
 mod session;
+mod strict;
 mod successor;
 mod task;
 mod update_in_place;
@@ -128,6 +130,9 @@ pub struct NodeCore {
     services: Arc<ServiceList>,
     /// How often a placer has said that a node is gone.
     losses: BTreeMap<NodeId, u32>,
+    /// Of strict singletons that have left in order to start again.
+    earlier_copies: BTreeMap<TaskKey, strict::EarlierCopy>,
+    contact: cut_off::Contact,
     next_ticket: Ticket,
     wake_at: Option<u64>,
     /// Time of the event that is being handled.
@@ -158,6 +163,8 @@ impl NodeCore {
             history: History::default(),
             services: Arc::new(std::mem::take(&mut config.services)),
             losses: BTreeMap::new(),
+            earlier_copies: BTreeMap::new(),
+            contact: cut_off::Contact::default(),
             next_ticket: 0,
             wake_at: None,
             now: Now::default(),
@@ -212,6 +219,7 @@ impl NodeCore {
             Event::FreeMemory { bytes: memory } => self.on_free(memory),
             Event::DiskPressure(kept) => self.on_disk_short(kept),
             Event::NodeRemoved => self.on_node_removed(),
+            Event::StopHere { copies, reason } => self.give_up_all(copies, &reason),
             Event::TimerFired => {
                 self.wake_at = None;
                 self.write_promise_again();
@@ -223,6 +231,7 @@ impl NodeCore {
     }
 
     fn on_command(&mut self, to: ToAgent) {
+        self.contact.heard_ms = self.now.mono_ms;
         if !to.services.is_empty() {
             to.services.lost_nodes.iter().for_each(|node| *self.losses.entry(*node).or_default() += 1);
             Arc::make_mut(&mut self.services).apply(to.services);
@@ -246,19 +255,26 @@ impl NodeCore {
             }
             PlacerCommand::UpdateInPlace(update) => self.on_update(*update),
             PlacerCommand::CancelSuccessor { key, generation } => self.on_cancel(CopyId { key, generation }),
+            PlacerCommand::Lease { key, generation, token, asked_ms } => {
+                self.on_lease(CopyId { key, generation }, token, asked_ms)
+            }
             PlacerCommand::EndGate { key, generation } => self.on_end_gate(CopyId { key, generation }),
         }
     }
 
     fn finish(&mut self) -> Vec<Action> {
+        self.enforce_leases();
+        self.watch_contact();
         self.advance_preemptions();
         self.end_allocs();
         self.flush();
+        self.ask_for_leases();
         let opening = self.opening.as_ref().and_then(|o| o.retry_at);
         let forget = self.failures_expire.values().min().copied();
         let teach = self.estimation.next_export_at().filter(|_| self.session.is_some());
         let others = opening.into_iter().chain(forget).chain(teach);
-        let earliest = self.tasks.values().filter_map(|t| self.deadline(t)).chain(others).min();
+        let due = |task| [self.deadline(task), self.lease_due(task), self.contact_due(task)];
+        let earliest = self.tasks.values().flat_map(due).flatten().chain(others).min();
         // A timer that is due will fire. Replacing it by a later one would delay what it was set for.
         let comes = self.wake_at.is_some_and(|at| at <= self.now.mono_ms);
         if earliest.is_some() && earliest != self.wake_at && !comes {

@@ -1,7 +1,8 @@
 //! The state machine of the placer: compares the ledger with the nodes' reports, and returns commands to nodes and entries for
 //! the ledger. The rules are in docs/protocol.md.
 //!
-//! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone
+//! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone,
+//!   `strict` the leases of strict singletons
 //! - `rows`, `jobs`, `census` and `rollout_status` answer users; `leaderless` does so while no placer is active
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
@@ -22,6 +23,7 @@ mod rows;
 mod schedules;
 mod services;
 mod session;
+mod strict;
 mod timeouts;
 mod update_status;
 
@@ -166,6 +168,7 @@ struct Active {
     wake: Option<u64>,
     losses: brake::Losses,
     returns: rebalance::Returns,
+    singletons: strict::Singletons,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -251,11 +254,13 @@ impl PlacerCore {
         }
         if let Some(active) = &mut self.active {
             (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
-            let effect = if active.expire(now, &mut actions) { Effect::Replan } else { effect };
+            let is_due = active.expire(now, &mut actions) | active.update_leases(now, &mut actions);
+            let effect = if is_due { Effect::Replan } else { effect };
             if effect == Effect::Replan {
                 active.replan(now, &mut actions);
                 active.services_may_have_changed();
             }
+            active.grant_leases(now, &mut actions);
             active.propose_timed(now, &mut actions);
             active.mark_rebalancing(now, &mut actions);
             active.share_services(now, &mut actions);
@@ -292,6 +297,7 @@ impl Active {
             move_reasons: BTreeMap::new(),
             wake: None,
             losses: brake::Losses::default(),
+            singletons: strict::Singletons::default(),
             returns: rebalance::Returns::new(&ledger, now),
             ledger: Arc::default(),
         };

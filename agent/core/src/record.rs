@@ -116,7 +116,7 @@ pub enum Trial {
     Passed,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stopping {
     pub reason: String,
     /// Wall time of the first SIGTERM; a success before it is a success (PROTOCOL 25).
@@ -124,6 +124,9 @@ pub struct Stopping {
     pub sigterm_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<JobKey>,
+    /// The node has decided it. The record stays until a placer has seen it (PROTOCOL 126).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub by_node: bool,
 }
 
 /// For whom an accepted task waits, and why.

@@ -16,6 +16,7 @@ mod rules;
 mod runner;
 mod sessions;
 mod simulation;
+mod singletons;
 mod store;
 mod stream;
 mod updates;
@@ -143,6 +144,7 @@ fn whole_cell() {
             "update_paused",
             "took_over",
             "successor_failed",
+            "singleton_started",
         ];
         for what in often {
             assert!(

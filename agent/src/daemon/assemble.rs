@@ -229,6 +229,7 @@ fn containers(
         dns: TaskDns::new(store.clone(), identity.node, identity.cell_name.clone()),
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),
+        deadlines: crate::runner::Deadlines::default(),
         idmaps: idmaps.map_err(|error| error.to_string()),
         store,
         storage,

@@ -108,6 +108,11 @@ impl NodeLoop {
 
     /// Runs until all handles are dropped. `first`: the first actions of the core.
     pub async fn run(mut self, first: Vec<Action>, mut inbox: UnboundedReceiver<NodeMsg>) {
+        for action in &first {
+            if let Action::Remove { run, .. } = action {
+                self.runner.kill_orphan(*run);
+            }
+        }
         self.carry_out(first);
         loop {
             // Here, and not after an event: the message that emptied the inbox may have been none.
@@ -169,6 +174,7 @@ impl NodeLoop {
                 Action::RecordEvent(note) => self.journal.note(note),
                 Action::Start(start) => self.runner.start(*start),
                 Action::Signal { run, signal } => self.runner.signal(run, signal),
+                Action::SetLease { run, kill_at_ms } => self.runner.set_lease(run, kill_at_ms),
                 Action::CancelStart { run } => self.runner.abandon(run),
                 Action::Update(update) => self.runner.update(*update),
                 Action::Remove { run, own_volumes: own } => self.runner.remove(run, own),

@@ -53,6 +53,7 @@ pub struct Containers {
     pub spares: NamespacePool,
     /// Notified when a container with a block IO limit has started.
     pub limited_starts: Notify,
+    pub deadlines: super::Deadlines,
     /// An error says why containers cannot have a user namespace: their image layers need ID-mapped mounts.
     pub idmaps: Result<(), String>,
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
@@ -76,6 +77,7 @@ impl Containers {
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
     /// `own`: also removes the data that belongs to this copy alone.
     pub(super) fn remove(&self, run: RunId, own: bool) -> Result<(), String> {
+        self.deadlines.forget(run);
         if own {
             self.remove_own(run);
         }

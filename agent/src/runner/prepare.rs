@@ -114,6 +114,9 @@ pub(super) async fn spawn(
                 .map_err(transient)?;
         }
         devices::allow_devices(&config)?;
+        if start.kill_at_ms.is_some() {
+            bundle.create_lease(containers.deadlines.get(start.run)).map_err(transient)?;
+        }
         let announcement = containers.server.spawn(bundle.dir(), &config.cgroup).map_err(transient)?;
         Ok((bundle, announcement, wired))
     });

@@ -231,6 +231,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
             log_bytes_lost: record.log_bytes_lost,
             oom: record.oom.then(|| whose_memory(bundle)),
             shim_lost: false,
+            lease_ended: record.signal == Some(libc::SIGKILL) && bundle.has_lost_lease(),
             reason: (record.code != Some(0)).then(|| said(bundle)).flatten(),
             at_ms: record.finished_at_ms,
         },

@@ -98,6 +98,9 @@ fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Ac
         Err(denied(format!("this cell knows no user `{who}`"), LOGIN_HINT))
     } else if !ledger.has_login(principal, key) {
         Err(denied(format!("this login of `{who}` was ended"), LOGIN_HINT))
+    } else if action.verb == Verb::StopHere {
+        let message = "only a command on the node itself may stop its copy of a task".into();
+        Err(denied(message, "run the command there as root, or leave out --here"))
     } else if action.verb.need() == Need::Local {
         let message = "only a command on the node itself may make images of its files".into();
         Err(denied(message, "run the command there as root; any node can then run the image"))

@@ -13,7 +13,7 @@ use wire::{
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
     gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
-    registries, snapshot, usage, volume, watch,
+    registries, snapshot, stop_here, usage, volume, watch,
 };
 use crate::removed;
 
@@ -85,6 +85,9 @@ pub(super) async fn route(
         }
         Call::Trust { address, fingerprint } => {
             out.item(json!(recover::trust(services, address, fingerprint).await?)).await
+        }
+        Call::StopHere { job, index } => {
+            stop_here::stop(services, &stamp, (change::key(&stamp, &job), index), out).await
         }
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,

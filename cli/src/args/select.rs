@@ -18,6 +18,15 @@ pub(crate) struct Targets {
     pub(crate) selector: Option<Selector>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Stop {
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+    /// Stop only the copies on this node, also while it is cut off. The job is unchanged: a placer starts them again
+    #[arg(long, conflicts_with = "selector")]
+    pub(crate) here: bool,
+}
+
 /// For verbs that take no task.
 pub(super) fn only_job(arg: clap::Arg) -> clap::Arg {
     let parse = |text: &str| crate::names::parse_job(text).map(|job| Target { job, index: None });

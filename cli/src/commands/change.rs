@@ -4,7 +4,10 @@ use placement::ledger::Refusal;
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
-    documents::{change::Changed, job::JobState},
+    documents::{
+        change::{Changed, StoppedHere},
+        job::JobState,
+    },
     selector::Selector,
 };
 
@@ -34,6 +37,34 @@ impl Action {
         };
         (Call::Change(call), format!("{target} is {what}"), format!("{target} is {same}"))
     }
+}
+
+/// `here`: only on this node, and without the placer.
+pub(super) async fn stop(
+    targets: Targets,
+    here: bool,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let Some(target) = targets.target.clone().filter(|_| here) else {
+        return each(Action::Stop, targets, session, out).await;
+    };
+    if !session.is_local() {
+        return Err(Failure::LocalOnly("`covey stop --here` stops tasks on the node on which it runs"));
+    }
+    let (call, json) = (Call::StopHere { job: target.job.clone(), index: target.index }, out.is_json());
+    let progress = |what: &str, done, total| {
+        if !json {
+            say!("covey: {}: {done} of {total}", printable(what));
+        }
+    };
+    let done = session.ask_with_progress(call, progress).await?;
+    out.print(&done, |done: &StoppedHere| {
+        let node = printable(&done.node);
+        format!(
+            "{target} is stopped on {node}\nthe job is unchanged: it can start on {node} again when a placer answers"
+        )
+    })
 }
 
 /// Changes the job or task, or each selected job. One that is refused does not keep the others from being changed.

@@ -83,7 +83,7 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
             Cause::OomHost => "the machine ran out of memory",
             Cause::Preempted => "preempted by a task of higher priority",
             Cause::Disk => "disk limit reached",
-            Cause::NodeLost => "its node is gone",
+            Cause::NodeLost => "its lease has ended",
             Cause::ShimLost => "exit status unknown, its shim was killed",
         },
         OpenEnum::Unknown(other) => &text(other),

@@ -92,6 +92,7 @@ const CALLS: &str = r#"
 {"image_login": {"registry": "127.0.0.1:1", "user": "a", "password": "s3cret"}}
 {"image_logout": {"registry": "127.0.0.1:1"}}
 {"volume_rm": {JOB, "index": 0}}
+{"stop_here": {JOB}}
 {"node_prune": {"node": "none"}}
 {"recover": {"dry_run": true}}
 {"trust": {"address": "none:1", "fingerprint": ""}}

@@ -197,6 +197,7 @@ pub(crate) fn requests() -> Vec<Request> {
             names: vec!["web".into()],
             all: false,
         }),
+        Call::StopHere { job: name(), index: Some(2) },
     ];
     let request = |call| Request {
         protocol: PROTOCOL.into(),

@@ -82,6 +82,8 @@ fn spec() -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
+        lease_ms: None,
+        stop_after_ms: None,
     }
 }
 
@@ -134,6 +136,7 @@ fn commands() -> Vec<ToAgent> {
         commands.into_iter().map(|command| ToAgent::new(SESSION, command)).collect();
     commands.push(ToAgent { profiles: vec![profile()], ..ToAgent::new(SESSION, PlacerCommand::Heartbeat) });
     commands.push(ToAgent::new(SESSION, PlacerCommand::EndGate { key, generation }));
+    commands.push(ToAgent::new(SESSION, PlacerCommand::Lease { key, generation, token: 7, asked_ms: 9 }));
     commands
 }
 
@@ -207,7 +210,10 @@ fn reports() -> Vec<FromAgent> {
         ..Allocations::default()
     };
     let report = AgentReport::Delta(Delta { allocations: short, ..Delta::default() });
-    all.push(FromAgent { session: SESSION, number: all.len() as u64, report, profiles: Vec::new() });
+    let ask = wire::LeaseRequest { key, generation, lease_ms: 10_000, asked_ms: 9, is_renewal: true };
+    for report in [report, AgentReport::AskLease(ask), AgentReport::Ping] {
+        all.push(FromAgent { session: SESSION, number: all.len() as u64, report, profiles: Vec::new() });
+    }
     all
 }
 

@@ -16,7 +16,7 @@ pub enum Need {
     Change,
     /// The role admin.
     Admin,
-    /// A client on the node: the agent reads a file for it.
+    /// A client on the node: the agent reads a file for it, or acts without the cell.
     Local,
 }
 
@@ -123,6 +123,7 @@ verbs! {
     ImagePrune: "image prune", Admin, AtEnd;
     ImageLogin: "image login", Admin, AtEnd;
     ImageLogout: "image logout", Admin, AtEnd;
+    StopHere: "stop --here", Local, AtEnd;
     ImageLoad: "image load", Local, AtEnd;
     FileImage: "run file://", Local, AtEnd;
 }

@@ -114,6 +114,7 @@ impl Call {
             Call::Read(ReadCall::Job { job } | ReadCall::JobOverview { job, index: _ })
             | Call::Read(ReadCall::Task { job, index: _ })
             | Call::Read(ReadCall::Why { job, index: _ })
+            | Call::StopHere { job, index: _ }
             | Call::Change(ChangeCall::Stop { job, index: _ })
             | Call::Change(ChangeCall::Delete { job })
             | Call::Change(ChangeCall::Trigger { job })

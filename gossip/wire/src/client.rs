@@ -148,6 +148,12 @@ pub enum Call {
     NodePrune {
         node: Option<String>,
     },
+    /// The node that takes the request stops its copies of a job, or of one index, without the placer. `Progress` frames, then a
+    /// `documents::change::StoppedHere`.
+    StopHere {
+        job: JobName,
+        index: Option<u32>,
+    },
     /// The node that takes the request leaves the cell: it is drained, gives up its vote and is removed, and its agent
     /// exits. Tasks that found no other node until the deadline are stopped. `Progress` frames, then a
     /// `documents::node::Left`.

@@ -39,8 +39,8 @@ pub use self::{
     job_schema::job_schema,
     keys::{AuthorityKey, BadPublicKey, PublicKey, Secret, hex, unhex},
     session::{
-        AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,
-        UpdateRefusal, Welcome,
+        AgentReport, Delta, FromAgent, Hello, LeaseRequest, Offer, OfferRefusal, PlacerCommand, SessionId,
+        ToAgent, UpdateRefusal, Welcome,
     },
     whatif::{JobVerb, WhatIfCall},
 };

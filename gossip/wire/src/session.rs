@@ -95,6 +95,8 @@ pub enum PlacerCommand {
     CancelSuccessor { key: TaskKey, generation: Generation },
     /// The update that judged this copy by its gate is over: do not read its metrics any more.
     EndGate { key: TaskKey, generation: Generation },
+    /// Answers `AskLease`: the copy may run until its lease after `asked_ms` (PROTOCOL 27).
+    Lease { key: TaskKey, generation: Generation, token: u64, asked_ms: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -176,6 +178,22 @@ pub enum AgentReport {
     StillReady { key: TaskKey, delta: Delta },
     /// An update in place was refused. The copy is unchanged. (An updated copy reports its new version in a delta.)
     UpdateRefused { key: TaskKey, generation: Generation, version: Version, why: UpdateRefusal, delta: Delta },
+    /// Repeated while a strict singleton waits for its start or runs. Answered by `Lease`, or not at all.
+    AskLease(LeaseRequest),
+    /// Answered by a `Heartbeat`. Sent while a task has `stop_after` (PROTOCOL 125).
+    Ping,
+}
+
+/// A node asks for the lease of a strict singleton, or for its renewal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseRequest {
+    pub key: TaskKey,
+    pub generation: Generation,
+    pub lease_ms: u64,
+    /// The node's monotonic time. The answer repeats it.
+    pub asked_ms: u64,
+    /// The copy was started already, so it cannot get another token.
+    pub is_renewal: bool,
 }
 
 /// Why a node refuses an update in place.

@@ -137,6 +137,10 @@ fn start(
         init: Process::from_pid(built.init).ok_or_else(gone)?,
         started_at_ms: now_ms(),
     };
+    let directory = File::open(bundle.dir()).map_err(|e| failed("open the bundle", e, ""))?;
+    if waiter::lease::has_ended(directory.as_raw_fd()) {
+        return Err(failed("start the program", "its lease has ended", ""));
+    }
     // libcontainer's init waits for a connection; the message itself does not matter.
     let go = format!("/proc/self/fd/{}/notify.sock", built.state.as_raw_fd());
     let go = UnixStream::connect(go).and_then(|mut socket| socket.write_all(b"start container"));

@@ -214,3 +214,39 @@ fn without_a_user_namespace_it_works_as_well() {
     assert!(said.contains("CapBnd:\t00000000a00425fb"), "{said}");
     assert!(said.contains("Operation not permitted"), "{said}");
 }
+
+#[test]
+fn the_shim_kills_the_container_at_the_end_of_its_renewed_lease() {
+    let boot_ms = || {
+        let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).unwrap();
+        std::time::Duration::from(now).as_millis() as u64
+    };
+    let world = World::new();
+    // A start that takes longer than the first lease is repeated with a longer one.
+    for first_ms in [500, 5_000, 25_000] {
+        let mut run = world.run(&format!("leased-{first_ms}"), "sleep 1000 & sleep 1000");
+        let (bundle, first_end) = (run.bundle(), boot_ms() + first_ms);
+        bundle.create_lease(first_end).unwrap();
+        let running = run.spawn_in(bundle.clone());
+        if bundle.renew_lease(first_end + 300).is_err() || boot_ms() >= first_end {
+            continue;
+        }
+        assert_eq!(running.wait().signal, Some(libc::SIGKILL));
+        assert!(boot_ms() >= first_end + 300, "the renewal counts");
+        assert!(bundle.has_lost_lease() && bundle.renew_lease(u64::MAX).is_err());
+        return;
+    }
+    panic!("no start was in time");
+}
+
+#[test]
+fn nothing_starts_with_a_lease_that_has_ended() {
+    let world = World::new();
+    let mut run = world.run("late", "echo started");
+    let bundle = run.bundle();
+    bundle.create_lease(1).unwrap();
+    let running = run.spawn_in(bundle);
+    running.gone();
+    assert!(matches!(running.said, oci::bundle::Announcement::Failed(_)), "{:?}", running.said);
+    assert_eq!(running.output(), "");
+}

@@ -162,7 +162,7 @@ impl Run<'_> {
         self.spawn_in(bundle)
     }
 
-    fn spawn_in(self, bundle: Bundle) -> Running {
+    pub fn spawn_in(self, bundle: Bundle) -> Running {
         let mut said = Vec::new();
         self.world.server().spawn(bundle.dir(), &self.config.cgroup).unwrap().read_to_end(&mut said).unwrap();
         let said = container::parse_announcement(bundle.dir(), &said).unwrap();

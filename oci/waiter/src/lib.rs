@@ -1,5 +1,5 @@
-//! The waiter: the small process beside each running container. It copies the logs ([`pump`]), waits for the
-//! container's end, writes the exit record ([`record`]) and exits. The agent does everything else when it sees that
+//! The waiter: the small process beside each running container. It copies the logs ([`pump`]), enforces a [`lease`],
+//! waits for the container's end, writes the exit record ([`record`]) and exits. The agent does everything else when it sees that
 //! exit. Begin with [`Waiter`].
 //!
 //! A node has one waiter per container, and they sleep almost all of the time, so their memory matters. A waiter
@@ -14,6 +14,7 @@
 #![no_std]
 #![no_builtins]
 
+pub mod lease;
 pub mod pump;
 pub mod record;
 mod system;

@@ -54,6 +54,10 @@ pub(crate) fn open_file(dir: i32, name: &CStr, truncate: bool) -> Result<Fd> {
     at(dir, name.as_ptr(), libc::O_WRONLY | libc::O_CREAT | truncate, 0o600)
 }
 
+pub(crate) fn open_to_read(dir: i32, name: &CStr) -> Result<Fd> {
+    at(dir, name.as_ptr(), libc::O_RDONLY | libc::O_NOATIME, 0)
+}
+
 /// Create a directory with access for its owner only.
 pub(crate) fn make_dir(dir: i32, name: &CStr) -> Result<()> {
     call(libc::SYS_mkdirat, [dir as usize, name.as_ptr() as usize, 0o700, 0, 0, 0]).map(drop)
@@ -78,6 +82,12 @@ pub(crate) fn read(fd: i32, buffer: &mut [MaybeUninit<u8>]) -> Result<&[u8]> {
     let n = call(libc::SYS_read, [fd as usize, start as usize, length, 0, 0, 0])?;
     // SAFETY: the kernel has written the first n bytes.
     Ok(unsafe { core::slice::from_raw_parts(start.cast(), n) })
+}
+
+/// As [`read`], from the beginning of a file.
+pub(crate) fn read_start<'a>(file: &Fd, buffer: &'a mut [MaybeUninit<u8>]) -> Result<&'a [u8]> {
+    call(libc::SYS_lseek, [file.0 as usize, 0, libc::SEEK_SET as usize, 0, 0, 0])?;
+    read(file.0, buffer)
 }
 
 pub(crate) fn write(fd: i32, bytes: &[u8]) -> Result<usize> {
@@ -141,9 +151,32 @@ pub(crate) fn reap() -> Result<Option<(i32, i32)>> {
 
 /// Milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
+    clock_ms(libc::CLOCK_REALTIME)
+}
+
+/// Milliseconds since the boot, with the time in which the machine was suspended.
+pub(crate) fn boot_ms() -> u64 {
+    clock_ms(libc::CLOCK_BOOTTIME)
+}
+
+/// A timerfd on the clock of [`boot_ms`].
+pub(crate) fn boot_timer() -> Result<Fd> {
+    let (clock, flags) = (libc::CLOCK_BOOTTIME as usize, libc::TFD_CLOEXEC as usize);
+    call(libc::SYS_timerfd_create, [clock, flags, 0, 0, 0, 0]).map(|fd| Fd(fd as i32))
+}
+
+/// The timer is readable from this time on, and not before.
+pub(crate) fn set_timer(timer: &Fd, at_ms: u64) -> Result<()> {
+    let it_value =
+        libc::timespec { tv_sec: (at_ms / 1000) as i64, tv_nsec: (at_ms % 1000) as i64 * 1_000_000 };
+    let once = libc::itimerspec { it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 }, it_value };
+    let flags = libc::TFD_TIMER_ABSTIME as usize;
+    call(libc::SYS_timerfd_settime, [timer.0 as usize, flags, &raw const once as usize, 0, 0, 0]).map(drop)
+}
+
+fn clock_ms(clock: libc::clockid_t) -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    let clock = libc::CLOCK_REALTIME as usize;
-    let _ = call(libc::SYS_clock_gettime, [clock, &raw mut now as usize, 0, 0, 0, 0]);
+    let _ = call(libc::SYS_clock_gettime, [clock as usize, &raw mut now as usize, 0, 0, 0, 0]);
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 

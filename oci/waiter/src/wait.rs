@@ -2,6 +2,7 @@
 
 use core::mem::MaybeUninit;
 
+use crate::lease::Lease;
 use crate::pump::Pump;
 use crate::record::Record;
 use crate::system;
@@ -42,6 +43,7 @@ impl Children {
 pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
     system::set_name(c"covey-shim");
     let Ok(bundle) = system::open_dir(libc::AT_FDCWD, waiter.bundle) else { return 1 };
+    let Ok(mut lease) = Lease::open(&bundle) else { return 1 };
     let ends = system::child_exit_signals();
     let [stdout, stderr] = waiter.output;
     let mut stdout = Pump::new(b"stdout", stdout, bundle.0);
@@ -63,6 +65,10 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
             stdout.set_cap(word.log_cap);
             stderr.set_cap(word.log_cap);
             children.set_init(word.init as i32);
+        }
+        if let Some(lease) = &mut lease {
+            // The pid of a process that was reaped may belong to another one.
+            lease.enforce(&bundle, children.init.filter(|_| children.init_status.is_none()));
         }
         // The cap arrives with the start message, which precedes the stream's first byte.
         if children.init.is_some() {
@@ -88,6 +94,7 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
             system::readable(stdout),
             system::readable(stderr),
             system::readable(ends.as_ref().map_or(-1, |fd| fd.0)),
+            system::readable(lease.as_ref().map_or(-1, Lease::timer)),
         ];
         if system::poll(&mut fds, ends.is_none().then_some(POLL_INTERVAL_MS)).is_err_and(|e| e != libc::EINTR)
         {

@@ -64,6 +64,7 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
     view.completing.clear();
     view.sent_steps.clear();
     view.brake = None;
+    view.leases.clear();
     for node in view.nodes.values_mut().filter(|node| node.status == NodeStatus::Live) {
         let mut victims: Vec<_> =
             node.tasks.values_mut().flat_map(|copy| take(&mut copy.waits_for)).collect();

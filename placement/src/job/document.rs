@@ -12,6 +12,7 @@ mod difference;
 mod health;
 mod hidden;
 mod labels;
+mod singleton;
 mod task;
 mod timing;
 mod update;
@@ -73,6 +74,7 @@ impl Job {
         labels::check_system(&root.table(&JOB)?, job.kind)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
         timing::check(&root.table(&JOB)?, &job)?;
+        singleton::check_update(&root.table(&JOB)?, &job)?;
         Ok(job)
     }
 
@@ -138,8 +140,11 @@ impl Job {
             rebalance: table.get("rebalance").map_or(Ok(true), |f| {
                 f.value.as_bool().ok_or_else(|| f.error("must be true or false", None))
             })?,
+            lease_ms: singleton::lease(&table)?,
+            stop_after_ms: singleton::stop_after(&table)?,
         };
         allocs::check(&table, &job)?;
+        singleton::check(&table, &job)?;
         Ok(job)
     }
 }

@@ -158,10 +158,25 @@ pub static JOB: Keys = Keys {
             Form::Flag,
             "`false`: its tasks are not moved to restore the spread after a node has returned. Default `true`.",
         ),
+        key(
+            "singleton",
+            Form::Choice(&["strict"]),
+            "Of services: an index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
+        ),
+        key(
+            "lease",
+            Form::Time,
+            "Of strict singletons: a task is killed within this time when no placer answers its node. Default `10s`.",
+        ),
+        key(
+            "stop_after",
+            Form::Time,
+            "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
+        ),
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
-    planned: &["strict"],
+    planned: &[],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
 pub static TASK: Keys = Keys {

@@ -152,6 +152,7 @@ impl Ledger {
                 CHANGED
             }),
             Command::Recovery(step) => self.step_recovery(at, step),
+            Command::Leases(changes) => Ok(self.change_leases(at, changes)),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }

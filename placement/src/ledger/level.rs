@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp, UpdateStep,
+    Answer, Command, Entry, Expect, LEASE_LEVEL, Ledger, Refusal, RequestStamp, UpdateStep,
     apply::{CHANGED, UNCHANGED},
     recovery::RECOVERY_LEVEL,
 };
@@ -54,6 +54,9 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Leases(_) => LEASE_LEVEL,
+            Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => LEASE_LEVEL,
             Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
             Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
@@ -93,6 +96,11 @@ impl Command {
             Command::Submit { .. } => 1,
         }
     }
+}
+
+/// Whether a job has keys that voters of level 4 refuse.
+fn has_lease_keys(document: &Value) -> bool {
+    ["singleton", "lease", "stop_after"].iter().any(|key| document.get(*key).is_some())
 }
 
 /// Whether a job has keys or values that voters of level 2 refuse.

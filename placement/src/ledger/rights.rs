@@ -194,6 +194,7 @@ fn may(
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)
         | Command::Recovery(_)
+        | Command::Leases(_)
         | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,

@@ -3,7 +3,7 @@
 use alloc::{collections::BTreeSet, string::ToString};
 use core::ops::Range;
 
-use super::{Pending, Plan, disruption::DownCause, settle::JobProgress, update_step::waits_for};
+use super::{Pending, Plan, disruption::DownCause, settle::JobProgress, strict, update_step::waits_for};
 use crate::obstacle::{Infeasible, Obstacle};
 
 /// Cuts the indexes into ranges in which all are alike, and adds each to those that need a place or to the pending ones.
@@ -27,6 +27,10 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
     all.extend(view.completing.range(keys()).map(|key| key.index));
     all.extend(view.moving.range(keys()).map(|(key, _)| key.index));
     all.extend(directory.refusals.range(keys()).map(|(key, _)| key.index));
+    if !view.leases.is_empty() {
+        let leased = view.leases.range((wanted.key.clone(), first)..=(wanted.key.clone(), last));
+        all.extend(leased.map(|((_, index), _)| *index));
+    }
     let name = wanted.key.base().to_string();
     all.extend(directory.volumes.range((name.clone(), first)..=(name, last)).map(|((_, index), _)| *index));
     all
@@ -47,6 +51,9 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     } else if wanted.record.queued {
         let job = wanted.job.as_ref().ok().and_then(|job| job.after.first()).cloned().unwrap_or_default();
         everywhere(waits_for(cell, wanted).unwrap_or(Infeasible::After { job }))
+    } else if let Some(obstacle) = strict::obstacle(cell, wanted, index) {
+        now.down.add(index, DownCause::Ordered);
+        Some(Pending::because(obstacle))
     } else if wanted.is_untried(index) && !wanted.is_system() && !cell.view.moving.contains_key(&key) {
         // Its node was lost, maybe because of the new version.
         now.down.add(index, DownCause::Ordered);

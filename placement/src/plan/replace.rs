@@ -13,6 +13,7 @@ use super::{
     request::Request,
     settle::JobProgress,
     start_first::{self, Start},
+    strict,
 };
 use crate::{
     change::Change,
@@ -153,6 +154,9 @@ fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
 
 /// Starts a successor beside the copy, if that is possible. Returns false if the copy has to stop first.
 fn start_beside(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> bool {
+    if strict::stops_first(now.cell, now.wanted, copy.report.key.index) {
+        return false;
+    }
     match start_first::start(now.wanted, copy, &mut nodes.table, now.cell.view.now_ms) {
         Start::StopFirst => return false,
         Start::Beside(offer) => {

@@ -10,7 +10,7 @@ use alloc::{
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
     job::{Job, Kind},
-    ledger::ALLOC_LEVEL,
+    ledger::{ALLOC_LEVEL, LEASE_LEVEL},
     obstacle::{Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{RowSet, Table},
@@ -33,6 +33,13 @@ pub(super) struct Request<'a> {
     scope: Option<RowSet>,
     /// What its class does not know.
     obstacles: Vec<Obstacle>,
+}
+
+/// The ledger level of the first nodes that can run the job's tasks, and what older ones lack.
+fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
+    let strict = job.lease_ms.map(|_| (LEASE_LEVEL, "strict singletons"));
+    let stops = job.stop_after_ms.map(|_| (LEASE_LEVEL, "`stop_after`"));
+    strict.or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
 }
 
 impl<'a> Request<'a> {
@@ -94,10 +101,10 @@ impl<'a> Request<'a> {
             let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
         }
-        if job.kind == Kind::Alloc {
+        if let Some((level, feature)) = needed_level(job) {
             let info = |row: usize| cell.view.nodes.get(&table.rows[row].id)?.info.as_ref();
-            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < ALLOC_LEVEL);
-            request.exclude(table, RowSet::matching(table, is_old), Infeasible::NoAllocs);
+            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < level);
+            request.exclude(table, RowSet::matching(table, is_old), Infeasible::OldVersion { feature });
         }
         for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
             if let Some(refusal) =

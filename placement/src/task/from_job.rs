@@ -50,6 +50,8 @@ impl Job {
             restart_at,
             retries: self.retries,
             watch_ms: self.update.watch_ms,
+            lease_ms: self.lease_ms,
+            stop_after_ms: self.stop_after_ms,
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
         })

@@ -342,3 +342,15 @@ fn entries_about_the_loss_of_nodes() {
     let set = Command::Set { lost_after_ms: None, host_network: None, node_loss };
     frozen("node_loss", &[set, Command::Rebalancing(true)]);
 }
+
+#[test]
+fn leases_and_their_entries() {
+    use placement::ledger::{Holder, Lease, LeaseChanges, Leases};
+    let (job, key) = (JobKey { owner: "ann".into(), name: "db".into() }, "1.7.0".parse().unwrap());
+    let holder = Holder { job, key, generation: [1, 3, 5].into(), node: NodeId(2), lease_ms: 10_000 };
+    let ended = vec![Lease { holder: holder.clone(), token: 1_000_000_000_009 }];
+    let (leases, placer) = (Leases::from(ended.clone()), placement::ids::Activation { cell: 1, index: 3 });
+    let entry = Command::Leases(LeaseChanges { placer, ended, granted: vec![holder] });
+    let written = frozen("leases", &json!({"leases": leases, "entry": entry}));
+    assert_eq!(serde_json::from_value::<Leases>(written["leases"].clone()).unwrap(), leases);
+}

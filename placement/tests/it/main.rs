@@ -30,6 +30,7 @@ mod recovery;
 mod schedules;
 mod shared_map;
 mod start_first;
+mod strict;
 mod system;
 mod updates;
 mod updates_protection;

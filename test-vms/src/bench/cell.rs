@@ -8,6 +8,7 @@ pub(crate) mod placer;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
 pub(crate) mod submissions;
+pub(crate) mod strict;
 pub(crate) mod submit;
 pub(crate) mod system;
 pub(crate) mod up;

@@ -167,6 +167,14 @@ settle = "0s"
         self.file(&format!("{name}.toml"), &text)
     }
 
+    /// Starts one web server on a host, from which it may move. `keys` are further lines of its job file.
+    pub(crate) fn start_on(&self, host: &str, name: &str, keys: &str) -> Task {
+        let job = fs::read_to_string(self.web_job(name, 1)).unwrap();
+        let text = format!("prefer = [\"node={host}\"]\n{keys}\n{job}");
+        self.submit(host, &self.file(&format!("{name}.toml"), &text));
+        self.wait_running(host, name, 1, &[host.to_owned()]).remove(&0).unwrap()
+    }
+
     /// The address behind a job's name.
     pub(crate) fn service_address(&self, host: &str, job: &str) -> IpAddr {
         self.wait(&format!("{host} knows the address of {job}"), || {

@@ -74,6 +74,7 @@ impl NodeCore {
             unknown: Default::default(),
             spec,
         });
+        self.inherit_failures(key, &mut task);
         task.accepting = Some(session);
         task.need.profile = profile;
         task.not_before = self.successor_backoff(&task.record).unwrap_or(task.not_before);

@@ -14,7 +14,7 @@ use super::{
     NodeCore,
     task::{Goal, Task},
 };
-use crate::record::CopyId;
+use crate::record::{CopyId, Stopping};
 
 fn alloc_of(key: TaskKey, spec: &TaskSpec) -> Option<CopyId> {
     spec.alloc.as_ref().map(|link| CopyId { key: link.key(key), generation: link.generation })
@@ -114,7 +114,7 @@ impl NodeCore {
             if preempted_by.is_some() && self.tasks.get(&copy).is_some_and(|task| task.goal != Goal::Remove) {
                 self.record_event(copy, "preempted", reason.clone());
             }
-            self.begin_removal(copy, reason, preempted_by);
+            self.begin_removal(copy, Stopping { reason, preempted_by, ..Stopping::default() });
             if is_awaited {
                 self.cap_grace(copy);
             }

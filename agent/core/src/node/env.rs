@@ -30,6 +30,7 @@ impl NodeCore {
             devices: self.devices_of(task).cloned().collect(),
             container: spec.container.clone(),
             alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
+            kill_at_ms: task.lease.granted.map(|(_, kill_at)| kill_at),
         })))
     }
 
@@ -62,6 +63,9 @@ impl NodeCore {
             ("COVEY_GRACE_MS", spec.grace_ms.to_string()),
         ];
         env.extend(own.map(|(name, value)| (name.to_string(), value)));
+        env.extend(
+            task.lease.granted.map(|(token, _)| ("COVEY_FENCING_TOKEN".to_string(), token.to_string())),
+        );
         env
     }
 }

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     event::TaskEvent,
-    record::{CopyId, Preemption},
+    record::{CopyId, Preemption, Stopping},
 };
 
 /// The longest grace period of a task for which one of higher priority waits.
@@ -292,7 +292,10 @@ impl NodeCore {
         let preempted_by = by.record.spec.job.clone();
         let by = Some(preempted_by.to_string());
         self.record(copy, TaskEvent { kind: "preempted", text, by, ..TaskEvent::default() });
-        self.begin_removal(copy, reason, Some(preempted_by));
+        self.begin_removal(
+            copy,
+            Stopping { reason, preempted_by: Some(preempted_by), ..Stopping::default() },
+        );
         self.cap_grace(copy);
         // A successor on trial takes over.
         self.reconcile_task(copy.key);

@@ -1,7 +1,7 @@
 //! Compares a task's run with its goal and takes at most one step. The result comes as an event, after which this runs again.
 
 use placement::{
-    ids::{JobKey, TaskKey},
+    ids::TaskKey,
     job::{Kind, quantity::format_duration},
     task::Cause,
 };
@@ -69,6 +69,7 @@ impl NodeCore {
             // An earlier run of the task is still being removed.
             (None, _) if self.orphans.iter().any(|stray| stray.key == copy.key) => {}
             (None, Goal::Remove) if has_tasks => {}
+            (None, Goal::Remove) if task.is_given_up() => self.keep_for_placer(copy),
             (None, Goal::Remove) => self.write(copy, Writing::Drop),
             (None, _) if task.record.outcome.is_some() || task.is_alloc() => {
                 if task.unsaved {
@@ -186,6 +187,9 @@ impl NodeCore {
             let what = if task.record.machine_lost { WaitsFor::Verdict } else { WaitsFor::Keep };
             return self.wait_for(copy, what);
         }
+        if task.has_used_its_start() {
+            return self.leave_for_new_copy(copy);
+        }
         if let Err(reason) = self.allot_devices(copy) {
             // An alloc that lacks a device is placed again as a whole.
             let alloc = self.tasks.get(&copy).and_then(Task::alloc);
@@ -196,6 +200,9 @@ impl NodeCore {
             task.record.run += u32::from(task.stored != Stored::NextRun);
             task.record.machine_lost = false;
             return self.write(copy, Writing::Save);
+        }
+        if task.lacks_lease(self.now.mono_ms) {
+            return self.wait_for(copy, WaitsFor::Lease);
         }
         task.stored = Stored::UsedRun;
         task.goal = Goal::Run;
@@ -277,18 +284,18 @@ impl NodeCore {
 
     /// Stops a task for good. This cannot be undone (PROTOCOL 16).
     pub(crate) fn end_for_good(&mut self, copy: CopyId, reason: String) {
-        self.begin_removal(copy, reason, None);
+        self.begin_removal(copy, Stopping { reason, ..Stopping::default() });
     }
 
-    pub(crate) fn begin_removal(&mut self, copy: CopyId, reason: String, preempted_by: Option<JobKey>) {
+    pub(crate) fn begin_removal(&mut self, copy: CopyId, stopping: Stopping) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal == Goal::Remove {
             return;
         }
         task.goal = Goal::Remove;
         let told_ms = task.run.as_ref().and_then(|r| r.termination).map(|t| t.wall_ms);
-        let is_preempted = preempted_by.is_some();
-        task.record.stopping = Some(Stopping { reason: reason.clone(), sigterm_ms: told_ms, preempted_by });
+        let (is_preempted, reason) = (stopping.preempted_by.is_some(), stopping.reason.clone());
+        task.record.stopping = Some(Stopping { sigterm_ms: told_ms, ..stopping });
         if task.record.outcome.is_none() {
             // The reason of a preemption is still shown when the task is pending again.
             task.record.reason =

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{
     NodeCore,
+    strict::LEASE_ENDED_REASON,
     task::{Goal, Stage},
 };
 use crate::{
@@ -214,6 +215,7 @@ impl NodeCore {
             // A success that came before the signal stays one (PROTOCOL 25).
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
             Goal::Remove => {}
+            _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
             Goal::Restart(Cause::Stopped) if cause == Cause::Stopped => {
                 if let Some(task) = self.tasks.get_mut(&copy) {
                     task.record.run += 1;

@@ -89,6 +89,8 @@ impl NodeCore {
         }
         // A newer hello replaces the session, and one that is still opening.
         self.session = None;
+        self.contact.heard_ms = self.now.mono_ms;
+        self.end_leases_before(hello.activation.cell);
         let newer = hello.activation > self.promise || self.opening.is_some();
         self.promise = hello.activation;
         let ticket = if newer { self.store(vec![StoreChange::Promise(self.promise)]) } else { Ticket::MAX };
@@ -141,7 +143,7 @@ impl NodeCore {
             pruned_up_to: Generation::default(),
         });
         // This report also answers the open offers of the previous session.
-        self.tasks.values_mut().for_each(|t| t.accepting = None);
+        self.tasks.values_mut().for_each(|t| (t.accepting, t.lease.ask_at) = (None, 0));
         self.defer_victims();
         let tasks = self.reports();
         self.dirty.clear();
@@ -257,7 +259,7 @@ impl NodeCore {
     }
 
     pub(crate) fn on_forget(&mut self, key: TaskKey) {
-        let Some(copy) = self.copies(key).next().map(|task| task.record.copy_id()) else {
+        let Some(copy) = self.seen(key).map(|task| task.record.copy_id()) else {
             self.gone.insert(key);
             return;
         };

@@ -189,8 +189,7 @@ impl NodeCore {
         if let Some(next) = self.tasks.get_mut(&copy) {
             next.goal = Goal::Remove;
             next.record.reason.clone_from(&failed.reason);
-            next.record.stopping =
-                Some(Stopping { reason: why.to_string(), sigterm_ms: None, preempted_by: None });
+            next.record.stopping = Some(Stopping { reason: why.to_string(), ..Stopping::default() });
         }
         if let Some(older) = self.tasks.get_mut(&older) {
             older.record.failed_successor = Some(Box::new(failed));

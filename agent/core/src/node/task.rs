@@ -13,7 +13,9 @@ use placement::{
 };
 use wire::SessionId;
 
-use super::{estimate::TaskNeed, gate::GateState, health::Checks, oom::Killed, serve::Withdrawal};
+use super::{
+    estimate::TaskNeed, gate::GateState, health::Checks, oom::Killed, serve::Withdrawal, strict::LeaseState,
+};
 use crate::{
     event::{ContainerExit, Fault, RunId, Ticket},
     record::TaskRecord,
@@ -55,6 +57,8 @@ pub(crate) enum WaitsFor {
     Memory,
     /// The end of the node's disk pressure.
     Disk,
+    /// The lease of a strict singleton.
+    Lease,
 }
 
 impl fmt::Display for WaitsFor {
@@ -64,6 +68,7 @@ impl fmt::Display for WaitsFor {
             WaitsFor::Verdict => {
                 "the machine went down soon after this version had started here; waits for the placer's decision"
             }
+            WaitsFor::Lease => "waits for its lease, which it gets when every earlier copy has certainly ended",
             WaitsFor::Memory => "evicted for memory; no other node has capacity for it yet",
             WaitsFor::Disk => "evicted for disk space; no other node has capacity for it yet",
         })
@@ -119,6 +124,7 @@ pub(crate) struct Task {
     pub(crate) need: TaskNeed,
     /// Resource pressure of the current run, as last measured.
     pub(crate) pressure: Option<ResourcePressure>,
+    pub(crate) lease: LeaseState,
 }
 
 /// What the record on disk allows.
@@ -247,6 +253,7 @@ impl Task {
             },
             need: TaskNeed::default(),
             pressure: None,
+            lease: LeaseState::default(),
             goal: match record.outcome.is_none() && record.stopping.is_some() {
                 true => Goal::Remove,
                 false => Goal::Run,
@@ -371,6 +378,8 @@ impl Task {
         let told_ms = stopping.or(self.run.as_ref().and_then(|r| r.termination).map(|t| t.wall_ms));
         if ended.shim_lost {
             Cause::ShimLost
+        } else if ended.lease_ended || self.lease.has_ended && ended.signal == Some(9) {
+            Cause::NodeLost
         } else if told_ms.is_some_and(|told| !is_before(ended.at_ms, told)) {
             match (self.goal, self.preempted_by()) {
                 (_, Some(_)) => Cause::Preempted,

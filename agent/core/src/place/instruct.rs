@@ -184,7 +184,7 @@ impl Active {
     }
 
     /// Plans contain commands for live nodes only, so there is a session.
-    fn send(&self, node: NodeId, order: PlacerCommand, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn send(&self, node: NodeId, order: PlacerCommand, actions: &mut Vec<PlacerAction>) {
         if let Some(session) = self.links.get(&node).and_then(|l| l.session) {
             actions.push(PlacerAction::Send { node, message: ToAgent::new(session, order) });
         }

@@ -8,7 +8,7 @@ use placement::{
     time::Now,
     view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView, OpenUpdate},
 };
-use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId, UpdateRefusal};
+use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId, ToAgent, UpdateRefusal};
 
 use super::{Active, Effect, PlacerAction};
 use crate::refusal::{offer_refusal, update_refusal};
@@ -124,6 +124,15 @@ impl Active {
                 node.sent_restarts.remove(&key);
                 apply_delta(node, change, now);
                 Effect::Replan
+            }
+            AgentReport::AskLease(request) => {
+                self.singletons.ask((id, node), from.session, request);
+                Effect::Nothing
+            }
+            AgentReport::Ping => {
+                let message = ToAgent::new(from.session, PlacerCommand::Heartbeat);
+                actions.push(PlacerAction::Send { node: id, message });
+                Effect::Nothing
             }
             AgentReport::UpdateRefused { key, generation, version, why, delta: change } => {
                 apply_delta(node, change, now);

@@ -101,7 +101,11 @@ impl Active {
         let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config));
         let gathered = self.gathers_until().filter(|_| self.view.gathering);
         let nodes = nodes.chain(gathered);
-        let others = self.refusals().chain(self.services_due()).chain(self.timers.wake_ms);
+        let others = self
+            .refusals()
+            .chain(self.services_due())
+            .chain(self.timers.wake_ms)
+            .chain(self.singletons.due());
         // The deadlines of updates are wall time, since they are in the ledger.
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
         let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);

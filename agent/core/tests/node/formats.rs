@@ -74,7 +74,7 @@ fn record_golden() {
     record.outcome = Some(State::Failed);
     record.reason = Some("exited with code 1".into());
     record.stopping =
-        Some(Stopping { reason: "scaled down".into(), sigterm_ms: Some(9), preempted_by: None });
+        Some(Stopping { reason: "scaled down".into(), sigterm_ms: Some(9), ..Stopping::default() });
     record.check_results =
         Some(CheckResults { run: 3, startup: Some(true), health: Some(true), ready: Some(false) });
     golden("record.json", &record);
@@ -111,7 +111,7 @@ fn record_with_preemption_golden() {
         alternatives: Some("no other node has room".into()),
     }));
     let preempted_by = Some(JobKey { owner: "bob".into(), name: "db".into() });
-    record.stopping = Some(Stopping { reason: "preempted".into(), sigterm_ms: None, preempted_by });
+    record.stopping = Some(Stopping { reason: "preempted".into(), preempted_by, ..Stopping::default() });
     golden("record_with_preemption.json", &record);
 }
 

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 93;
+const SCRIPTS: usize = 99;
 
 #[test]
 fn scripts() {
@@ -248,11 +248,13 @@ impl Stage {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            lease_ended: false,
             reason: None,
             at_ms: self.now.wall_ms,
         };
         for word in words {
             match *word {
+                "lease" => (ended.lease_ended, ended.signal) = (true, Some(9)),
                 "oom" => (ended.oom, ended.signal) = (Some(Cause::OomLimit), Some(9)),
                 "oom-host" => (ended.oom, ended.signal) = (Some(Cause::OomHost), Some(9)),
                 "lost" => ended.shim_lost = true,
@@ -292,6 +294,11 @@ impl Stage {
                 Event::Stored { ticket, result }
             }
             "woke" => Event::TimerFired,
+            "stop-here" => {
+                let copies = self.core.open_copies(&offered(&words[1..]).job, None);
+                Event::StopHere { copies, reason: "stopped here".into() }
+            }
+            "beat" => Event::Command(ToAgent::new(*self.sessions.last().unwrap(), PlacerCommand::Heartbeat)),
             "node-removed" => Event::NodeRemoved,
             // `gate RUN THOUSANDTHS`, or why there is no figure.
             "gate" => {
@@ -384,6 +391,10 @@ impl Stage {
             "cancel" => PlacerCommand::CancelSuccessor { key, generation: generation() },
             "end-gate" => PlacerCommand::EndGate { key, generation: generation() },
             "keep" => PlacerCommand::Keep { key, generation: generation() },
+            "lease" => {
+                let [token, asked_ms] = [words[3], words[4]].map(|word| word.parse::<u64>().unwrap());
+                PlacerCommand::Lease { key, generation: generation(), token, asked_ms }
+            }
             "forget" => PlacerCommand::Forget { key },
             "amend" => PlacerCommand::UpdateInPlace(Box::new(Offer::new(
                 key,

@@ -24,13 +24,17 @@ pub(crate) fn action(action: &Action) -> String {
         Action::Send(message) => send(message),
         Action::Start(start) => {
             let ports: Vec<_> = start.ports.iter().map(|(name, port)| format!(" {name}={port}")).collect();
-            format!("start {}{}", start.run, ports.concat())
+            let lease = start
+                .kill_at_ms
+                .map(|at| format!(", token {}, killed at {at}", start.env["COVEY_FENCING_TOKEN"]));
+            format!("start {}{}{}", start.run, ports.concat(), lease.unwrap_or_default())
         }
         Action::Update(amend) => {
             format!("change {} to v{}: {}", amend.run, amend.version.number, amounts(&amend.to.limit))
         }
         Action::Signal { run, signal: Signal::Term } => format!("SIGTERM {run}"),
         Action::Signal { run, signal: Signal::Kill } => format!("SIGKILL {run}"),
+        Action::SetLease { run, kill_at_ms } => format!("the shim kills {run} at {kill_at_ms}"),
         Action::CancelStart { run } => format!("abandon {run}"),
         Action::Remove { run, own_volumes: false } => format!("remove {run}"),
         Action::Remove { run, own_volumes: true } => format!("remove {run} and what its copy alone has"),
@@ -106,6 +110,11 @@ fn send(message: &FromAgent) -> String {
         AgentReport::Refused { key, generation, refused, delta: d } => {
             format!("refused {key} {generation}: {}{}", refusal(refused), delta(d))
         }
+        AgentReport::AskLease(ask) => {
+            let what = if ask.is_renewal { "renew" } else { "ask for" };
+            format!("{what} lease {} {} at {}", ask.key, ask.generation, ask.asked_ms)
+        }
+        AgentReport::Ping => "ping".to_string(),
         AgentReport::StillReady { key, delta: d } => format!("still ready {key}{}", delta(d)),
         AgentReport::UpdateRefused { key, generation, version, why, delta: d } => {
             format!("not changed {key} {generation} to v{}: {why:?}{}", version.number, delta(d))

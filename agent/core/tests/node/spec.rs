@@ -38,6 +38,8 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
+        lease_ms: None,
+        stop_after_ms: None,
     }
 }
 
@@ -79,6 +81,8 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
                 let (name, kind, command) = (name.into(), ProcessKind::Init, vec!["/prepare".into()]);
                 spec.container.processes.push(Process { name, kind, command });
             }
+            Some(("lease", ms)) => spec.lease_ms = ms.parse().ok(),
+            Some(("stop_after", ms)) => spec.stop_after_ms = ms.parse().ok(),
             Some(("grace", ms)) => spec.grace_ms = ms.parse().unwrap(),
             Some((name, amount)) => spec.limit.set(name, amount.parse().unwrap()),
             None => panic!("unknown word: {word}"),

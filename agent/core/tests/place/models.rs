@@ -101,6 +101,19 @@ impl NodeModel {
         Some(AgentReport::Refused { key, generation: offer.generation, refused, delta: self.delta(&[]) })
     }
 
+    /// For a lease of 10 s.
+    pub(crate) fn asks_for_lease(&self, key: TaskKey, asked_ms: u64) -> Option<AgentReport> {
+        let Report { generation, state, .. } = *self.tasks.get(&key)?;
+        let is_renewal = state != State::Starting;
+        Some(AgentReport::AskLease(wire::LeaseRequest {
+            key,
+            generation,
+            lease_ms: 10_000,
+            asked_ms,
+            is_renewal,
+        }))
+    }
+
     /// The task has failed three times in a row, and the node reports that.
     pub(crate) fn fails(&mut self, key: TaskKey) {
         self.becomes(key, &["starting", "1", "exited_with_code_1;_starting_again_in_2s"]);

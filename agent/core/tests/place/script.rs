@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 35;
+const SCRIPTS: usize = 38;
 
 #[test]
 fn scripts() {
@@ -141,6 +141,7 @@ impl Script {
                     within_ms: words[2].parse().unwrap(),
                 });
             }
+            "level" => self.entry(Command::RaiseLevel { level: name.parse().unwrap() }),
             "set" => self.set(words[1]),
             "commit" => {
                 while let Some(command) = self.proposed.pop_front() {
@@ -261,6 +262,10 @@ impl Script {
                 let news = AgentReport::Delta(node.delta(&[key]));
                 self.say(&name, news)?;
             }
+            "ask" => {
+                let news = self.nodes[&name].asks_for_lease(self.key(&name, words[2])?, self.now)?;
+                self.say(&name, news)?;
+            }
             "bad" => {
                 let key = self.key(&name, words[2])?;
                 let node = self.nodes.get_mut(&name).unwrap();
@@ -379,6 +384,11 @@ impl Script {
                 PlacerAction::Propose(Command::Rebalancing(open)) => {
                     self.proposed.push_back(Command::Rebalancing(open));
                     format!("propose: rebalancing {open}")
+                }
+                PlacerAction::Propose(Command::Leases(changes)) => {
+                    let text = show::lease_changes(&changes);
+                    self.proposed.push_back(Command::Leases(changes));
+                    text
                 }
                 PlacerAction::Propose(command @ Command::StepUpdate { .. }) => {
                     self.proposed.push_back(command);

@@ -160,6 +160,7 @@ impl World {
                 Action::Update(amend) => self.update_run(id, *amend),
                 Action::CancelStart { run } => self.abandon(id, run),
                 Action::Signal { run, signal } => self.signal(id, run, signal),
+                Action::SetLease { run, kill_at_ms } => self.set_lease(id, run, kill_at_ms),
                 Action::Remove { run, .. } => self.remove(id, run),
                 Action::SetTimer { mono_ms } => self.wake_core(id, mono_ms),
                 Action::RecordEvent(note) => {
@@ -290,6 +291,7 @@ impl World {
 fn tasks_of(report: &AgentReport) -> &[Report] {
     match report {
         AgentReport::Full { tasks, .. } => tasks,
+        AgentReport::AskLease(_) | AgentReport::Ping => &[],
         AgentReport::Delta(delta)
         | AgentReport::Accepted { delta, .. }
         | AgentReport::Refused { delta, .. }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     machine::NEWER,
+    singletons::with_cut_off_keys,
     world::{NETWORK, SharedWorld, World},
 };
 use crate::{
@@ -161,6 +162,7 @@ fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command
         Some(again) if staged && !submits && chance(100) => again,
         // The accidents without a rule are rare, and rarer still while tasks wait for room.
         _ if world.disabled_rule.is_some() => random_command(submits, staged, nodes),
+        _ if staged => with_cut_off_keys(contending(random_command(submits, staged, nodes))),
         _ => contending(random_command(submits, staged, nodes)),
     };
     if let Command::Submit { job, document, .. } = &mut command

@@ -103,6 +103,7 @@ pub(super) struct Container {
     pub(super) volumes: BTreeSet<String>,
     pub(super) stage: Stage,
     pub(super) removing: bool,
+    pub(super) lease: Option<super::singletons::ShimLease>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -15,6 +15,7 @@ use placement::{
 use super::{
     machine::{Container, Defect, MEMORY_USE, Stage},
     rules::Rule,
+    singletons::ShimLease,
     world::{World, now_ms},
 };
 use crate::runtime::{Group, chance, now, random_in};
@@ -49,6 +50,7 @@ impl World {
         let (run, batch) = (start.run, record.spec.kind == Kind::Batch);
         let (restart_at, epoch) = (record.restart_at, machine.epoch);
         let container = Container {
+            lease: ShimLease::of(&start),
             job: record.spec.job.clone(),
             batch,
             version: record.version,
@@ -61,6 +63,7 @@ impl World {
             removing: false,
         };
         machine.runs.insert(run, container);
+        start.kill_at_ms.into_iter().for_each(|at| self.set_lease(id, run, at));
         self.checks.starts(id, run, restart_at, epoch, now_ms());
         if self.checks.evictions.restarts_elsewhere(id, run) {
             self.count_event("restarts_elsewhere");
@@ -102,6 +105,7 @@ impl World {
             self.send_event(id, Event::VolumesChanged(all));
         }
         self.send_run_event(id, run, RunEvent::Started { pid: 100 });
+        self.check_singleton(id, run);
         if batch {
             let code = i32::from(!calm && chance(450));
             self.schedule(power, millis(20..1_500), move |w| w.ended(id, run, Some(code), None));
@@ -219,7 +223,7 @@ impl World {
         }
     }
 
-    fn ended(&mut self, id: NodeId, run: RunId, code: Option<i32>, signal: Option<i32>) {
+    pub(super) fn ended(&mut self, id: NodeId, run: RunId, code: Option<i32>, signal: Option<i32>) {
         let at_ms = self.machines[&id].now().wall_ms;
         let Some(this) = self.run(id, run) else { return };
         if !matches!(this.stage, Stage::Running { .. }) || this.removing {
@@ -231,6 +235,7 @@ impl World {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            lease_ended: signal.is_some() && this.lease.is_some_and(|lease| lease.has_ended),
             reason: None,
             at_ms,
         };

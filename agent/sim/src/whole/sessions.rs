@@ -73,6 +73,7 @@ impl World {
             Frame::Welcome(Welcome::Promised(_)) => drop(link.disconnect()),
             Frame::Report(mut report) => {
                 believe(&mut report.report, self.disabled_rule);
+                self.singletons.reported(&mut report.report);
                 self.queue_placer_event(id, PlacerEvent::Report { node: from, message: report })
             }
             Frame::End => {

@@ -6,6 +6,7 @@ use agent_core::event::Event;
 use placement::{
     ids::NodeId,
     ledger::{Command, Entry},
+    view::NodeStatus,
 };
 
 use super::{
@@ -32,9 +33,20 @@ pub(super) struct Simulation {
 impl Simulation {
     /// A cell of `size` nodes that know each other. `late` more can join.
     pub(super) async fn begin(size: u64, late: u64, telling: TraceMode, remove: Option<Rule>) -> Simulation {
+        Simulation::begin_at_level(size, late, telling, remove, None).await
+    }
+
+    /// The same with this ledger level, or with a random one.
+    pub(super) async fn begin_at_level(
+        size: u64,
+        late: u64,
+        telling: TraceMode,
+        remove: Option<Rule>,
+        level: Option<u32>,
+    ) -> Simulation {
         let cell = Cell::of(size + late, placement::voters::target_size(size as usize) as u64).await;
         let world = World::new(cell.net.clone(), telling, remove);
-        let level = if chance(750) { NEWER } else { 1 };
+        let level = level.unwrap_or_else(|| if chance(750) { NEWER } else { 1 });
         let mut simulation = Simulation { cell, world, level, last_machine_group: 1 << 40 };
         let found = Command::CreateCell {
             cell: placement::ids::CellId("ab".repeat(32)),
@@ -55,7 +67,7 @@ impl Simulation {
         simulation
     }
 
-    async fn propose_until_acknowledged(&mut self, command: Command) {
+    pub(super) async fn propose_until_acknowledged(&mut self, command: Command) {
         let entry = Entry::new(None, 0, command);
         loop {
             if let Some(raft) = self.cell.leader().and_then(|id| self.cell.raft(id))
@@ -135,7 +147,7 @@ impl Simulation {
     }
 
     /// Kills the agent, and with `power` the whole machine.
-    fn crash(&mut self, id: NodeId, power: bool) {
+    pub(super) fn crash(&mut self, id: NodeId, power: bool) {
         self.cell.crash(id);
         let mut world = self.world.lock().unwrap();
         world.agent_died(id);
@@ -203,10 +215,24 @@ impl Simulation {
         }
     }
 
-    fn partition(&mut self, one: &BTreeSet<NodeId>, both_ways: bool) {
+    pub(super) fn partition(&mut self, one: &BTreeSet<NodeId>, both_ways: bool) {
         let what = if both_ways { "are cut off" } else { "are not heard any more" };
         self.world.lock().unwrap().log(|_| format!("{one:?} {what}"));
         self.cell.partition(one, both_ways);
+    }
+
+    pub(super) fn cut_between(&mut self, one: NodeId, other: NodeId) {
+        self.cell.net.cut(one, other);
+        self.cell.net.cut(other, one);
+    }
+
+    /// Whether all nodes vote, see each other, and have reported to a placer.
+    pub(super) fn is_whole(&self) -> bool {
+        let (ids, world) = (self.ids(), self.world.lock().unwrap());
+        let placer = self.cell.leader().and_then(|id| world.agents.get(&id)?.placer.core.view());
+        placer.is_some_and(|(_, view)| view.nodes.values().all(|node| node.status == NodeStatus::Live))
+            && world.agents.values().all(|agent| agent.swim.alive().len() == ids.len())
+            && self.cell.voter_sets_in_force().iter().all(|voters| voters.len() == ids.len())
     }
 
     pub(super) fn heal(&mut self) {

@@ -70,7 +70,11 @@ impl World {
                 format!("{key} ({generation}) stops on n{} and has the version that it should have", node.0);
             return self.checks.fail("needless_stop", text);
         }
-        if job.update.start_first == Some(true) && view.nodes.get(&node).is_some_and(settled) {
+        // The copy or its successor may be a strict singleton of an earlier version.
+        let next = intent.by_uid(key.uid).and_then(|job| job.job_of(key.index).ok());
+        let is_strict = view.leases.contains_key(&(report.job.clone(), key.index))
+            || next.is_some_and(|job| job.lease_ms.is_some());
+        if job.update.start_first == Some(true) && !is_strict && view.nodes.get(&node).is_some_and(settled) {
             let text = format!("{key} ({generation}) stops on n{} before its successor is ready", node.0);
             return self.checks.fail("start_first", text);
         }
@@ -144,6 +148,7 @@ pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
     };
     let tasks = match report {
         AgentReport::Full { tasks, .. } => tasks,
+        AgentReport::AskLease(_) | AgentReport::Ping => return,
         AgentReport::Delta(delta)
         | AgentReport::Accepted { delta, .. }
         | AgentReport::Refused { delta, .. }

@@ -36,6 +36,7 @@ pub(super) struct World {
     pub(super) streams: Streams,
     pub(super) checks: Checks,
     pub(super) history: History,
+    pub(super) singletons: super::singletons::Singletons,
     /// The rule that is disabled, to prove that a check notices.
     pub(super) disabled_rule: Option<Rule>,
     pub(super) sent_stops: BTreeSet<(NodeId, TaskKey, Generation)>,
@@ -80,6 +81,7 @@ impl World {
                 streams: Streams::default(),
                 checks: Checks::default(),
                 history: History::default(),
+                singletons: Default::default(),
                 disabled_rule: without,
                 sent_stops: BTreeSet::new(),
                 failed_machines: Vec::new(),

@@ -112,6 +112,10 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| ChangeCall::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
+        route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops the copies on this node, without the placer", (
+            /// Only this task.
+            index: Option<u32>,
+        ) -> wire::documents::change::StoppedHere, |c| Call::StopHere { job: c.job()?, index }),
         route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
             |c| ChangeCall::Trigger { job: c.job()? })
         .with_whatif(),

@@ -50,6 +50,7 @@ impl Action {
             Call::Snapshot => by.asks(Verb::SnapshotSave),
             Call::Doctor => by.asks(Verb::Doctor),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
+            Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
             Call::Leave { .. } => by.asks(Verb::Leave),
             Call::Recover(call) => by.asks(Verb::Recover).fields(call),
             Call::Trust { address, fingerprint } => {

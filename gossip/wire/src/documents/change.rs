@@ -42,3 +42,14 @@ pub struct Changed {
     /// False: it was so before.
     pub changed: bool,
 }
+
+/// `covey stop --here`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StoppedHere {
+    pub name: String,
+    pub owner: String,
+    pub node: String,
+    /// The tasks whose copies have ended.
+    pub indexes: Vec<u32>,
+}

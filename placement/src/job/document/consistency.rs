@@ -24,6 +24,7 @@ const COVEY_VARIABLES: &[&str] = &[
     "COVEY_GENERATION",
     "COVEY_NODE",
     "COVEY_GRACE_MS",
+    super::singleton::TOKEN_VARIABLE,
 ];
 
 /// Checks that the keys of a complete template agree with each other. The error points at a key of `table`: the base

@@ -86,7 +86,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(schedule) = &job.timing.schedule else {
         return ["task", "override"].iter().filter_map(|key| table.get(key)).try_for_each(|f| {
             let message = "uses a variable COVEY_RUN_…, which only jobs with a `schedule` have";
-            if has_run_variable(f.value) { Err(f.error(message, None)) } else { Ok(()) }
+            if has_variable(f.value, &RUN_VARIABLES) { Err(f.error(message, None)) } else { Ok(()) }
         });
     };
     if job.name.len() > MAX_NAME_BYTES {
@@ -113,9 +113,10 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     }
 }
 
-fn has_run_variable(value: &serde_json::Value) -> bool {
+/// Whether any text in the value uses one of these variables.
+pub(super) fn has_variable(value: &serde_json::Value, wanted: &[&str]) -> bool {
     let names = value.as_str().and_then(|text| expand::variables(text).ok()).unwrap_or_default();
-    names.iter().any(|name| RUN_VARIABLES.contains(name))
-        || value.as_array().is_some_and(|items| items.iter().any(has_run_variable))
-        || value.as_object().is_some_and(|table| table.values().any(has_run_variable))
+    names.iter().any(|name| wanted.contains(name))
+        || value.as_array().is_some_and(|items| items.iter().any(|value| has_variable(value, wanted)))
+        || value.as_object().is_some_and(|table| table.values().any(|value| has_variable(value, wanted)))
 }

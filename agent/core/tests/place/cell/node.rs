@@ -178,6 +178,7 @@ impl Node {
                 Action::Withdraw { run, .. } => {
                     self.news.push_back(Event::Run { run, event: RunEvent::Withdrawn });
                 }
+                Action::SetLease { .. } => panic!("no task here is a strict singleton"),
                 Action::SetTimer { mono_ms } => self.wake = Some(mono_ms),
                 Action::RecordEvent(note) => told.notes.push(note.kind),
             }
@@ -235,6 +236,7 @@ impl Node {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            lease_ended: false,
             reason: None,
             at_ms: 0,
         };
@@ -335,6 +337,7 @@ pub(crate) fn word(order: &PlacerCommand) -> &'static str {
         PlacerCommand::UpdateInPlace(_) => "amend",
         PlacerCommand::CancelSuccessor { .. } => "cancel",
         PlacerCommand::EndGate { .. } => "end gate",
+        PlacerCommand::Lease { .. } => "lease",
         PlacerCommand::Heartbeat => "beat",
     }
 }

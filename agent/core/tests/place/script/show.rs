@@ -33,6 +33,9 @@ impl Script {
             PlacerCommand::Forget { key } => format!("forget {}", self.task(key)),
             PlacerCommand::Heartbeat if !order.services.is_empty() => services(&order.services),
             PlacerCommand::Heartbeat => "beat".to_string(),
+            PlacerCommand::Lease { key, generation, token, .. } => {
+                format!("lease {} {generation}, token {token}", self.task(key))
+            }
             PlacerCommand::EndGate { key, generation } => format!("end gate {key} {generation}"),
             PlacerCommand::CancelSuccessor { key, generation } => {
                 format!("cancel {} {generation}", self.task(key))
@@ -101,6 +104,13 @@ impl Script {
             self.answers.push(format!("{} {standing}, {} tasks, {room}", row.name, row.tasks));
         }
     }
+}
+
+pub(super) fn lease_changes(changes: &placement::ledger::LeaseChanges) -> String {
+    let ended =
+        changes.ended.iter().map(|lease| format!("the lease of {} has ended", lease.holder.generation));
+    let granted = changes.granted.iter().map(|holder| format!("a lease for {}", holder.generation));
+    format!("propose: {}", ended.chain(granted).collect::<Vec<_>>().join(", "))
 }
 
 fn word(state: placement::task::State) -> String {

@@ -1,0 +1,120 @@
+//! What a node stops without the placer: for its operator, and after `stop_after` (PROTOCOL 125, 126). The copy stays as a record that
+//! has ended, until a placer has seen it. Only a new offer starts the task here again.
+
+use placement::{
+    ids::JobKey,
+    job::quantity::format_duration,
+    task::{Cause, Exit, State},
+};
+use wire::AgentReport;
+
+use super::{
+    NodeCore,
+    task::{Goal, Task, Writing},
+};
+use crate::record::{CopyId, Stopping};
+
+/// The longest silence of the placer before the node asks it.
+const MAX_PING_INTERVAL_MS: u64 = 1_000;
+
+/// Monotonic times of the last message of a placer (at first: of the agent's start), and of the last ping.
+#[derive(Debug, Default)]
+pub(crate) struct Contact {
+    pub(crate) heard_ms: u64,
+    pinged_ms: u64,
+}
+
+impl Contact {
+    fn interval_ms(stop_after_ms: u64) -> u64 {
+        (stop_after_ms / 10).min(MAX_PING_INTERVAL_MS)
+    }
+
+    fn ping_at(&self, stop_after_ms: u64) -> u64 {
+        self.heard_ms.max(self.pinged_ms) + Contact::interval_ms(stop_after_ms)
+    }
+
+    /// The time counts from the first ping without an answer, so that no task ends early.
+    fn stop_at(&self, stop_after_ms: u64) -> u64 {
+        (self.heard_ms + Contact::interval_ms(stop_after_ms)).saturating_add(stop_after_ms)
+    }
+}
+
+impl Task {
+    fn is_open(&self) -> bool {
+        self.goal != Goal::Remove && self.record.outcome.is_none()
+    }
+
+    fn stop_after_ms(&self) -> Option<u64> {
+        self.record.spec.stop_after_ms.filter(|_| self.is_open())
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.record.outcome.is_none() && self.record.stopping.as_ref().is_some_and(|s| s.by_node)
+    }
+}
+
+impl NodeCore {
+    /// The copies of a job, or of one of its indexes, that run here or will.
+    pub fn open_copies(&self, job: &JobKey, index: Option<u32>) -> Vec<CopyId> {
+        let of_job = |task: &Task| task.record.spec.job == *job || task.record.spec.job.base() == *job;
+        let named = self.tasks.iter().filter(|(copy, task)| {
+            of_job(task) && index.is_none_or(|index| index == copy.key.index) && task.holds_resources()
+        });
+        named.map(|(copy, _)| *copy).collect()
+    }
+
+    /// Stops the copies, the newest first: a successor that is to end too does not take over.
+    pub(crate) fn give_up_all(&mut self, copies: Vec<CopyId>, reason: &str) {
+        copies.into_iter().rev().for_each(|copy| self.give_up(copy, reason.to_string()));
+    }
+
+    pub(crate) fn give_up(&mut self, copy: CopyId, reason: String) {
+        let Some(task) = self.tasks.get(&copy).filter(|task| task.is_open()) else { return };
+        // The older copy is the one that the placer sees.
+        let by_node = !task.is_on_trial();
+        self.begin_removal(copy, Stopping { reason, by_node, ..Stopping::default() });
+    }
+
+    /// The last run of a copy that was given up is removed.
+    pub(crate) fn keep_for_placer(&mut self, copy: CopyId) {
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        if task.is_batch() {
+            // With another cause it would have failed for good.
+            let cause = Cause::Stopped;
+            task.record.exit.get_or_insert(Exit { code: None, signal: None, cause }).cause = cause;
+        }
+        task.goal = Goal::Run;
+        task.record.reason = task.record.stopping.take().map(|stopping| stopping.reason);
+        (task.record.outcome, task.record.preemption) = (Some(State::Failed), None);
+        self.dirty.insert(copy.key);
+        self.write(copy, Writing::Save);
+    }
+
+    /// Stops the tasks whose `stop_after` has passed, and asks a silent placer for the others.
+    pub(crate) fn watch_contact(&mut self) {
+        let now = self.now.mono_ms;
+        let (mut ended, mut pings) = (Vec::new(), false);
+        for (copy, task) in self.tasks.iter().rev() {
+            let Some(after_ms) = task.stop_after_ms() else { continue };
+            ended.extend((self.contact.stop_at(after_ms) <= now).then_some((*copy, after_ms)));
+            pings |= self.contact.ping_at(after_ms) <= now;
+        }
+        for (copy, after_ms) in ended {
+            self.give_up(
+                copy,
+                format!("no placer has answered for {} (`stop_after`)", format_duration(after_ms)),
+            );
+        }
+        if pings {
+            self.contact.pinged_ms = now;
+            self.send(AgentReport::Ping);
+        }
+    }
+
+    /// Monotonic time of the next ping for a task, or of its stop.
+    pub(crate) fn contact_due(&self, task: &Task) -> Option<u64> {
+        let after_ms = task.stop_after_ms()?;
+        let ping_at = self.session.as_ref().map_or(u64::MAX, |_| self.contact.ping_at(after_ms));
+        Some(ping_at.min(self.contact.stop_at(after_ms)))
+    }
+}

@@ -1,0 +1,182 @@
+//! Strict singletons on their node (PROTOCOL 27, 121, 124): a copy runs once, and only under a lease. The shim enforces the lease too,
+//! so that it holds without the agent.
+
+use placement::{
+    ids::{TaskKey, Version},
+    task::{Exit, State},
+};
+use wire::{AgentReport, LeaseRequest};
+
+use super::{
+    NodeCore,
+    task::{Stage, Stored, Task, WaitsFor},
+};
+use crate::{
+    event::{Action, TaskEvent},
+    record::CopyId,
+};
+
+/// A lease is renewed so often within its length.
+const RENEWALS_PER_LEASE: u64 = 10;
+/// How long the failures of a copy that has left are kept for the next one.
+const FAILURES_EXPIRY_MS: u64 = 600_000;
+pub(super) const LEASE_ENDED_REASON: &str = "its lease has ended: no placer has renewed it";
+
+/// K of PROTOCOL 27: the time from SIGKILL to the end of the lease.
+fn kill_margin_ms(lease_ms: u64) -> u64 {
+    (lease_ms / 10).clamp(200, 1_000)
+}
+
+/// Not stored: the shim of a running copy has the deadline, and other copies leave when the agent restarts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LeaseState {
+    /// The fencing token, and the monotonic time of SIGKILL.
+    pub(crate) granted: Option<(u64, u64)>,
+    /// Monotonic time of the next request.
+    pub(crate) ask_at: u64,
+    /// It has ended while the copy had a run. That is final.
+    pub(crate) has_ended: bool,
+}
+
+/// What a copy leaves to the next one on this node, so that pauses grow and updates notice a version that fails.
+#[derive(Debug, Clone)]
+pub(crate) struct EarlierCopy {
+    version: Version,
+    restart_at: u64,
+    own_failures: u32,
+    failures: u32,
+    evictions: u32,
+    exit: Option<Exit>,
+    left_ms: u64,
+}
+
+impl Task {
+    pub(crate) fn is_strict(&self) -> bool {
+        self.record.spec.lease_ms.is_some()
+    }
+
+    fn has_processes(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| !matches!(run.stage, Stage::Ended { .. }))
+    }
+
+    /// Also while it is stopping: its grace period may be longer than its lease.
+    fn needs_lease(&self) -> bool {
+        let waits = self.waits_for == Some(WaitsFor::Lease) && self.state_now() == State::Starting;
+        self.is_strict() && !self.lease.has_ended && (waits || self.has_processes())
+    }
+
+    fn kill_at(&self) -> Option<u64> {
+        self.lease.granted.filter(|_| !self.lease.has_ended && self.has_processes()).map(|(_, at)| at)
+    }
+
+    /// Whether it is a strict singleton that may have been started before.
+    pub(crate) fn has_used_its_start(&self) -> bool {
+        self.is_strict() && (self.record.run > 0 || self.stored != Stored::NextRun)
+    }
+
+    pub(crate) fn lacks_lease(&self, now_ms: u64) -> bool {
+        self.is_strict() && self.lease.granted.is_none_or(|(_, kill_at)| kill_at <= now_ms)
+    }
+}
+
+impl NodeCore {
+    /// The lease counts from the request, since the answer may have been on its way for any time.
+    pub(crate) fn on_lease(&mut self, copy: CopyId, token: u64, asked_ms: u64) {
+        let now = self.now.mono_ms;
+        let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.needs_lease()) else { return };
+        let Some(lease_ms) = task.record.spec.lease_ms else { return };
+        let kill_at_ms = asked_ms.min(now) + lease_ms.saturating_sub(kill_margin_ms(lease_ms));
+        if kill_at_ms <= now || task.kill_at().is_some_and(|at| at <= now) {
+            return;
+        }
+        task.lease.granted = Some((token, kill_at_ms));
+        if let Some(run) = &task.run {
+            return self.out.push(Action::SetLease { run: task.run_id(run.number), kill_at_ms });
+        }
+        let (text, detail) =
+            (format!("got its lease, with fencing token {token}"), vec![("token", token.into())]);
+        self.record(copy, TaskEvent { kind: "leased", text, detail, ..TaskEvent::default() });
+        self.reconcile(copy);
+    }
+
+    /// Sends the requests that are due. They follow the reports of their copies.
+    pub(crate) fn ask_for_leases(&mut self) {
+        let asked_ms = self.now.mono_ms;
+        let mut requests = Vec::new();
+        for (copy, task) in self.tasks.iter_mut().filter(|_| self.session.is_some()) {
+            if let Some(lease_ms) = task.record.spec.lease_ms
+                && task.needs_lease()
+                && task.lease.ask_at <= asked_ms
+            {
+                task.lease.ask_at = asked_ms + lease_ms / RENEWALS_PER_LEASE;
+                let (CopyId { key, generation }, is_renewal) = (*copy, task.run.is_some());
+                requests.push(LeaseRequest { key, generation, lease_ms, asked_ms, is_renewal });
+            }
+        }
+        requests.into_iter().for_each(|request| self.send(AgentReport::AskLease(request)));
+    }
+
+    /// Monotonic time of the next request, or of SIGKILL.
+    pub(crate) fn lease_due(&self, task: &Task) -> Option<u64> {
+        let ask_at = (task.needs_lease() && self.session.is_some()).then_some(task.lease.ask_at);
+        ask_at.into_iter().chain(task.kill_at()).min()
+    }
+
+    pub(crate) fn enforce_leases(&mut self) {
+        let now = self.now.mono_ms;
+        self.end_leases(|task| task.kill_at().is_some_and(|at| at <= now), LEASE_ENDED_REASON);
+    }
+
+    /// The ledger of a recovered cell may lack the leases of earlier cell generations, so nobody would wait for them.
+    pub(crate) fn end_leases_before(&mut self, cell: u64) {
+        let is_older =
+            |task: &Task| task.is_strict() && !task.lease.has_ended && task.record.generation.cell < cell;
+        self.end_leases(is_older, "its lease has ended: the cell was recovered");
+    }
+
+    fn end_leases(&mut self, ends: impl Fn(&Task) -> bool, reason: &str) {
+        let copies: Vec<CopyId> = self.tasks.iter().filter(|(_, t)| ends(t)).map(|(copy, _)| *copy).collect();
+        for copy in copies {
+            let Some(task) = self.tasks.get_mut(&copy) else { continue };
+            task.lease.has_ended = true;
+            if let Some(run) = task.run.as_mut() {
+                run.kill_now = true;
+                let number = run.number;
+                self.out.push(Action::SetLease { run: task.run_id(number), kill_at_ms: 0 });
+            }
+            self.give_up(copy, reason.to_string());
+            self.reconcile(copy);
+        }
+    }
+
+    /// Instead of a restart in place the copy leaves the node, and the placer offers a new one.
+    pub(crate) fn leave_for_new_copy(&mut self, copy: CopyId) {
+        let left_ms = self.now.mono_ms;
+        let Some(task) = self.tasks.get(&copy) else { return };
+        let (record, Task { failures, evictions, .. }) = (&task.record, task);
+        let earlier = EarlierCopy {
+            version: record.version,
+            restart_at: record.restart_at,
+            own_failures: record.failures,
+            failures: *failures,
+            evictions: *evictions,
+            exit: record.exit.clone(),
+            left_ms,
+        };
+        self.earlier_copies.retain(|_, other| left_ms < other.left_ms + FAILURES_EXPIRY_MS);
+        self.earlier_copies.insert(copy.key, earlier);
+        self.end_for_good(copy, "a strict singleton restarts as a new copy, with a new token".to_string());
+    }
+
+    /// Gives a new copy the failures of the last one, if that was like it.
+    pub(crate) fn inherit_failures(&mut self, key: TaskKey, task: &mut Task) {
+        let Some(earlier) = self.earlier_copies.remove(&key) else { return };
+        let record = &mut task.record;
+        if (earlier.version, earlier.restart_at) == (record.version, record.restart_at)
+            && self.now.mono_ms < earlier.left_ms + FAILURES_EXPIRY_MS
+        {
+            (record.failures, record.exit) = (earlier.own_failures, earlier.exit);
+            (task.failures, task.evictions) = (earlier.failures, earlier.evictions);
+        }
+    }
+}

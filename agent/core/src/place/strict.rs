@@ -1,0 +1,163 @@
+//! The leases of strict singletons (PROTOCOL 27, 120 to 124). The ledger says which copy has the lease of an index; the placer renews
+//! it, decides when it has ended, and proposes the next one.
+
+use std::collections::BTreeMap;
+
+use placement::{
+    ids::{NodeId, TaskKey},
+    intent::Verdict,
+    ledger::{Command, Holder, IndexName, Lease, LeaseChanges, Leases},
+    task::{Report, State},
+    time::Now,
+    view::{NodeStatus, NodeView},
+};
+use wire::{LeaseRequest, PlacerCommand, SessionId};
+
+use super::{Active, PlacerAction};
+
+/// An entry that is not applied within this time is proposed again.
+const PROPOSAL_RETRY_INTERVAL_MS: u64 = 1_000;
+
+/// W of PROTOCOL 27, for clocks whose rates are off by 1 %.
+fn wait_ms(lease_ms: u64) -> u64 {
+    lease_ms.saturating_mul(101).div_ceil(99)
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Singletons {
+    /// The leases of the ledger that was read last.
+    known: Leases,
+    held: BTreeMap<IndexName, Held>,
+    /// The newest request of each copy that has no answer yet.
+    requests: BTreeMap<(NodeId, TaskKey), (SessionId, LeaseRequest)>,
+    /// Set while an entry is on its way: when to propose it again.
+    again_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Held {
+    lease: Lease,
+    /// Monotonic time by which its processes have ended without a renewal. None: they have, and it is never renewed.
+    ends_ms: Option<u64>,
+}
+
+impl Singletons {
+    /// Notes a request, if it is about a copy that the node has reported.
+    pub(super) fn ask(&mut self, (id, node): (NodeId, &NodeView), session: SessionId, request: LeaseRequest) {
+        if node.tasks.contains_key(&request.key) {
+            self.requests.insert((id, request.key), (session, request));
+        }
+    }
+
+    /// Monotonic time of the next step without an event.
+    pub(super) fn due(&self) -> Option<u64> {
+        self.held.values().filter_map(|held| held.ends_ms).chain(self.again_ms).min()
+    }
+}
+
+/// The node's report of the holder, unless that has ended.
+fn copy_of<'a>(node: &'a NodeView, holder: &Holder) -> Option<&'a Report> {
+    node.tasks.get(&holder.key).filter(|copy| copy.generation == holder.generation && !copy.state.is_final())
+}
+
+impl Active {
+    /// Reads new leases, and notes which have ended. Returns whether a new plan is needed.
+    pub(super) fn update_leases(&mut self, now: Now, actions: &mut Vec<PlacerAction>) -> bool {
+        self.read_leases(now);
+        let mut ended = Vec::new();
+        for held in self.singletons.held.values_mut() {
+            let holder = &held.lease.holder;
+            let node = self.view.nodes.get(&holder.node).filter(|node| node.status == NodeStatus::Live);
+            let has_left = node.is_some_and(|node| copy_of(node, holder).is_none());
+            if held.ends_ms.take_if(|at| has_left || *at <= now.mono_ms).is_some() {
+                ended.push(holder.clone());
+            }
+        }
+        for holder in &ended {
+            self.view.leases.remove(&holder.index());
+            self.drop_silent_copy(holder, now, actions);
+        }
+        !ended.is_empty()
+    }
+
+    /// An earlier placer may have renewed a lease until now, so each one that is new to this placer gets the whole wait.
+    fn read_leases(&mut self, now: Now) {
+        let singletons = &mut self.singletons;
+        if singletons.known == self.ledger.leases {
+            return;
+        }
+        (singletons.known, singletons.again_ms) = (self.ledger.leases.clone(), None);
+        let mut before = std::mem::take(&mut singletons.held);
+        self.view.leases.clear();
+        for (index, lease) in singletons.known.iter() {
+            let held = before.remove(index).filter(|held| held.lease == *lease).unwrap_or_else(|| Held {
+                lease: lease.clone(),
+                ends_ms: Some(now.mono_ms.saturating_add(wait_ms(lease.holder.lease_ms))),
+            });
+            self.view.leases.extend(held.ends_ms.map(|_| (index.clone(), lease.holder.clone())));
+            singletons.held.insert(index.clone(), held);
+        }
+    }
+
+    /// A copy that was last reported as running has ended with its lease, although its node is not gone. The session does not work, and
+    /// the next one will show the node's state (PROTOCOL 123).
+    fn drop_silent_copy(&mut self, holder: &Holder, now: Now, actions: &mut Vec<PlacerAction>) {
+        let id = holder.node;
+        let Some(node) = self.view.nodes.get_mut(&id).filter(|node| node.status != NodeStatus::Gone) else {
+            return;
+        };
+        if copy_of(node, holder).is_none_or(|copy| copy.state == State::Starting && copy.pid.is_none()) {
+            return;
+        }
+        node.remove_task(holder.key);
+        self.node_changed(id);
+        if let Some(session) = self.links.get(&id).and_then(|link| link.session) {
+            actions.push(PlacerAction::CloseSession { node: id, session });
+            self.on_session_closed(id, session, now);
+        }
+    }
+
+    /// Answers the requests of holders, and proposes leases for the other copies that may start.
+    pub(super) fn grant_leases(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+        let mut granted = Vec::new();
+        for ((id, key), (session, request)) in std::mem::take(&mut self.singletons.requests) {
+            let Some(holder) = self.asking_copy(id, session, &request) else { continue };
+            let held = self.singletons.held.get_mut(&holder.index()).filter(|held| held.ends_ms.is_some());
+            let is_free = held.is_none();
+            if let Some(held) = held.filter(|held| held.lease.holder == holder) {
+                held.ends_ms = Some(now.mono_ms.saturating_add(wait_ms(holder.lease_ms)));
+                let (LeaseRequest { generation, asked_ms, .. }, token) = (request, held.lease.token);
+                self.send(id, PlacerCommand::Lease { key, generation, token, asked_ms }, actions);
+            } else if !request.is_renewal {
+                self.singletons.requests.insert((id, key), (session, request));
+                granted.extend((is_free && self.may_start(&holder)).then_some(holder));
+            }
+        }
+        let singletons = &mut self.singletons;
+        singletons.again_ms.take_if(|at| *at <= now.mono_ms);
+        let ended = singletons.held.values().filter(|held| held.ends_ms.is_none());
+        let ended: Vec<Lease> = ended.map(|held| held.lease.clone()).collect();
+        if singletons.again_ms.is_none() && !(ended.is_empty() && granted.is_empty()) {
+            singletons.again_ms = Some(now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS);
+            let changes = LeaseChanges { placer: self.activation, ended, granted };
+            actions.push(PlacerAction::Propose(Command::Leases(changes)));
+        }
+    }
+
+    /// The copy that a request is about. None: the request is out of date, or the copy is from before a recovery (PROTOCOL 124).
+    fn asking_copy(&self, id: NodeId, session: SessionId, request: &LeaseRequest) -> Option<Holder> {
+        let LeaseRequest { key, generation, lease_ms, .. } = *request;
+        let node = self.view.nodes.get(&id)?;
+        let holder = Holder { job: node.tasks.get(&key)?.job.clone(), key, generation, node: id, lease_ms };
+        let is_current =
+            self.links.get(&id)?.session == Some(session) && generation.cell == self.activation.cell;
+        (is_current && copy_of(node, &holder).is_some()).then_some(holder)
+    }
+
+    fn may_start(&self, holder: &Holder) -> bool {
+        let stays = |node: &NodeView| copy_of(node, holder).is_some_and(|copy| !node.is_leaving(copy));
+        self.intent.unheard.is_empty()
+            && self.intent.verdict(holder.key) == Verdict::Wanted
+            && self.view.nodes.get(&holder.node).is_some_and(stays)
+    }
+}

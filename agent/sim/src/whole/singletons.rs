@@ -1,0 +1,296 @@
+//! Strict singletons: what their shims do, the check that two never run at once, and faults that aim at one (PROTOCOL 27).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+    time::Duration,
+};
+
+use agent_core::event::{RunId, StartRun};
+use placement::{
+    ids::{JobKey, NodeId},
+    ledger::{Command, Expect, IndexName},
+};
+use serde_json::json;
+use wire::AgentReport;
+
+use super::{
+    machine::{NEWER, Stage},
+    simulation::Simulation,
+    world::{TraceMode, World, now_ms},
+};
+use crate::{
+    runtime::{chance, random_in, run},
+    seeds::{run_seeds, seeds},
+};
+
+/// The lease of a container, as its shim has it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ShimLease {
+    token: u64,
+    kill_at_ms: u64,
+    pub(super) has_ended: bool,
+}
+
+impl ShimLease {
+    pub(super) fn of(start: &StartRun) -> Option<ShimLease> {
+        let kill_at_ms = start.kill_at_ms?;
+        Some(ShimLease {
+            token: start.env["COVEY_FENCING_TOKEN"].parse().unwrap(),
+            kill_at_ms,
+            has_ended: false,
+        })
+    }
+}
+
+/// A bug that is planted, to prove that the check notices it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Bug {
+    /// Only the agent enforces the lease.
+    ShimIgnoresLease,
+    PlacerWaitsHalf,
+}
+
+#[derive(Default)]
+pub(super) struct Singletons {
+    /// The token of the last start of each index.
+    tokens: BTreeMap<IndexName, u64>,
+    bug: Option<Bug>,
+}
+
+impl Singletons {
+    /// A report arrives at the placer.
+    pub(super) fn reported(&self, report: &mut AgentReport) {
+        if let (AgentReport::AskLease(request), Some(Bug::PlacerWaitsHalf)) = (report, self.bug) {
+            request.lease_ms /= 2;
+        }
+    }
+}
+
+/// Makes some services strict singletons, and gives others a `stop_after`.
+pub(super) fn with_cut_off_keys(mut command: Command) -> Command {
+    if let Command::Submit { document, .. } = &mut command {
+        if document["kind"] == "service" && document["update"]["start_first"] != true && chance(300) {
+            document["singleton"] = json!("strict");
+            document["lease"] = json!(["1s", "2s", "5s"][random_in(0..3) as usize]);
+        } else if chance(100) {
+            document["stop_after"] = json!("2s");
+        }
+    }
+    command
+}
+
+impl World {
+    /// The shim gets a new deadline.
+    pub(super) fn set_lease(&mut self, id: NodeId, run: RunId, kill_at_ms: u64) {
+        let machine = self.machines.get_mut(&id).unwrap();
+        let (power, after) = (machine.power, Duration::from_millis(machine.delay_until(kill_at_ms)));
+        let lease = machine.runs.get_mut(&run).and_then(|container| container.lease.as_mut());
+        let (Some(power), Some(lease)) = (power, lease) else { return };
+        lease.kill_at_ms = kill_at_ms;
+        self.schedule(power, after, move |w| w.enforce_lease(id, run));
+    }
+
+    fn enforce_lease(&mut self, id: NodeId, run: RunId) {
+        let machine = self.machines.get_mut(&id).unwrap();
+        let now = machine.now().mono_ms;
+        let lease = machine.runs.get_mut(&run).and_then(|container| container.lease.as_mut());
+        if let Some(lease) = lease.filter(|lease| lease.kill_at_ms <= now)
+            && self.singletons.bug != Some(Bug::ShimIgnoresLease)
+        {
+            lease.has_ended = true;
+            self.ended(id, run, None, Some(9));
+            self.check_machine(id);
+        }
+    }
+
+    /// The program of a container begins. If it is a strict singleton, no other one of its index runs, whatever was lost, and its token is
+    /// higher than all before.
+    pub(super) fn check_singleton(&mut self, id: NodeId, run: RunId) {
+        let container = &self.machines[&id].runs[&run];
+        let Some(lease) = container.lease else { return };
+        let index = (container.job.clone(), run.key.index);
+        let (all, name) = (self.running_singletons(&index), format!("{}/{}", index.0, index.1));
+        if all.len() > 1 {
+            self.checks.fail("singletons", format!("{name} runs twice: {all:?}"));
+        }
+        if let Some(last) =
+            self.singletons.tokens.insert(index, lease.token).filter(|last| *last >= lease.token)
+        {
+            self.checks.fail("tokens", format!("{name} starts with token {} after {last}", lease.token));
+        }
+        self.count_event("singleton_started");
+        self.enforce_lease(id, run);
+    }
+
+    fn running_singletons(&self, (job, index): &IndexName) -> Vec<(NodeId, RunId)> {
+        let all =
+            self.machines.iter().flat_map(|(id, machine)| machine.runs.iter().map(move |run| (*id, run)));
+        let running = all.filter(|(_, (run, container))| {
+            let is_index = container.job == *job && run.key.index == *index;
+            is_index && container.lease.is_some() && matches!(container.stage, Stage::Running { .. })
+        });
+        running.map(|(id, (run, _))| (id, *run)).collect()
+    }
+}
+
+const FAULTS_PER_SEED: usize = 10;
+/// The goal for the longest time in which no copy runs, beyond the lease.
+const MAX_EXTRA_MS: u64 = 3_000;
+const DEFAULT_LEASE_MS: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    PowerLoss,
+    AgentKilled,
+    Cut,
+    NotHeard,
+    /// Membership still sees the node, through the others.
+    CutFromPlacer,
+    /// The node and the placer at once.
+    CutWithPlacer,
+    AgentRestarts,
+    PlacerLost,
+}
+
+/// A cell of five nodes with one strict singleton.
+struct Trial {
+    cell: Simulation,
+    index: IndexName,
+    lease_ms: u64,
+    /// When a copy was last seen running, and the longest time without one.
+    seen_ms: u64,
+    longest_ms: u64,
+}
+
+impl Trial {
+    async fn begin(mode: TraceMode, bug: Option<Bug>) -> Result<Trial, String> {
+        let mut cell = Simulation::begin_at_level(5, 0, mode, None, Some(NEWER)).await;
+        cell.stop_faults();
+        cell.world.lock().unwrap().singletons.bug = bug;
+        let lease_ms = if chance(200) { DEFAULT_LEASE_MS } else { 2_000 };
+        let job = JobKey { owner: "me".into(), name: "db".into() };
+        let document = json!({
+            "name": "db", "singleton": "strict", "lease": format!("{lease_ms}ms"), "task": {"image": "hello:1"},
+        });
+        let (images, expect) = ([("hello:1".into(), "sha256:00".into())].into(), Expect::Any);
+        let submit =
+            Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
+        cell.propose_until_acknowledged(submit).await;
+        let mut trial = Trial { cell, index: (job, 0), lease_ms, seen_ms: now_ms(), longest_ms: 0 };
+        trial.rest().await?;
+        Ok(trial)
+    }
+
+    fn copy(&self) -> Option<(NodeId, RunId)> {
+        self.cell.world.lock().unwrap().running_singletons(&self.index).pop()
+    }
+
+    /// Lets time pass until the condition holds.
+    async fn watch(&mut self, done: impl Fn(&Trial) -> bool) -> Result<(), String> {
+        let begun = now_ms();
+        while !done(self) {
+            self.cell.advance(50).await;
+            self.cell.check_result()?;
+            self.longest_ms = self.longest_ms.max(now_ms() - self.seen_ms);
+            self.seen_ms = self.copy().map_or(self.seen_ms, |_| now_ms());
+            if now_ms() > begun + 60_000 {
+                return Err(format!("nothing happens for a minute; the copy is {:?}", self.copy()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn pass(&mut self, ms: u64) -> Result<(), String> {
+        let until = now_ms() + ms;
+        self.watch(|_| now_ms() >= until).await
+    }
+
+    /// Repairs everything, and waits until the placer has all reports and five voters, and a copy runs.
+    async fn rest(&mut self) -> Result<(), String> {
+        self.cell.heal();
+        self.cell.start_all().await;
+        self.pass(random_in(500..1_000)).await?;
+        self.watch(|trial| trial.copy().is_some() && trial.cell.is_whole()).await
+    }
+
+    /// Returns the longest time without a copy.
+    async fn fault(&mut self, fault: Fault) -> Result<u64, String> {
+        let before = self.copy().ok_or("no copy runs")?;
+        let (node, placer) = (before.0, self.cell.cell.leader().ok_or("no leader")?);
+        self.longest_ms = 0;
+        match fault {
+            Fault::PowerLoss => self.cell.crash(node, true),
+            Fault::AgentKilled | Fault::AgentRestarts => self.cell.crash(node, false),
+            Fault::Cut | Fault::NotHeard => self.cell.partition(&BTreeSet::from([node]), fault == Fault::Cut),
+            Fault::CutFromPlacer if node == placer => self.cell.partition(&BTreeSet::from([node]), true),
+            Fault::CutFromPlacer => self.cell.cut_between(node, placer),
+            Fault::CutWithPlacer => self.cell.partition(&BTreeSet::from([node, placer]), true),
+            Fault::PlacerLost => self.cell.crash(placer, node != placer),
+        }
+        let is_harmless = matches!(fault, Fault::AgentRestarts | Fault::PlacerLost);
+        match is_harmless {
+            true => self.pass(random_in(50..3_000)).await?,
+            // It may end at any moment of the takeover.
+            false => self.pass(random_in(100..2 * self.lease_ms + MAX_EXTRA_MS)).await?,
+        }
+        self.rest().await?;
+        if is_harmless && self.lease_ms == DEFAULT_LEASE_MS {
+            self.pass(self.lease_ms).await?;
+            if self.copy() != Some(before) {
+                return Err(format!("{fault:?} has ended {before:?}"));
+            }
+        }
+        Ok(self.longest_ms)
+    }
+}
+
+/// Returns the faults, each with how much longer than the lease no copy ran, in milliseconds.
+async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, String> {
+    use Fault::*;
+    let (mut trial, mut times) = (Trial::begin(mode, bug).await?, Vec::new());
+    for _ in 0..FAULTS_PER_SEED {
+        let all =
+            [PowerLoss, AgentKilled, Cut, NotHeard, CutFromPlacer, CutWithPlacer, AgentRestarts, PlacerLost];
+        let fault = all[random_in(0..all.len() as u64) as usize];
+        trial.cell.world.lock().unwrap().log(|_| format!("fault {fault:?}"));
+        let extra_ms = trial.fault(fault).await? as i64 - trial.lease_ms as i64;
+        times.push((fault, extra_ms));
+        if extra_ms > MAX_EXTRA_MS as i64 && bug.is_none() {
+            return Err(format!("after {fault:?} no copy ran for {extra_ms} ms more than the lease"));
+        }
+    }
+    Ok(times)
+}
+
+#[test]
+fn a_strict_singleton_never_runs_twice_and_soon_again() {
+    ledger::assume_level(NEWER);
+    let (seeds, worst) = (seeds(100), Mutex::new(BTreeMap::<Fault, i64>::new()));
+    let count = seeds.clone().count();
+    let mode = if count == 1 { TraceMode::Print } else { TraceMode::Off };
+    let failed = run_seeds(seeds, |seed| {
+        for (fault, extra_ms) in run(seed, faults(mode, None)).0? {
+            worst.lock().unwrap().entry(fault).and_modify(|ms| *ms = extra_ms.max(*ms)).or_insert(extra_ms);
+        }
+        Ok(())
+    });
+    let worst = worst.into_inner().unwrap();
+    if let Some((seed, text)) = failed {
+        panic!(
+            "seed {seed}: {text}\nplay it alone: SEED={seed} cargo nextest run -p simulation --no-capture never_runs_twice"
+        );
+    }
+    println!("{} faults; longest time with none, minus the lease, in ms: {worst:?}", count * FAULTS_PER_SEED);
+}
+
+#[test]
+fn a_lease_that_is_not_kept_is_noticed() {
+    ledger::assume_level(NEWER);
+    for bug in [Bug::ShimIgnoresLease, Bug::PlacerWaitsHalf] {
+        let found = run_seeds(0..100, |seed| run(seed, faults(TraceMode::Off, Some(bug))).0.map(drop));
+        // While the node is not gone, the check of all copies notices it first.
+        let is_twice = |text: &str| text.starts_with("singletons") || text.starts_with("copies");
+        assert!(found.as_ref().is_some_and(|(_, text)| is_twice(text)), "{bug:?}: {found:?}");
+    }
+}

@@ -1,0 +1,50 @@
+//! Passes the deadlines of strict singletons to their shims.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use agent_core::event::RunId;
+use oci::bundle::{self, Bundle};
+use tokio::task::spawn_blocking;
+
+use super::Containers;
+
+/// The newest deadline of each run, in monotonic milliseconds: leases are renewed while an image is fetched, before there is a
+/// bundle.
+#[derive(Default)]
+pub struct Deadlines(Mutex<BTreeMap<RunId, u64>>);
+
+impl Deadlines {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set(&self, run: RunId, kill_at_ms: u64) {
+        self.lock().insert(run, kill_at_ms);
+    }
+
+    /// 0 if the run has none any more.
+    pub(super) fn get(&self, run: RunId) -> u64 {
+        self.lock().get(&run).copied().unwrap_or(0)
+    }
+
+    pub(super) fn forget(&self, run: RunId) {
+        self.lock().remove(&run);
+    }
+}
+
+/// Writes a deadline to the run's bundle, without making the node's loop wait for the disk. If that fails, the earlier one holds.
+pub(super) fn renew(containers: Arc<Containers>, run: RunId, kill_at_ms: u64) {
+    containers.deadlines.set(run, kill_at_ms);
+    spawn_blocking(move || {
+        let bundle = Bundle::at(containers.bundles.join(run.to_string()));
+        match bundle.renew_lease(containers.deadlines.get(run)) {
+            Ok(()) => {}
+            // It has not started yet, or has ended.
+            Err(bundle::Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!("cannot renew the lease of {run}: {error}"),
+        }
+    });
+}

@@ -1,0 +1,61 @@
+//! `covey stop --here`: the node stops its copies for its operator, also when it is cut off (PROTOCOL 126).
+
+use std::{collections::BTreeSet, time::Duration};
+
+use agent_core::{event::Event, record::CopyId};
+use placement::{
+    ids::JobKey,
+    ledger::{Refusal, RequestStamp},
+};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use wire::{Reply, documents::change::StoppedHere};
+
+use super::{Out, Services, Stopped};
+
+/// Interval of the checks whether the copies have ended.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Answers when the processes have ended and that is on disk. The stop goes on if the client leaves.
+pub(super) async fn stop(
+    services: &Services,
+    stamp: &RequestStamp,
+    (job, index): (JobKey, Option<u32>),
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let node = services.cell.name(services.cell.me());
+    let copies = open(services, &job, index).await?;
+    if copies.is_empty() {
+        let index = index.map(|index| format!("/{index}")).unwrap_or_default();
+        let hint = format!("`covey tasks {job}` shows where its tasks run");
+        return Err(
+            Refusal::new("not_found", format!("{job}{index} does not run on {node}"), Some(&hint)).into()
+        );
+    }
+    let reason = format!("stopped on {node} by {} with `covey stop --here`", stamp.principal.0);
+    services.node.tell(Event::StopHere { copies: copies.clone(), reason });
+    let (total, mut shown) = (copies.len() as u64, Instant::now());
+    loop {
+        let left =
+            open(services, &job, index).await?.iter().filter(|copy| copies.contains(copy)).count() as u64;
+        if left == 0 {
+            break;
+        }
+        if shown.elapsed() >= PROGRESS_INTERVAL {
+            shown = Instant::now();
+            out.send(&Reply::Progress { what: "tasks that have ended".into(), done: total - left, total })
+                .await?;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+    let indexes: BTreeSet<u32> = copies.iter().map(|copy| copy.key.index).collect();
+    let indexes = indexes.into_iter().collect();
+    out.item(json!(StoppedHere { name: job.name, owner: job.owner, node, indexes })).await
+}
+
+async fn open(services: &Services, job: &JobKey, index: Option<u32>) -> Result<Vec<CopyId>, Refusal> {
+    let job = job.clone();
+    let copies = services.node.read(move |core| core.open_copies(&job, index)).await;
+    copies.ok_or_else(|| Refusal::new("failed", "the agent is ending", Some("repeat the command")))
+}

@@ -1,0 +1,53 @@
+//! Reads what becomes of the tasks on a node that is cut off: `singleton`, `lease` and `stop_after` (docs/singletons.md).
+
+use super::{DAY_MS, duration, timing::has_variable};
+use crate::job::{
+    Job, Kind,
+    field::{DocumentError, Table},
+};
+
+pub(super) const TOKEN_VARIABLE: &str = "COVEY_FENCING_TOKEN";
+const DEFAULT_LEASE_MS: u64 = 10_000;
+const MAX_LEASE_MS: u64 = 3_600_000;
+
+/// The length of the lease. None: the job is no strict singleton.
+pub(super) fn lease(table: &Table<'_>) -> Result<Option<u64>, DocumentError> {
+    match (table.get("singleton"), table.get("lease")) {
+        (None, None) => Ok(None),
+        (None, Some(f)) => Err(f.key_error("is for strict singletons", "add singleton = \"strict\"")),
+        (Some(f), _) if f.value != "strict" => Err(f.error("must be \"strict\"", None)),
+        (Some(_), None) => Ok(Some(DEFAULT_LEASE_MS)),
+        (Some(_), Some(f)) => duration(&f, 1_000..=MAX_LEASE_MS).map(Some),
+    }
+}
+
+pub(super) fn stop_after(table: &Table<'_>) -> Result<Option<u64>, DocumentError> {
+    table.get("stop_after").map(|f| duration(&f, 1_000..=366 * DAY_MS)).transpose()
+}
+
+/// Refuses keys that contradict a strict singleton, and its variable in other jobs.
+pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    let refuse = |key: &str, message: &str, hint: &str| {
+        table.get(key).map_or(Ok(()), |f| Err(f.key_error(message, hint)))
+    };
+    if job.lease_ms.is_none() {
+        let uses_token =
+            |key: &&str| table.get(key).is_some_and(|f| has_variable(f.value, &[TOKEN_VARIABLE]));
+        let message = "uses ${COVEY_FENCING_TOKEN}, which only strict singletons have";
+        let key = ["task", "override"].into_iter().find(uses_token);
+        return key.map_or(Ok(()), |key| refuse(key, message, "add singleton = \"strict\""));
+    }
+    if job.kind != Kind::Service {
+        refuse("singleton", "is for services", "remove it, or `kind`")?;
+    }
+    refuse("alloc", "is not for strict singletons", "remove it, or `singleton`")?;
+    refuse("stop_after", "is not for strict singletons, which end with their lease", "set `lease` instead")
+}
+
+/// Only for a submission: when an update goes back, a strict version gets the `[update]` of another one (PROTOCOL 64).
+pub(super) fn check_update(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    let conflict =
+        table.get("update").filter(|_| job.lease_ms.is_some() && job.update.start_first == Some(true));
+    let message = "has `start_first`, but a strict singleton always stops first";
+    conflict.map_or(Ok(()), |f| Err(f.key_error(message, "remove it")))
+}

@@ -1,0 +1,125 @@
+//! The leases of strict singletons: which copy of an index may run, and with which fencing token (PROTOCOL 27, 120).
+//!
+//! When a lease ends is not stored: only the placer's clock says that.
+
+use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Answer, Ledger,
+    apply::{CHANGED, Context, UNCHANGED},
+};
+use crate::ids::{Activation, Generation, JobKey, NodeId, TaskKey};
+
+/// The ledger level of the first voters and nodes that know `singleton` and `stop_after`.
+pub const LEASE_LEVEL: u32 = 5;
+
+/// A token is the cell generation times this, plus the index of an entry. People can read both in it.
+const TOKENS_PER_CELL_GENERATION: u64 = 1_000_000_000_000;
+/// JSON parsers that use floating point numbers are exact below this.
+const TOKEN_LIMIT: u64 = 1 << 53;
+
+/// An index by the name of its job. A lease outlives its job, so that a later job of the name waits for it (PROTOCOL 2).
+pub type IndexName = (JobKey, u32);
+
+/// The copy that may run an index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    pub job: JobKey,
+    pub key: TaskKey,
+    pub generation: Generation,
+    pub node: NodeId,
+    /// The length of its lease.
+    pub lease_ms: u64,
+}
+
+impl Holder {
+    pub fn index(&self) -> IndexName {
+        (self.job.clone(), self.key.index)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    pub holder: Holder,
+    /// The task's `COVEY_FENCING_TOKEN`.
+    pub token: u64,
+}
+
+/// All leases. Copies of the ledger share them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<Lease>", into = "Vec<Lease>")]
+pub struct Leases(Arc<BTreeMap<IndexName, Lease>>);
+
+impl Leases {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&IndexName, &Lease)> {
+        self.0.iter()
+    }
+}
+
+impl From<Vec<Lease>> for Leases {
+    fn from(all: Vec<Lease>) -> Leases {
+        Leases(Arc::new(all.into_iter().map(|lease| (lease.holder.index(), lease)).collect()))
+    }
+}
+
+impl From<Leases> for Vec<Lease> {
+    fn from(all: Leases) -> Vec<Lease> {
+        all.0.values().cloned().collect()
+    }
+}
+
+/// An entry of the placer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseChanges {
+    /// The entry has no effect once there is another placer: that one may have renewed what this one has seen end.
+    pub placer: Activation,
+    /// Their processes have certainly ended.
+    pub ended: Vec<Lease>,
+    /// Each gets a lease, unless its index has one.
+    pub granted: Vec<Holder>,
+}
+
+/// None: it would not be below 2⁵³, or not grow. Then nothing starts.
+fn token(cell: u64, index: u64) -> Option<u64> {
+    let token = cell.checked_mul(TOKENS_PER_CELL_GENERATION)?.checked_add(index)?;
+    (index < TOKENS_PER_CELL_GENERATION && token < TOKEN_LIMIT).then_some(token)
+}
+
+impl Ledger {
+    pub(super) fn change_leases(&mut self, at: &Context<'_>, changes: &LeaseChanges) -> Answer {
+        if changes.placer != self.activation {
+            return UNCHANGED;
+        }
+        let (leases, mut changed) = (Arc::make_mut(&mut self.leases.0), false);
+        for lease in &changes.ended {
+            let index = lease.holder.index();
+            changed |= leases.get(&index) == Some(lease) && leases.remove(&index).is_some();
+        }
+        if let Some(token) = token(at.cell, at.index) {
+            for holder in &changes.granted {
+                leases.entry(holder.index()).or_insert_with(|| {
+                    changed = true;
+                    Lease { holder: holder.clone(), token }
+                });
+            }
+        }
+        if changed { CHANGED } else { UNCHANGED }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_grow_over_recoveries_and_stay_below_two_to_the_53() {
+        assert_eq!(token(1, 42), Some(1_000_000_000_042));
+        assert!(token(2, 1) > token(1, TOKENS_PER_CELL_GENERATION - 1));
+        assert_eq!([token(1, TOKENS_PER_CELL_GENERATION), token(9_008, 1), token(u64::MAX, 1)], [None; 3]);
+    }
+}

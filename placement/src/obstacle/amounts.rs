@@ -1,0 +1,115 @@
+//! Amounts of resources, in units for people.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+};
+
+use crate::resources::{CPU, DISK, MEMORY};
+
+/// "memory: needs 9 GiB, 3.2 GiB free": for a node whose capacity is not known to the caller.
+pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
+    let (name, unit) = units(resource);
+    if wanted <= free {
+        // There is enough, but it is reserved for production.
+        return format!("{name}: the rest is reserved for production");
+    }
+    let (wanted, free) = (unit(wanted, Round::Up), unit(free, Round::Down));
+    format!("{name}: needs {}, {} free", join(&wanted), join(&free))
+}
+
+/// Formats an amount as in a job file: `3.2GiB`, `250m`. Rounded down.
+pub fn format_amount(resource: &str, amount: u64) -> String {
+    match resource {
+        CPU if amount.is_multiple_of(1000) => (amount / 1000).to_string(),
+        CPU => format!("{amount}m"),
+        MEMORY | DISK => {
+            let (number, unit) = bytes(amount, Round::Down);
+            // Fractions of a MiB do not matter.
+            let number =
+                if unit == "GiB" { number.as_str() } else { number.split('.').next().unwrap_or(&number) };
+            format!("{number}{unit}")
+        }
+        _ => amount.to_string(),
+    }
+}
+
+/// The name that users write: `cpu`, `memory`.
+pub fn resource_name(resource: &str) -> &str {
+    units(resource).0
+}
+
+fn units(resource: &str) -> (&str, Unit) {
+    match resource {
+        MEMORY => ("memory", bytes),
+        DISK => ("disk", bytes),
+        CPU => ("cpu", cores),
+        other => (other, plain),
+    }
+}
+
+fn join((number, unit): &(String, &str)) -> String {
+    match *unit {
+        "" => number.clone(),
+        unit => format!("{number} {unit}"),
+    }
+}
+
+pub(super) struct Amounts<'a> {
+    pub(super) resource: &'a str,
+    pub(super) wanted: u64,
+    pub(super) free: u64,
+    pub(super) capacity: u64,
+}
+
+impl Amounts<'_> {
+    /// Returns the resource's name, the requested amount, and "3.2 of 4 GiB". The request is rounded up and the free
+    /// amount down, so that the shortage stays visible.
+    pub(super) fn text(&self) -> (&str, String, String) {
+        let Amounts { resource, wanted, free, capacity } = *self;
+        let (name, unit) = units(resource);
+        let (free, capacity) = (unit(free, Round::Down), unit(capacity, Round::Down));
+        let left = if free.1 == capacity.1 || free.0 == "0" {
+            format!("{} of {}", free.0, join(&capacity))
+        } else {
+            format!("{} of {}", join(&free), join(&capacity))
+        };
+        (name, join(&unit(wanted, Round::Up)), left)
+    }
+}
+
+/// Formats an amount as a number and its unit.
+type Unit = fn(u64, Round) -> (String, &'static str);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Round {
+    Up,
+    Down,
+}
+
+fn plain(amount: u64, _: Round) -> (String, &'static str) {
+    (amount.to_string(), "")
+}
+
+fn cores(milli: u64, _: Round) -> (String, &'static str) {
+    let text = format!("{}.{:03}", milli / 1000, milli % 1000);
+    let text = text.trim_end_matches('0').trim_end_matches('.').to_string();
+    (text, if milli == 1000 { "core" } else { "cores" })
+}
+
+fn bytes(amount: u64, round: Round) -> (String, &'static str) {
+    const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    let Some((unit, size)) = UNITS.into_iter().find(|(_, size)| amount >= *size) else {
+        return (amount.to_string(), "B");
+    };
+    let scaled = u128::from(amount) * 10;
+    let tenths = match round {
+        Round::Up => scaled.div_ceil(u128::from(size)),
+        Round::Down => scaled / u128::from(size),
+    };
+    let number = match tenths % 10 {
+        0 => format!("{}", tenths / 10),
+        rest => format!("{}.{rest}", tenths / 10),
+    };
+    (number, unit)
+}

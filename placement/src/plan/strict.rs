@@ -1,0 +1,31 @@
+//! When a strict singleton may be offered (PROTOCOL 27, 124). Whether it may start is decided when its node asks for the lease.
+
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use super::copies::Cell;
+use crate::{
+    ids::NodeId,
+    intent::DesiredJob,
+    obstacle::{Infeasible, Obstacle},
+};
+
+/// Why an index without a copy gets none yet. An offer would end a copy whose node returns within the lease.
+pub(super) fn obstacle(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
+    wanted.job_of(index).ok()?.lease_ms?;
+    let name = |id: &NodeId| cell.view.nodes.get(id).map_or_else(|| id.to_string(), |node| node.name.clone());
+    if !cell.intent.unheard.is_empty() {
+        let names: Vec<String> = cell.intent.unheard.iter().map(name).collect();
+        return Some(Obstacle::on_many(Infeasible::Unheard, names.iter().map(String::as_str), names.len()));
+    }
+    let holder = cell.view.leases.get(&(wanted.key.clone(), index))?;
+    Some(Obstacle::on(Infeasible::Lease { lease_ms: holder.lease_ms }, &name(&holder.node)))
+}
+
+/// Whether the present copy of an index or the next one is a strict singleton: they never run side by side.
+pub(super) fn stops_first(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
+    wanted.job_of(index).is_ok_and(|job| job.lease_ms.is_some())
+        || cell.view.leases.contains_key(&(wanted.key.clone(), index))
+}

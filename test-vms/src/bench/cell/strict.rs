@@ -1,0 +1,216 @@
+//! Random faults on the hosts of strict singletons. The kernel says which of their programs run, not the agents.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use test_vms::Error;
+use test_vms::lab::Result;
+
+use super::{Cell, wait};
+use crate::random::Random;
+use crate::report::{show_at_most, show_check};
+
+const LEASE: Duration = Duration::from_secs(2);
+/// The goal for the longest time with none, beyond the lease.
+const MAX_EXTRA: Duration = Duration::from_secs(3);
+const SINGLETONS: u32 = 3;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    PowerLoss,
+    AgentKilled,
+    AgentFrozen,
+    Cut,
+    NotHeard,
+    /// The others still see the host.
+    CutFromPlacer,
+}
+
+const FAULTS: [Fault; 6] = [
+    Fault::PowerLoss,
+    Fault::AgentKilled,
+    Fault::AgentFrozen,
+    Fault::Cut,
+    Fault::NotHeard,
+    Fault::CutFromPlacer,
+];
+
+/// The program of a singleton.
+#[derive(Clone, Debug)]
+struct Writer {
+    host: String,
+    pid: i32,
+    token: u64,
+    /// When it was last seen.
+    seen: Instant,
+}
+
+/// What the samples have shown.
+#[derive(Default)]
+struct Observed {
+    /// The newest program of each index.
+    writers: BTreeMap<u64, Writer>,
+    starts: usize,
+    twice: Vec<String>,
+    old_tokens: Vec<String>,
+    /// The longest time with none since it was last taken.
+    longest: Duration,
+}
+
+impl Observed {
+    fn saw(&mut self, index: u64, new: Writer) {
+        if let Some(old) = self.writers.get(&index).filter(|old| old.pid != new.pid) {
+            // The old one is looked at after the new one was seen.
+            if is_running(old.pid) {
+                self.twice.push(format!("{old:?} and {new:?}"));
+            } else if old.token >= new.token {
+                self.old_tokens.push(format!("{new:?} after {old:?}"));
+            }
+            self.longest = self.longest.max(new.seen - old.seen);
+            self.starts += 1;
+        }
+        self.writers.insert(index, new);
+    }
+
+    fn all_run(&self) -> bool {
+        self.writers.values().filter(|writer| is_running(writer.pid)).count() == SINGLETONS as usize
+    }
+}
+
+fn is_running(pid: i32) -> bool {
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"/hello"))
+}
+
+fn variable(pid: i32, name: &str) -> Option<u64> {
+    let all = fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
+    all.split('\0').find_map(|entry| entry.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
+}
+
+fn lock(observed: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
+    observed.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn sample(cell: &Cell, observed: &Mutex<Observed>) {
+    for host in &cell.hosts {
+        // A host without power has no processes.
+        for pid in cell.processes(host).unwrap_or_default().into_iter().filter(|pid| is_running(*pid)) {
+            if let Some((index, token)) =
+                variable(pid, "COVEY_INDEX").zip(variable(pid, "COVEY_FENCING_TOKEN"))
+            {
+                lock(observed).saw(index, Writer { host: host.clone(), pid, token, seen: Instant::now() });
+            }
+        }
+    }
+}
+
+pub(crate) fn run(count: usize) -> Result<bool> {
+    let (cell, _) = Cell::up()?;
+    let job = format!(
+        "name = \"db\"\ncount = {SINGLETONS}\nsingleton = \"strict\"\nlease = \"{}s\"\n[task]\nimage = \"hello:1\"\n\
+         ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n",
+        LEASE.as_secs()
+    );
+    cell.covey("h1", &["run", &cell.file("db.toml", &job)?.display().to_string()])?;
+    let (observed, is_over) = (Mutex::default(), AtomicBool::new(false));
+    let longest = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                sample(&cell, &observed);
+                sleep(SAMPLE_INTERVAL);
+            }
+        });
+        let longest = faults(&cell, &observed, count);
+        is_over.store(true, Ordering::Relaxed);
+        longest
+    })?;
+    let observed = lock(&observed);
+    println!(
+        "  ({SINGLETONS} singletons with a lease of {LEASE:?}, {} new starts; processes sampled every {SAMPLE_INTERVAL:?})",
+        observed.starts
+    );
+    for (fault, (times, none)) in &longest {
+        println!(
+            "  {:28} {:>7.1} s   at most with none, in {times} faults",
+            format!("{fault:?}"),
+            none.as_secs_f64()
+        );
+    }
+    let none = |what, all: &[String]| {
+        show_check(what, all.is_empty(), &format!("{} {}", all.len(), all.first().map_or("", String::as_str)))
+    };
+    let worst = longest.values().map(|(_, none)| *none).max().unwrap_or_default();
+    Ok(none("never two writers at once", &observed.twice)
+        & none("each start has a higher token", &observed.old_tokens)
+        & show_at_most("longest time with none", worst.as_secs_f64(), (LEASE + MAX_EXTRA).as_secs_f64(), "s"))
+}
+
+/// One fault after the other. Returns for each kind how often it happened, and the longest time with none.
+fn faults(
+    cell: &Cell,
+    observed: &Mutex<Observed>,
+    count: usize,
+) -> Result<BTreeMap<Fault, (usize, Duration)>> {
+    let all_run = || {
+        wait("all singletons run", || {
+            let observed = lock(observed);
+            if observed.all_run() { Ok(()) } else { Err(format!("{:?}", observed.writers)) }
+        })
+    };
+    let (mut random, mut longest) = (Random(count as u64), BTreeMap::new());
+    all_run()?;
+    for _ in 0..count {
+        let (placer, index) = (cell.placer("h1")?, random.below(u64::from(SINGLETONS)));
+        let Some(writer) = lock(observed).writers.get(&index).cloned() else { continue };
+        let (fault, is_for_placer) = (*random.pick(&FAULTS), random.below(4) == 0);
+        let host = if is_for_placer { &placer } else { &writer.host };
+        let fault = if fault == Fault::CutFromPlacer && *host == placer { Fault::Cut } else { fault };
+        begin(cell, fault, host, &placer)?;
+        // Half of the faults last until the singleton runs elsewhere. The others end at any moment before.
+        if *host == writer.host && random.below(2) == 0 {
+            wait(&format!("db/{index} starts again after {fault:?} of {host}"), || {
+                let is_new = lock(observed).writers.get(&index).is_some_and(|new| new.pid != writer.pid);
+                if is_new { Ok(()) } else { Err(format!("{writer:?}")) }
+            })?;
+        } else {
+            sleep(LEASE.mul_f64(random.fraction()));
+        }
+        end(cell, fault, host)?;
+        cell.wait_whole()?;
+        all_run()?;
+        let (times, none) = longest.entry(fault).or_insert((0, Duration::ZERO));
+        (*times, *none) = (*times + 1, std::mem::take(&mut lock(observed).longest).max(*none));
+    }
+    Ok(longest)
+}
+
+fn begin(cell: &Cell, fault: Fault, host: &str, placer: &str) -> Result<()> {
+    match fault {
+        Fault::PowerLoss => cell.crash(host),
+        Fault::AgentKilled => cell.kill_agent(host),
+        Fault::AgentFrozen => signal_agent(cell, host, Signal::SIGSTOP),
+        Fault::Cut | Fault::NotHeard => cell.cut(&[host], &cell.others(host), fault == Fault::NotHeard),
+        Fault::CutFromPlacer => cell.cut(&[host], &[placer], false),
+    }
+}
+
+fn end(cell: &Cell, fault: Fault, host: &str) -> Result<()> {
+    match fault {
+        Fault::PowerLoss => cell.boot(host, None),
+        Fault::AgentKilled => cell.start_agent(host),
+        Fault::AgentFrozen => signal_agent(cell, host, Signal::SIGCONT),
+        Fault::Cut | Fault::NotHeard | Fault::CutFromPlacer => cell.heal(),
+    }
+}
+
+fn signal_agent(cell: &Cell, host: &str, signal: Signal) -> Result<()> {
+    let pid = cell.agent_pid(host)?.ok_or_else(|| Error::Missing(format!("{host} has no agent")))?;
+    let sent = kill(Pid::from_raw(pid), signal);
+    Ok(sent.map_err(|why| Error::Missing(format!("cannot send {signal} to the agent of {host}: {why}")))?)
+}

@@ -1,0 +1,45 @@
+use crate::fixture::{Cell, Task};
+
+fn token(task: &Task) -> u64 {
+    let environment = std::fs::read_to_string(format!("/proc/{}/environ", task.pid)).unwrap();
+    environment
+        .split('\0')
+        .find_map(|entry| entry.strip_prefix("COVEY_FENCING_TOKEN="))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+/// Without its agent a node loses the singleton with a short lease, and keeps the one with a long lease.
+#[test]
+fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
+    let cell = Cell::new("strict", 3);
+    // The placer is lost too, which is the harder case.
+    let host = cell.placer("h1");
+    let others = cell.others(&[&host]);
+    let long = cell.start_on(&host, "long", "singleton = \"strict\"\nlease = \"10m\"");
+    let first = cell.start_on(&host, "short", "singleton = \"strict\"\nlease = \"4s\"");
+    let first_token = token(&first);
+
+    cell.kill_agent(&host).unwrap();
+    cell.wait("the singleton starts elsewhere", || {
+        let is_elsewhere = others.iter().any(|other| !cell.containers(other).is_empty());
+        if is_elsewhere { Ok(()) } else { Err("no container".into()) }
+    });
+    assert_eq!(cell.containers(&host), [long.pid], "the shim has killed the first copy");
+    let second = cell.wait_running(&others[0], "short", 1, &others).remove(&0).unwrap();
+    let second_token = token(&second);
+    assert!(first_token < second_token && second_token < 1 << 53, "{first_token}, then {second_token}");
+    let why = cell.covey(&others[0], &["why", "long"]).unwrap();
+    assert!(why.contains(&format!("may still run on {host}")), "{why}");
+
+    cell.start_agent(&host).unwrap();
+    assert_eq!(cell.wait_running(&others[0], "long", 1, std::slice::from_ref(&host))[&0], long);
+
+    // An exit leads to a new copy, not to a restart in place.
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(second.pid as i32), nix::sys::signal::SIGKILL).unwrap();
+    let is_new = |task: &Task| task.state == "running" && task.pid != second.pid;
+    let third = &cell.wait_tasks(&others[0], "short", "a new copy", |tasks| tasks.iter().any(is_new))[&0];
+    assert!(third.generation > second.generation && third.restarts == 0, "{third:?}");
+    assert!(token(third) > second_token);
+}
