@@ -57,7 +57,7 @@ test: build
 	@COVEY=$(COVEY) cargo nextest run --release --locked --workspace
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
-SCENARIO ?= agent_killed all_off_and_on node_crashed placer_crashed split
+SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
 test-vm: build
 	$(needs) test
 	@COVEY=$(COVEY) COVEY_LAB_VM=1 cargo nextest run --release --locked --package test-vms --test scenarios \
@@ -84,7 +84,9 @@ SEEDS ?= 2000
 sim:
 	$(needs) test
 	@SEEDS=$(SEEDS) cargo nextest run --release --locked --package agent-core --package simulation --profile long \
-	  -E 'test(=random::random) or test(=cell::random_cell) or test(recoveries::) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost) or test(=whole::whole_cell)'
+	  -E 'test(=random::random) or test(=cell::random_cell) or test(recoveries::) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost)'
+# Only every twentieth seed of the whole cell is a long run.
+	@SEEDS=$$((20 * $(SEEDS))) cargo nextest run --release --locked --package agent-core --package simulation --profile long -E 'test(=whole::whole_cell)'
 
 # A failure prints its seed; SEED=N repeats the same faults.
 MINUTES ?= 120
@@ -98,10 +100,10 @@ fresh:
 	$(needs) fresh
 	@$(AS_ROOT) test-vms/scripts/fresh "$$COMMAND"
 
-# One after another, because each needs all CPUs.
+# One after another, because each needs all CPUs. 10 rounds of the scenario `linearizable` have 20 crashes.
 long:
 	$(MAKE) sim
-	$(MAKE) test-vm
+	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) fresh
 
 SECONDS ?= 60

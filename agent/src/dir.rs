@@ -60,7 +60,7 @@ pub struct Format {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 13] = [
+const OF_THE_CELL: [&str; 14] = [
     HTTP_KEYS,
     "identity.json",
     SURPLUS,
@@ -69,6 +69,7 @@ const OF_THE_CELL: [&str; 13] = [
     "members.json",
     "address.json",
     "ledger.redb",
+    "ledger.commits",
     "copy.redb",
     "agent.redb",
     "audit.redb",

@@ -6,6 +6,7 @@ use agent_core::eviction::disk_pressure::DiskSpace;
 use oci::cgroup::{self, Tree};
 use placement::{
     job::Band,
+    obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
@@ -23,6 +24,16 @@ pub(crate) fn capacity(tree: &Tree, data: &Path, limit: &Resources) -> Resources
         capacity.set(name, least);
     }
     capacity
+}
+
+/// Warnings about the amounts in `limit`, the operator's setting, that are above the node's `capacity`.
+pub(crate) fn capacity_warnings(capacity: &Resources, limit: &Resources) -> Vec<String> {
+    let warning = |(name, amount): (&String, &u64)| {
+        let (set, has) = (format_amount(name, *amount), format_amount(name, capacity.get(name)));
+        let name = resource_name(name);
+        format!("--capacity says {name}={set}, but this machine has only {has}; the lower amount counts")
+    };
+    limit.0.iter().filter(|(name, amount)| **amount > capacity.get(name)).map(warning).collect()
 }
 
 /// The file system of a directory; none if it does not answer.

@@ -36,8 +36,6 @@ pub enum AgentEnd {
         fresh: u64,
         out: UnboundedSender<ToPlacer>,
     },
-    /// The node has accepted the session.
-    Opened(SessionId),
     Order(ToAgent),
     Closed(SessionId),
 }
@@ -69,7 +67,6 @@ pub async fn agent_end<S: AsyncRead + AsyncWrite>(
         let _ = write.shutdown().await;
         return Ok(());
     };
-    tell(AgentEnd::Opened(session));
     let result = tokio::select! {
         result = async {
             while let Some(order) = frame::read::<ToAgent>(&mut read).await? {

@@ -5,7 +5,7 @@
 
 mod accept;
 mod attempt_limit;
-mod clocks;
+mod conflicts;
 mod connection_limit;
 mod duplicate_node;
 mod error;
@@ -48,7 +48,7 @@ use crate::{
     peer::Peer,
     tls::{self, BadSubject, Binding, CertificateIdentity, Credentials, Subject},
 };
-use clocks::ClockConflicts;
+use conflicts::Conflicts;
 use connection_limit::ConnectionLimit;
 use links::Links;
 
@@ -143,7 +143,7 @@ struct Shared {
     revoked: watch::Sender<BTreeMap<NodeId, Option<String>>>,
     /// Limits the connections of principals.
     open: ConnectionLimit,
-    clock_conflicts: ClockConflicts,
+    conflicts: Conflicts,
 }
 
 impl Transport {
@@ -181,7 +181,7 @@ impl Transport {
             events,
             revoked,
             open: ConnectionLimit::default(),
-            clock_conflicts: ClockConflicts::default(),
+            conflicts: Conflicts::default(),
         };
         let transport = Transport { shared: Arc::new(shared) };
         tokio::spawn(accept::all(transport.clone(), teller));
@@ -296,7 +296,7 @@ impl Transport {
             Err(_) => Err(ConnectError::Silent { to: to.to_string() }),
             Ok(Err(source)) => {
                 if let Some(node) = to.known_id() {
-                    self.shared.clock_conflicts.note(node, Some(&source));
+                    self.shared.conflicts.note(node, Some(&source));
                 }
                 Err(ConnectError::Lost { to: to.to_string(), source })
             }

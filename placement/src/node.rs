@@ -13,7 +13,7 @@ use crate::{
     ids::{Generation, NodeId, TaskKey, Version},
     job::Band,
     ledger::level::{first, is_first},
-    resources::{CPU, Resources},
+    resources::{CPU, MEMORY, Resources},
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
@@ -68,6 +68,36 @@ pub struct NodeInfo {
     /// What the checks of `covey doctor` have found on this node. Placement does not use it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<NodeFinding>,
+}
+
+/// No machine has more: 65,536 cores, and 256 TiB of memory.
+const MAX_CAPACITY: [(&str, u64); 2] = [(CPU, 65_536_000), (MEMORY, 1 << 48)];
+
+impl NodeInfo {
+    /// What the placer believes of it (PROTOCOL 142): a node with an impossible capacity has none, and a finding that says so.
+    /// `wall_ms`: milliseconds since 1970.
+    pub fn believed(mut self, wall_ms: u64) -> NodeInfo {
+        if let Some((resource, _)) = MAX_CAPACITY.iter().find(|(name, most)| self.capacity.get(name) > *most)
+        {
+            let amount = self.capacity.get(resource);
+            self.findings.push(NodeFinding {
+                severity: Severity::Problem,
+                kind: "capacity".into(),
+                text: format!(
+                    "{} reports a capacity that no machine has ({resource} {amount}), and gets no tasks",
+                    self.name
+                ),
+                hint: format!(
+                    "restart its agent with --capacity; if others may control it: covey node rm {} --force",
+                    self.name
+                ),
+                peer: None,
+                since_ms: wall_ms,
+            });
+            self.capacity = Resources::new(0, 0);
+        }
+        self
+    }
 }
 
 /// How serious a finding is. Worst first.

@@ -60,6 +60,8 @@ pub struct CellFacts {
     pub unresponsive: BTreeMap<NodeId, String>,
     /// Of these, the nodes with which a connection failed because a certificate was expired or not valid yet.
     pub clock_conflicts: BTreeSet<NodeId>,
+    /// Of these, the nodes at whose address a node of another cell answers.
+    pub other_cells: BTreeSet<NodeId>,
 }
 
 /// One result, for operators.

@@ -222,6 +222,11 @@ impl PlacerCore {
         self.active.as_ref().map(|a| (&a.intent, &a.view))
     }
 
+    /// The ledger that the view belongs to. None: this node is not the placer.
+    pub fn ledger(&self) -> Option<Arc<Ledger>> {
+        self.active.as_ref().map(|a| a.ledger.clone())
+    }
+
     /// The newest plan, which says why tasks are pending.
     pub fn plan(&self) -> Option<&Plan> {
         self.active.as_ref().map(|a| &a.plan)

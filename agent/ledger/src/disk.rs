@@ -4,6 +4,11 @@ use std::{future::Future, ops::Range, path::PathBuf, sync::Arc};
 
 use placement::ids::NodeId;
 
+use super::{commit_count::CommitCount, file::STALL_TIMEOUT};
+
+/// What to do with a file that cannot be used.
+const REPLACE: &str = "move it away and start the agent again: the other voters then send their ledger";
+
 /// Small values that are stored beside the log, one of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MetaKey {
@@ -81,8 +86,8 @@ pub enum DiskError {
     InUse { path: PathBuf },
 
     #[error(
-        "{} is not a ledger of covey ({why}); move it away and put the right one back from a backup, or start with an \
-         empty data directory and join the cell again", path.display()
+        "{} is not a ledger of covey ({why}); {REPLACE}. If this node is the only voter, put the file back from a backup",
+        path.display()
     )]
     NotALedger { path: PathBuf, why: String },
 
@@ -100,10 +105,22 @@ pub enum DiskError {
 
     #[error(
         "the ledger {} is damaged, or newer than this build: {what} cannot be read: {why}; install the newest version \
-         that ran here; if that does not help, put the file back from a backup, or start with an empty data directory \
-         and join the cell again", path.display()
+         that ran here; if that does not help, {REPLACE}. If this node is the only voter, put the file back from a \
+         backup", path.display()
     )]
     Damaged { path: PathBuf, what: String, why: String },
+
+    #[error(
+        "the ledger {} is damaged: it has lost its last write; {REPLACE}. If this node is the only voter, delete {} instead, to \
+         go on without the last change", path.display(), CommitCount::path(path).display()
+    )]
+    LastCommitLost { path: PathBuf },
+
+    #[error(
+        "the disk with the ledger {} has not completed a write for {} s; check the disk, and the ledger continues by itself",
+        path.display(), STALL_TIMEOUT.as_secs()
+    )]
+    Stalled { path: PathBuf },
 
     #[error("no space left for the ledger {}; free some space, and the ledger accepts entries again", path.display())]
     Full { path: PathBuf },

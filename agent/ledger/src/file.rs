@@ -12,6 +12,7 @@ use std::{
         mpsc,
     },
     thread,
+    time::Duration,
 };
 
 use host::{
@@ -24,14 +25,18 @@ use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition,
     TableError,
 };
-use tokio::sync::oneshot;
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 
 use super::{
     Disk, DiskChange, DiskError, MetaKey,
+    commit_count::CommitCount,
     record::{FORMAT, FileHeader, written_by},
 };
 
-/// The file header under `head`, and the values of `MetaKey`.
+/// The file header under `head`, the number of commits under `commits`, and the values of `MetaKey`.
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// Log entries by index.
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -39,10 +44,14 @@ const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const SNAPSHOT: TableDefinition<&str, &[u8]> = TableDefinition::new("snapshot");
 
 const HEAD: &str = "head";
+const COMMITS: &str = "commits";
 const CURRENT: &str = "current";
 
 /// redb's page cache. Small, since the kernel caches the file too, and mostly the newest entry is read again.
 const CACHE_BYTES: usize = 4 << 20;
+
+/// A disk hangs if a write takes this long. It is half of the time for which a change waits for a placer.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `ledger.redb`. Clones share the file. It is closed when the last one is dropped, or by
 /// [`LedgerFile::close`].
@@ -65,6 +74,9 @@ struct Inner {
     /// The first error since the file was opened. After a failed write redb only reports that an earlier one
     /// failed.
     failure: Mutex<Option<DiskError>>,
+    commits: CommitCount,
+    /// Whether a write has been waiting for [`STALL_TIMEOUT`].
+    stalled: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
@@ -77,12 +89,16 @@ struct Job {
 impl LedgerFile {
     /// Opens or creates the file. Blocks on the disk.
     pub fn open(path: &Path, node: NodeId) -> Result<LedgerFile, DiskError> {
+        let failed =
+            |source: io::Error| DiskError::Open { path: path.to_owned(), source: Arc::new(source.into()) };
         let inner = Arc::new(Inner {
             path: path.to_owned(),
             node,
             database: RwLock::new(None),
             era: AtomicU64::new(0),
             failure: Mutex::new(None),
+            commits: CommitCount::open(path).map_err(failed)?,
+            stalled: watch::Sender::new(false),
         });
         inner.open()?;
         let (queue, jobs) = mpsc::channel();
@@ -90,7 +106,7 @@ impl LedgerFile {
         thread::Builder::new()
             .name("ledger-writer".into())
             .spawn(move || write_all(&writer, &jobs))
-            .map_err(|source| DiskError::Open { path: path.to_owned(), source: Arc::new(source.into()) })?;
+            .map_err(failed)?;
         Ok(LedgerFile { queue, inner, era: 0 })
     }
 
@@ -119,6 +135,16 @@ impl LedgerFile {
         is_large(&self.inner.path) && bytes().is_ok_and(|bytes| bytes > MIN_COMPACT_BYTES)
     }
 
+    /// Watches whether the disk hangs.
+    pub(super) fn stalled(&self) -> watch::Receiver<bool> {
+        self.inner.stalled.subscribe()
+    }
+
+    /// The error while the disk hangs.
+    pub(super) fn stall(&self) -> Option<DiskError> {
+        self.inner.stalled.borrow().then(|| DiskError::Stalled { path: self.inner.path.clone() })
+    }
+
     /// The first error since the file was opened.
     pub fn failure(&self) -> Option<DiskError> {
         lock(&self.inner.failure).clone()
@@ -127,10 +153,18 @@ impl LedgerFile {
 
 impl Disk for LedgerFile {
     async fn write(&self, changes: Vec<DiskChange>) -> Result<(), DiskError> {
-        let (done, result) = oneshot::channel();
+        let (done, mut result) = oneshot::channel();
         let closed = || DiskError::Closed { path: self.inner.path.clone() };
         self.queue.send(Job { era: self.era, changes, done }).map_err(|_| closed())?;
-        result.await.map_err(|_| closed())?
+        loop {
+            if let Ok(result) = timeout(STALL_TIMEOUT, &mut result).await {
+                self.inner.stalled.send_if_modified(std::mem::take);
+                return result.map_err(|_| closed())?;
+            }
+            if !self.inner.stalled.send_replace(true) {
+                tracing::error!("{}", DiskError::Stalled { path: self.inner.path.clone() });
+            }
+        }
     }
 
     fn log_entries(&self, range: Range<u64>) -> Result<Vec<Vec<u8>>, DiskError> {
@@ -190,6 +224,8 @@ fn write_all(inner: &Inner, jobs: &mpsc::Receiver<Job>) {
         // The callers get `DiskError::Closed`.
         drop(late);
         let result = inner.commit(jobs.iter().flat_map(|job| &job.changes));
+        // Whoever has noticed the stall may not wait any more.
+        inner.stalled.send_if_modified(std::mem::take);
         for job in jobs {
             // The receiver is gone if the Raft core was stopped. The data is written all the same.
             let _ = job.done.send(result.clone());
@@ -212,6 +248,15 @@ impl Inner {
             .map_err(|e| self.foreign(&e))?
         {
             self.check_head(&head)?;
+        }
+        let commits = guarded(|| get(&database, META, COMMITS))
+            .map_err(|panic| self.damaged("the number of commits", panic))?
+            .map_err(|e| self.foreign(&e))?;
+        match commits.as_deref().map(number) {
+            Some(commits) if self.commits.is_one_ahead_of(commits) => {
+                return Err(DiskError::LastCommitLost { path: self.path.clone() });
+            }
+            commits => self.commits.set(commits.unwrap_or(0)),
         }
         guarded(|| compact(&self.path, &mut database))
             .map_err(|panic| self.damaged("the file", panic))?
@@ -272,7 +317,10 @@ impl Inner {
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
         let database = database.as_ref().ok_or_else(|| DiskError::Closed { path: self.path.clone() })?;
         let error = match guarded(|| commit(database, changes)) {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(commits)) => {
+                self.commits.set(commits);
+                return Ok(());
+            }
             Ok(Err(e)) => self.cannot_write(e),
             Err(panic) => self.damaged("a page", panic),
         };
@@ -292,6 +340,9 @@ impl Inner {
             },
             DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::InvalidData => {
                 DiskError::NotALedger { path: self.path.clone(), why: e.to_string() }
+            }
+            DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof => {
+                self.damaged("the file", "it is cut short".into())
             }
             DatabaseError::Storage(redb::StorageError::Corrupted(why)) => self.damaged("the file", why),
             error => match self.cannot_write(error.into()) {
@@ -322,10 +373,17 @@ impl Inner {
     }
 }
 
-fn commit<'a>(database: &Database, changes: impl Iterator<Item = &'a DiskChange>) -> Result<(), redb::Error> {
+/// Returns the number of commits, with this one.
+fn commit<'a>(
+    database: &Database,
+    changes: impl Iterator<Item = &'a DiskChange>,
+) -> Result<u64, redb::Error> {
     let write = database.begin_write()?;
+    let commits;
     {
         let mut meta = write.open_table(META)?;
+        commits = meta.get(COMMITS)?.map_or(0, |text| number(text.value())).saturating_add(1);
+        meta.insert(COMMITS, commits.to_string().as_bytes())?;
         let mut log = write.open_table(LOG)?;
         for change in changes {
             match change {
@@ -344,7 +402,12 @@ fn commit<'a>(database: &Database, changes: impl Iterator<Item = &'a DiskChange>
             }
         }
     }
-    Ok(write.commit()?)
+    write.commit()?;
+    Ok(commits)
+}
+
+fn number(text: &[u8]) -> u64 {
+    serde_json::from_slice(text).unwrap_or(0)
 }
 
 fn get(

@@ -44,7 +44,7 @@ pub enum Role {
     Leader { term: u64, start: u64 },
     /// Another node leads, or none yet.
     Follower { leader: Option<NodeId> },
-    /// The disk failed. Proposals are rejected with the reason until it works again.
+    /// The disk failed or hangs. Proposals are rejected with the reason until it works again.
     Broken,
 }
 
@@ -81,6 +81,7 @@ pub enum ProposeError {
 #[derive(Clone)]
 pub struct LedgerHandle {
     node: NodeId,
+    file: LedgerFile,
     requests: mpsc::Sender<Request>,
     halts: mpsc::Sender<Halt>,
     generation: watch::Receiver<CellGeneration>,
@@ -139,15 +140,23 @@ impl LedgerHandle {
         let responses = ResponseTracker::default();
         let tracked = track_responses(ask, responses.clone(), || clock::now().mono_ms);
         let transport = RaftTransport(unless_isolated(tracked, quorum_clock.clone()));
-        let supervisor =
-            RaftSupervisor::start(file, node, config, view.clone(), quorum_clock.clone(), role, transport)
-                .await?;
+        let supervisor = RaftSupervisor::start(
+            file.clone(),
+            node,
+            config,
+            view.clone(),
+            quorum_clock.clone(),
+            role,
+            transport,
+        )
+        .await?;
         let (core, generation) = (supervisor.core(), supervisor.generation());
         let (halts, halted) = mpsc::channel(1);
         tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
         let (stop, changing_voters) = (Arc::new(stop), Arc::new(Semaphore::new(1)));
         Ok(LedgerHandle {
             node,
+            file,
             requests,
             halts,
             generation,
@@ -180,6 +189,9 @@ impl LedgerHandle {
     pub async fn propose(&self, entry: &Entry) -> Result<Answer, ProposeError> {
         if let Err(refusal) = self.state().supports(entry) {
             return Ok(Answer::Refused(refusal));
+        }
+        if let Some(stall) = self.file.stall() {
+            return Err(stall.into());
         }
         let mut answers = self.send(encode(entry)?, false).await?;
         answers.pop().ok_or_else(|| ProposeError::Core { why: "the state machine gave no answer".into() })
@@ -284,6 +296,10 @@ impl LedgerHandle {
     /// Handles a call that another voter sent by its [`SendRpc`]. The caller must have authenticated the
     /// sender.
     pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
+        if let Some(stall) = self.file.stall() {
+            // The core would queue the calls without a limit.
+            return Err(RaftCallError::Core { why: stall.to_string() });
+        }
         let core = self.core.borrow().clone();
         let core = core.ok_or(RaftCallError::Closed)?;
         // Read after the core: if the generation has changed in between, that core has stopped.

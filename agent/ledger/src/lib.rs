@@ -12,6 +12,7 @@
 //! Nothing here decides anything about jobs or nodes.
 
 mod batch;
+mod commit_count;
 mod copy;
 mod disk;
 mod file;

@@ -92,7 +92,7 @@ impl RaftSupervisor {
         let (raft, generation) = start_core(&file, node, config.clone(), &view, &transport).await?;
         let core = watch::Sender::new(Some(raft.clone()));
         let role = Arc::new(role);
-        let role_task = publish_role(&raft, role.clone(), quorum_clock.clone(), 1);
+        let role_task = publish_role(&raft, &file, role.clone(), quorum_clock.clone(), 1);
         let started = Instant::now();
         Ok(RaftSupervisor {
             file,
@@ -283,7 +283,8 @@ impl RaftSupervisor {
         self.core.send_replace(Some(self.raft.clone()));
         self.starts += 1;
         self.started = Instant::now();
-        self.role_task = publish_role(&self.raft, self.role.clone(), self.quorum_clock.clone(), self.starts);
+        self.role_task =
+            publish_role(&self.raft, &self.file, self.role.clone(), self.quorum_clock.clone(), self.starts);
         Ok(())
     }
 
@@ -292,32 +293,44 @@ impl RaftSupervisor {
     }
 }
 
-/// Updates role and quorum clock from the core's metrics, until the core ends.
+/// Updates role and quorum clock from the core's metrics, until the core ends. A core that waits for its disk does not notice
+/// that another leader was elected, so it has no role meanwhile.
 fn publish_role(
     raft: &Raft<TokioTypeConfig>,
+    file: &LedgerFile,
     role: Arc<watch::Sender<Role>>,
     quorum_clock: Arc<QuorumClock>,
     start: u64,
 ) -> JoinHandle<()> {
-    let mut metrics = raft.metrics();
-    let publish = move |metrics: &Metrics| {
+    let (mut metrics, mut stalled) = (raft.metrics(), file.stalled());
+    let shown = role.clone();
+    let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
         quorum_clock.update(metrics.millis_since_quorum_ack.unwrap_or(0), sole_voter(metrics), leads);
         let new = match metrics.state {
+            _ if stalled => Role::Broken,
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },
             _ => Role::Follower { leader: metrics.current_leader },
         };
-        role.send_if_modified(|known| std::mem::replace(known, new) != new);
+        shown.send_if_modified(|known| std::mem::replace(known, new) != new);
     };
     // Immediately, so that the role is known when the ledger is open.
-    publish(&metrics.borrow_and_update());
+    publish(&metrics.borrow_and_update(), false);
     tokio::spawn(async move {
-        while metrics.changed().await.is_ok() {
-            let metrics = metrics.borrow_and_update();
-            if metrics.running_state.is_err() {
-                return;
+        loop {
+            select! {
+                changed = metrics.changed() => {
+                    let metrics = metrics.borrow_and_update();
+                    if changed.is_err() || metrics.running_state.is_err() {
+                        return;
+                    }
+                    publish(&metrics, *stalled.borrow());
+                }
+                // After the stall the role waits for new metrics: the old ones do not tell how old they are.
+                Ok(()) = stalled.changed() => if *stalled.borrow() {
+                    role.send_replace(Role::Broken);
+                },
             }
-            publish(&metrics);
         }
     })
 }

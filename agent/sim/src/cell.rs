@@ -26,6 +26,8 @@ struct Node {
     view: Arc<LedgerView>,
     /// Which nodes have answered its ledger, since its last start.
     responses: ResponseTracker,
+    /// The index at which its ledger was last compared with the others.
+    checked: u64,
     running: Option<(Group, Raft<SimTypeConfig>)>,
 }
 
@@ -35,6 +37,7 @@ impl Node {
             disk: MemoryDisk::default(),
             view: Arc::default(),
             responses: ResponseTracker::default(),
+            checked: 0,
             running: None,
         }
     }
@@ -133,7 +136,7 @@ impl Cell {
         let transport =
             RaftTransport(track_responses(self.net.send_rpc(id), responses.clone(), || now() / 1_000_000));
         let node = self.nodes.get_mut(&id).unwrap();
-        (node.view, node.responses) = (view.clone(), responses);
+        (node.view, node.responses, node.checked) = (view.clone(), responses, 0);
         let (started, start) = oneshot::channel();
         spawn_in(group, async move {
             let machine = StateMachine::open(disk, view).unwrap();
@@ -203,8 +206,12 @@ impl Cell {
                 self.leaders.insert((term, id));
             }
             let ledger = self.ledger(id);
-            let first = self.ledgers.entry(ledger.applied).or_insert_with(|| ledger.clone());
-            assert_eq!(*first, ledger, "node {id} has another ledger at index {}", ledger.applied);
+            if std::mem::replace(&mut self.nodes.get_mut(&id).unwrap().checked, ledger.applied)
+                != ledger.applied
+            {
+                let first = self.ledgers.entry(ledger.applied).or_insert_with(|| ledger.clone());
+                assert_eq!(*first, ledger, "node {id} has another ledger at index {}", ledger.applied);
+            }
             assert_eq!(self.nodes[&id].disk.damaged_records(), Vec::<String>::new());
             self.check_membership(id);
         }

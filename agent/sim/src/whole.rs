@@ -12,6 +12,7 @@ mod history;
 mod machine;
 mod membership;
 mod placer;
+mod planted;
 mod rules;
 mod runner;
 mod sessions;
@@ -36,6 +37,9 @@ const RECOVERY_TIMEOUT_MS: u64 = 30_000;
 /// When everything is repaired, the placer must have nothing left to do after this time.
 const CONVERGENCE_TIMEOUT_MS: u64 = 40_000;
 
+/// One seed of this many is a long run, in a larger cell. The others have few events, so that there can be many of them.
+const LONG_RUN_INTERVAL: u64 = 20;
+
 /// Statistics of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Outcome {
@@ -48,15 +52,17 @@ struct Outcome {
     trace: String,
 }
 
-async fn scenario(telling: TraceMode, without: Option<Rule>) -> Result<Outcome, String> {
-    let size = random_in(3..8);
+async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Result<Outcome, String> {
+    let is_long = seed.is_multiple_of(LONG_RUN_INTERVAL) || without.is_some();
+    let (sizes, jobs, actions) = if is_long { (3..8, 2..5, 10..60) } else { (3..5, 1..3, 2..7) };
+    let size = random_in(sizes);
     let late = random_in(0..3).min(size - 3);
     let mut run = Simulation::begin(size - late, late, telling, without).await;
-    for _ in 0..random_in(2..5) {
+    for _ in 0..random_in(jobs) {
         spawn_request(&run.world, true);
     }
     run.advance(random_in(1..2_000)).await;
-    for _ in 0..random_in(10..60) {
+    for _ in 0..random_in(actions) {
         run.random_action().await;
         run.check_result()?;
     }
@@ -85,7 +91,14 @@ async fn scenario(telling: TraceMode, without: Option<Rule>) -> Result<Outcome, 
 /// `WITHOUT=Watch` leaves a rule out, to see how a check notices it.
 fn rule_from_environment() -> Option<Rule> {
     let name = std::env::var("WITHOUT").ok()?;
-    Rule::ALL.into_iter().find(|rule| format!("{rule:?}") == name)
+    let rule = Rule::ALL.into_iter().find(|rule| format!("{rule:?}") == name);
+    Some(rule.unwrap_or_else(|| panic!("WITHOUT must be one of {:?}", Rule::ALL)))
+}
+
+/// The command that repeats a run, with its log.
+fn replay_command(seed: u64, without: Option<Rule>) -> String {
+    let without = without.map_or_else(String::new, |rule| format!(" WITHOUT={rule:?}"));
+    format!("SEED={seed}{without} cargo nextest run --release -p simulation --no-capture whole_cell")
 }
 
 /// Runs the seeds. Returns the first one that failed, with its error.
@@ -93,7 +106,7 @@ fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> 
     ledger::assume_level(machine::NEWER);
     let telling = if seeds.clone().count() == 1 { TraceMode::Print } else { TraceMode::Off };
     seeds::run_seeds(seeds, |seed| {
-        let outcome = run(seed, scenario(telling, without)).0?;
+        let outcome = run(seed, scenario(seed, telling, without)).0?;
         let mut all = all.lock().unwrap();
         for (what, times) in outcome.event_counts {
             *all.event_counts.entry(what).or_default() += times;
@@ -108,17 +121,16 @@ fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> 
 
 #[test]
 fn whole_cell() {
-    let (seeds, all) = (seeds(1_000), Mutex::default());
+    let (seeds, all) = (seeds(10_000), Mutex::default());
     let count = seeds.clone().count();
     if let Some((seed, text)) = run_seeds(seeds, &all, rule_from_environment()) {
-        panic!(
-            "seed {seed}: {text}\nplay it alone: SEED={seed} cargo nextest run --release -p simulation --no-capture whole_cell"
-        );
+        panic!("{text}\nplay it alone: {}", replay_command(seed, rule_from_environment()));
     }
     let all = all.into_inner().unwrap();
     println!("{count} seeds: {all:?}");
-    if count >= 1_000 {
+    if count >= 10_000 {
         // The runs must have tested something.
+        let count = count / LONG_RUN_INTERVAL as usize;
         let often = [
             "accepted",
             "refused",
@@ -159,8 +171,10 @@ fn whole_cell() {
 #[test]
 fn the_same_seed_is_the_same_story() {
     for seed in 0..3 {
-        let (first, again) =
-            (run(seed, scenario(TraceMode::Keep, None)), run(seed, scenario(TraceMode::Keep, None)));
+        let (first, again) = (
+            run(seed, scenario(seed, TraceMode::Keep, None)),
+            run(seed, scenario(seed, TraceMode::Keep, None)),
+        );
         assert_eq!(first.1, again.1, "seed {seed}");
         assert_eq!(first, again, "seed {seed}");
     }
@@ -168,11 +182,17 @@ fn the_same_seed_is_the_same_story() {
 
 #[test]
 fn each_rule_that_is_left_out_is_missed() {
-    for rule in Rule::ALL {
+    for rule in rule_from_environment().map_or_else(|| Rule::ALL.to_vec(), |rule| vec![rule]) {
         let checks: &[&str] = match rule {
             Rule::QuorumCheck => &["placers"],
             // Copies that are not known yet are started again, and those that are known are stopped too early.
             Rule::WaitForReports => &["copies", "disruption_limit", "first_task"],
+            Rule::Uids | Rule::ReportNumbers | Rule::RepeatedStops => &["copies", "after "],
+            Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
+            Rule::NewActivation => &["placers"],
+            Rule::Promise => &["promises"],
+            Rule::SilentNodes => &["after 30000 ms"],
+            Rule::Keep => &["finished", "copies"],
             Rule::DurableWrites => &["flushed"],
             Rule::CancelOnTrial => &["start_first", "disruption_limit"],
             // A version that only ran on trial counts as one that has passed.
@@ -195,7 +215,12 @@ fn each_rule_that_is_left_out_is_missed() {
         let Some((seed, missed)) = run_seeds(0..2_000, &Mutex::default(), Some(rule)) else {
             panic!("no check misses {rule:?}");
         };
-        println!("without {rule:?}: seed {seed}: {missed}");
+        println!("{}\n  {missed:.200}", replay_command(seed, Some(rule)));
+        assert_eq!(
+            run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.as_ref(),
+            Err(&missed),
+            "the seed alone"
+        );
         assert!(checks.iter().any(|check| missed.starts_with(check)), "without {rule:?}: {missed}");
     }
 }

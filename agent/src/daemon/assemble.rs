@@ -75,6 +75,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     let (https, https_port) = https::open(&config.http, &dir, (&identity.name, addr.ip()))?.unzip();
     let mut info = info(config, &identity, &tree, addr);
     info.labels.extend(https.as_ref().map(|site| (placement::node::HTTPS.to_owned(), site.address.clone())));
+    warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
     let containers =

@@ -1,6 +1,6 @@
 //! Passes each stream from another node or a client to the part that answers it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use gossip::transport::{Event, Refused, Stream, StreamKind};
 use placement::ids::NodeId;
@@ -80,20 +80,14 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
 
 /// Serves the session that another node opens as the placer.
 async fn placed(from: NodeId, stream: Stream, services: &Services) {
-    let acting: Mutex<Option<Acting>> = Mutex::default();
     let tell = |end| match end {
         AgentEnd::Hello { hello, .. } if hello.placer != from => {
             tracing::warn!("node {from} calls itself the placer {}: its session is refused", hello.placer);
         }
         AgentEnd::Hello { hello, fresh, out } => {
-            let shown = Acting { node: hello.placer, activation: hello.activation };
-            *acting.lock().unwrap_or_else(PoisonError::into_inner) = Some(shown);
+            // Before the promise is written: a node whose disk hangs still forwards requests.
+            services.cell.heard(Acting { node: hello.placer, activation: hello.activation });
             services.node.session(AgentEnd::Hello { hello, fresh, out });
-        }
-        AgentEnd::Opened(_) => {
-            if let Some(acting) = *acting.lock().unwrap_or_else(PoisonError::into_inner) {
-                services.cell.heard(acting);
-            }
         }
         other => services.node.session(other),
     };

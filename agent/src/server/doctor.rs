@@ -86,6 +86,8 @@ pub(super) async fn doctor(services: &Services) -> Value {
     }
     facts.clock_conflicts =
         facts.unresponsive.keys().copied().filter(|node| cell.peers.has_clock_conflict(*node)).collect();
+    let other_cell = |node: &NodeId| cell.peers.transport().has_met_other_cell(*node);
+    facts.other_cells = facts.unresponsive.keys().copied().filter(other_cell).collect();
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
     json!(document(&facts))

@@ -3,7 +3,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use agent_core::place::{self, PlacerCore};
+use agent_core::place::{self, PlacerCore, lease::MAX_QUORUM_AGE_MS};
 use host::clock;
 use ledger::known_level;
 use placement::{
@@ -154,8 +154,12 @@ pub(super) async fn catch_up(services: &Services) {
     let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await;
 }
 
-/// This node's answer, if it is the placer.
+/// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
+    if services.cell.ledger.millis_since_quorum_ack().is_none_or(|age| age >= MAX_QUORUM_AGE_MS) {
+        return Err(ForwardError::NotPlacer(elsewhere(services)));
+    }
+    let applied = services.cell.ledger.state().applied;
     catch_up(services).await;
     if let Read::Survey(part, reader) = read {
         let seen = || view_of(services, services.cell.ledger.state(), false);
@@ -165,10 +169,14 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
     let turn = turn(services, read).await?;
     let question = read.clone();
     // The turn goes with the read: a client that disconnects must not be able to queue further copies.
-    let seen = services.placer.read(move |core| core.activation().map(|_| (question.look(core), turn)));
+    let seen = services.placer.read(move |core| {
+        // The answer is made of one ledger: this node's may have further entries by now.
+        let ledger = core.ledger().filter(|ledger| ledger.applied >= applied)?;
+        Some((question.look(core), ledger, turn))
+    });
     let seen = seen.await.ok_or_else(|| invalid("the agent is ending".to_string()))?;
-    let Some((rows, turn)) = seen else { return Err(ForwardError::NotPlacer(elsewhere(services))) };
-    Ok(show(read, rows, view_of(services, services.cell.ledger.state(), false), turn).await?)
+    let Some((rows, ledger, turn)) = seen else { return Err(ForwardError::NotPlacer(elsewhere(services))) };
+    Ok(show(read, rows, view_of(services, ledger, false), turn).await?)
 }
 
 /// The placer, if it is another node.

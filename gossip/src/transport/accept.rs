@@ -134,7 +134,7 @@ fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
 pub(super) async fn member(transport: Transport, node: NodeId, connection: Connection) {
     connection.set_receive_window(VarInt::from_u32(MEMBER_WINDOW_BYTES));
     serve(&transport, node, &connection).await;
-    transport.shared.clock_conflicts.note(node, connection.close_reason().as_ref());
+    transport.shared.conflicts.note(node, connection.close_reason().as_ref());
     if let Some(proof) = connection.close_reason().as_ref().and_then(removed::proof) {
         transport.send_event(Event::Removed { proof }).await;
     }

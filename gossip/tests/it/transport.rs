@@ -101,6 +101,7 @@ async fn another_cell_is_refused() {
     let error = a.transport.open(b.peer(), StreamKind::Request).await.unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
     assert!(matches!(b.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
+    assert!(a.transport.has_met_other_cell(b.id), "{error}");
     // Another node uses the address of a former member.
     let c = Node::new(&ours.node("n3"));
     let elsewhere = Peer { addr: c.peer().addr, ..a.peer() };

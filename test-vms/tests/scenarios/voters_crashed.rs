@@ -1,7 +1,7 @@
 use crate::fixture::Cell;
 
 /// The voters lose power one after another, each after the previous one has been replaced. The cell works without
-/// manual steps down to two nodes.
+/// manual steps down to two nodes. When the others return, each task runs once.
 #[test]
 fn voters_can_fail_one_after_another() {
     let cell = Cell::new("voters-crashed", 5);
@@ -19,4 +19,15 @@ fn voters_can_fail_one_after_another() {
         let next = cell.web_job(&format!("with-{}", rest.len()), 1);
         cell.run(&rest[1], &next);
     }
+
+    for host in cell.others(&[&rest[0], &rest[1]]) {
+        cell.boot(&host, None).unwrap();
+    }
+    let all = cell.hosts().unwrap();
+    cell.wait_settled(&rest[0], &all);
+    cell.wait("two tasks of `web` run, and one of each later job", || {
+        let running: usize = all.iter().map(|host| cell.containers(host).len()).sum();
+        if running == 5 { Ok(()) } else { Err(format!("{running} containers")) }
+    });
+    cell.wait_running(&rest[0], "web", 2, &all);
 }

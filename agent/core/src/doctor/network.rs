@@ -47,6 +47,14 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
             .collect();
         found.push(if facts.clock_conflicts.contains(node) {
             clock_conflict(&name, moves)
+        } else if facts.other_cells.contains(node) {
+            finding(
+                "other_cell",
+                vec![name.clone()],
+                format!("a node of another cell answers at the address of {name}"),
+                &format!("the two cells refuse each other's certificates; {moves}"),
+                &format!("start the agent of {name} with its data directory; if that is lost: covey node rm {name}, then join with an empty one"),
+            )
         } else if !reached.is_empty() {
             let text = format!(
                 "{name} answers {}, but not {}: {why}",

@@ -42,7 +42,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
             name(),
             format!("{} cannot write its ledger", node.name),
             "it does not vote until it can; nothing that was acknowledged is lost",
-            "check its agent's log; free disk space or mount the disk writable: the node then continues by itself",
+            "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself",
         ));
     }
     if node.duplicate {

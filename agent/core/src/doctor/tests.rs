@@ -60,6 +60,7 @@ fn well() -> CellFacts {
         examined: ids.map(|id| (id, node(id))).into(),
         unresponsive: BTreeMap::new(),
         clock_conflicts: BTreeSet::new(),
+        other_cells: BTreeSet::new(),
     }
 }
 
@@ -123,6 +124,14 @@ fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
     early.clock_conflicts = [NodeId(1), NodeId(2)].into();
     assert_eq!(early.kinds(), [of("clock", &["n3"])]);
     assert!(diagnose(&early)[0].hint.contains("timedatectl"));
+}
+
+#[test]
+fn another_cell_at_the_address_of_a_node_is_named() {
+    let mut facts = well();
+    facts.loses(3);
+    facts.other_cells = [NodeId(3)].into();
+    assert_eq!(facts.kinds()[0], of("other_cell", &["n3"]));
 }
 
 #[test]

@@ -91,7 +91,7 @@ impl Active {
         let effect = match from.report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
-                node.info = Some(info);
+                node.info = Some(info.believed(now.wall_ms));
                 (node.allocations, node.usage) = (allocations, usage);
                 apply_full_report(node, tasks, now);
                 let first = self.sent_stops.range((id, TaskKey { uid: Uid::default(), index: 0 })..);
@@ -205,7 +205,7 @@ fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
 fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
     let mut effect = Effect::Shown;
     if let Some(info) = delta.node {
-        node.info = Some(info);
+        node.info = Some(info.believed(now.wall_ms));
         effect = Effect::Replan;
     }
     if node.allocations != delta.allocations {

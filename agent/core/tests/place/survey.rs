@@ -40,6 +40,24 @@ fn a_healthy_cell_has_no_problems_and_its_tasks_are_summed() {
 }
 
 #[test]
+fn a_node_with_an_impossible_capacity_is_named_and_gets_no_tasks() {
+    let mut cell = Cell::new(3);
+    cell.submit("web", 3, "500m", json!({}));
+    let liar = cell.change("web", 0, |node, _| node.info.capacity = Resources::new(u64::MAX, u64::MAX));
+    assert!(cell.only_problem().contains(&format!("n{} reports a capacity that no machine has", liar.0)));
+    cell.submit("huge", 1, "64", json!({}));
+    cell.submit("small", 4, "500m", json!({}));
+    let summary = cell.survey().summary(ALL);
+    assert_eq!(summary.capacity.cpu_milli, 4_000);
+    let mut on_liar = cell.core.tasks().into_iter().filter(|task| task.node == Some(liar));
+    assert_eq!(on_liar.next().map(|task| task.job), Some(key("web")), "what runs there stays");
+    assert!(on_liar.next().is_none());
+    assert_eq!(json!(summary.tasks)["running"], 7);
+    cell.without_placer(3);
+    assert_eq!(cell.survey().summary(ALL).capacity.cpu_milli, 4_000);
+}
+
+#[test]
 fn a_dead_rack_is_one_problem_with_all_its_tasks() {
     let mut cell = Cell::new(12);
     (0..12).for_each(|job| cell.submit(&format!("j{job}"), 1, "2", json!({})));

@@ -16,7 +16,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{NODE, first, submit};
-use crate::{DiskError, LedgerHandle, ProposeError, Role, no_transport};
+use crate::{DiskError, LedgerHandle, ProposeError, Role, commit_count::CommitCount, no_transport};
 
 fn place() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
@@ -144,6 +144,7 @@ async fn no_flipped_byte_makes_it_panic_or_lie() {
         let mut bytes = whole.clone();
         bytes[at] ^= 0x40;
         fs::write(&path, bytes).unwrap();
+        fs::remove_file(CommitCount::path(&path)).unwrap();
         match LedgerHandle::open(&path, NODE).await {
             Ok(ledger) => {
                 assert_eq!(ledger.state(), state, "byte {at}");
@@ -153,6 +154,44 @@ async fn no_flipped_byte_makes_it_panic_or_lie() {
             Err(other) => panic!("byte {at}: {other}"),
         }
     }
+}
+
+/// The file is as a killed agent leaves it. redb then returns to the commit before the last if the last one is damaged.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_kill_a_file_that_is_flipped_or_cut_short_loses_nothing_in_silence() {
+    let (_dir, path) = place();
+    filled(&path, 1).await;
+    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+    ledger.propose(&submit("the-last-job", 0)).await.unwrap();
+    let count = CommitCount::path(&path);
+    let (state, whole, commits) = (ledger.state(), fs::read(&path).unwrap(), fs::read(&count).unwrap());
+    ledger.shutdown().await;
+    let open = async |bytes: &[u8]| {
+        fs::write(&path, bytes).unwrap();
+        fs::write(&count, &commits).unwrap();
+        let ledger = LedgerHandle::open(&path, NODE).await?;
+        let state = ledger.state();
+        ledger.shutdown().await;
+        Ok::<_, ProposeError>(state)
+    };
+    assert_eq!(open(&whole).await.unwrap(), state);
+    for length in [1, 100, 4096, whole.len() / 2, whole.len() - 4096, whole.len() - 1] {
+        match open(&whole[..length]).await {
+            Ok(found) => assert_eq!(found, state, "{length} bytes"),
+            Err(error) => assert!(error.to_string().contains("move it away"), "{length} bytes: {error}"),
+        }
+    }
+
+    let mut flipped = whole.clone();
+    flipped[whole.windows(12).position(|text| text == b"the-last-job").unwrap()] ^= 1;
+    let error = open(&flipped).await.unwrap_err();
+    assert!(matches!(error, ProposeError::Disk(DiskError::LastCommitLost { .. })), "{error}");
+    assert!(matches!(refused(&path, NODE).await, DiskError::LastCommitLost { .. }), "also at the next start");
+    // The operator accepts the loss.
+    fs::remove_file(&count).unwrap();
+    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+    assert_eq!(ledger.state().jobs.len(), 1);
+    ledger.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -82,7 +82,8 @@ impl World {
             services: Default::default(),
         };
         let records = machine.store.records.values().cloned().collect();
-        let (core, actions) = NodeCore::restore(config, records, machine.scan(), now);
+        let found = if self.disabled_rule == Some(Rule::Scan) { BTreeMap::new() } else { machine.scan() };
+        let (core, actions) = NodeCore::restore(config, records, found, now);
         let agent = Agent {
             group,
             epoch,
@@ -216,6 +217,10 @@ impl World {
             }
             Welcome::Promised(_) => Some(stream),
         };
+        if let Welcome::Open { .. } = welcome {
+            self.checks.opens_session(id);
+            self.keep_unasked(id);
+        }
         self.send(stream, Direction::ToPlacer, Frame::Welcome(welcome));
         if let Some(over) = over {
             self.send(over, Direction::ToPlacer, Frame::End);
@@ -238,7 +243,9 @@ impl World {
     /// A frame arrives at the agent's end of a stream.
     pub(super) fn agent_receives(&mut self, id: NodeId, stream: StreamId, frame: Frame) {
         match frame {
-            Frame::Hello(hello) => {
+            Frame::Hello(mut hello) => {
+                self.checks.promises.hello(id, hello.activation);
+                self.mislead_node(id, &mut hello);
                 let fresh = random_in(0..u64::MAX);
                 let agent = self.agents.get_mut(&id).unwrap();
                 let before = agent.hello_stream.replace(stream);

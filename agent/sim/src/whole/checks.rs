@@ -17,6 +17,7 @@ mod label_stage;
 mod lost_nodes;
 mod offers;
 mod placers;
+mod promises;
 mod taken_back;
 mod together;
 pub(super) mod updates_end;
@@ -52,6 +53,7 @@ pub(super) struct Checks {
     lost_nodes: lost_nodes::LostNodes,
     taken_back: taken_back::TakenBack,
     placers: placers::Placers,
+    pub(super) promises: promises::Promises,
     /// The highest ledger index that was checked. At the same index all ledgers are equal.
     applied: u64,
     /// The desired state in that ledger.
@@ -204,6 +206,11 @@ impl Checks {
             let verdict = self.generations.offered(offer, ledger);
             self.record("generations", verdict);
         }
+    }
+
+    pub(super) fn opens_session(&mut self, id: NodeId) {
+        let verdict = self.promises.opens(id);
+        self.record("promises", verdict);
     }
 
     pub(super) fn offers(&mut self, view: &View) {

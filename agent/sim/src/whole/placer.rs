@@ -159,7 +159,10 @@ impl World {
         events.into_iter().for_each(|event| self.queue_placer_event(id, event));
         self.handle_queued(id);
         self.open_sessions(id);
-        self.manage_voters(id);
+        // Every fifth tick, which is twice as often as in the real agent.
+        if now_ms() % 100 < 20 {
+            self.manage_voters(id);
+        }
     }
 
     /// Updates the lease. Returns whether this node acts as the placer.
@@ -183,8 +186,10 @@ impl World {
         let (raft, epoch, world) = (agent.placer.raft.clone(), agent.epoch, self.weak());
         let at_ms = self.machines[&id].now().wall_ms;
         let entry = Entry::new(None, at_ms, Command::Activate { node: id });
+        let skips =
+            self.disabled_rule == Some(Rule::NewActivation) && agent.placer.view.ledger().placer == Some(id);
         spawn_in(agent.group, async move {
-            let done = matches!(propose(&raft, &entry).await, Some(Answer::Done { .. }));
+            let done = skips || matches!(propose(&raft, &entry).await, Some(Answer::Done { .. }));
             let Some(world) = world.upgrade() else { return };
             let mut world = world.lock().unwrap();
             let without = world.disabled_rule;
@@ -261,10 +266,12 @@ impl World {
         } else {
             self.log(|_| format!("n{} placer: {event:?}", id.0));
         }
+        self.mislead_placer(id, &mut event);
         let actions = self.agents.get_mut(&id).unwrap().placer.core.handle(now, event);
         for action in actions {
             self.log(|_| format!("n{}     {action:?}", id.0));
             match action {
+                PlacerAction::Send { node, message } if self.is_left_out(node, &message.command) => {}
                 PlacerAction::Send { node, message } => {
                     let placer = &self.agents[&id].placer;
                     let (acts, ledger) = (placer.lease.activation(), placer.known.clone());

@@ -3,6 +3,28 @@
 /// The numbers are those of `docs/protocol.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
+    /// Disables rule 1: a reported task belongs to the job that has its name now.
+    Uids,
+    /// Disables rule 2: the placer does not wait for copies of an older job with the same name.
+    Names,
+    /// Disables rule 3: a node that becomes the placer again uses its last activation.
+    NewActivation,
+    /// Disables rule 7: an agent answers every placer.
+    Promise,
+    /// Disables rule 10: the placer knows only the members that gossip sees.
+    Roster,
+    /// Disables rule 12: a member that does not report is waited for without end.
+    SilentNodes,
+    /// Disables rule 14: the loss of a report is not noticed.
+    ReportNumbers,
+    /// Disables rule 15: an offer counts as refused when its session ends.
+    OpenOffers,
+    /// Disables rule 16: each stop is sent once.
+    RepeatedStops,
+    /// Disables rule 21: a new agent does not look for containers.
+    Scan,
+    /// Disables rule 23: batch tasks start again without a `Keep`.
+    Keep,
     /// Disables rule 6: a leader acts although no majority answers.
     QuorumCheck,
     /// Disables rules 9 and 11: nodes that have not reported to a new placer count as empty.
@@ -48,7 +70,18 @@ pub(super) enum Rule {
 }
 
 impl Rule {
-    pub(super) const ALL: [Rule; 21] = [
+    pub(super) const ALL: [Rule; 32] = [
+        Rule::Uids,
+        Rule::Names,
+        Rule::NewActivation,
+        Rule::Promise,
+        Rule::Roster,
+        Rule::SilentNodes,
+        Rule::ReportNumbers,
+        Rule::OpenOffers,
+        Rule::RepeatedStops,
+        Rule::Scan,
+        Rule::Keep,
         Rule::QuorumCheck,
         Rule::WaitForReports,
         Rule::DurableWrites,

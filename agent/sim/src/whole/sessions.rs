@@ -19,6 +19,8 @@ const CONNECT_TIMEOUT_MS: u64 = 3_000;
 pub(super) struct Session {
     pub(super) stream: Option<StreamId>,
     pub(super) open: Option<SessionId>,
+    /// How many reports have arrived.
+    pub(super) reports: u64,
     /// When it was last opened, or when it is to be opened again.
     at_ms: u64,
 }
@@ -41,7 +43,8 @@ impl World {
         let roster: Vec<NodeId> = self.agents[&id].placer.view.ledger().roster.keys().copied().collect();
         for node in roster {
             let links = &mut self.agents.get_mut(&id).unwrap().placer.sessions;
-            let link = links.entry(node).or_insert(Session { stream: None, open: None, at_ms: 0 });
+            let link =
+                links.entry(node).or_insert(Session { stream: None, open: None, reports: 0, at_ms: 0 });
             let due = match (link.stream, link.open) {
                 (Some(_), Some(_)) => false,
                 (Some(_), None) => now_ms() >= link.at_ms + CONNECT_TIMEOUT_MS,
@@ -54,7 +57,7 @@ impl World {
                 // The earlier hello may still arrive.
                 before.into_iter().for_each(|stream| self.send(stream, Direction::ToAgent, Frame::End));
                 let stream = self.open(id, node, hello);
-                let link = Session { stream: Some(stream), open: None, at_ms: now_ms() };
+                let link = Session { stream: Some(stream), open: None, reports: 0, at_ms: now_ms() };
                 self.agents.get_mut(&id).unwrap().placer.sessions.insert(node, link);
             }
         }
@@ -72,6 +75,7 @@ impl World {
             }
             Frame::Welcome(Welcome::Promised(_)) => drop(link.disconnect()),
             Frame::Report(mut report) => {
+                link.reports += 1;
                 believe(&mut report.report, self.disabled_rule);
                 self.singletons.reported(&mut report.report);
                 self.queue_placer_event(id, PlacerEvent::Report { node: from, message: report })

@@ -146,7 +146,11 @@ pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
         },
         _ => return,
     };
-    let tasks = match report {
+    tasks_mut(report).iter_mut().for_each(change);
+}
+
+pub(super) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
+    match report {
         AgentReport::Full { tasks, .. } => tasks,
         AgentReport::AskLease(_) | AgentReport::Ping => return,
         AgentReport::Delta(delta)
@@ -154,8 +158,7 @@ pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
         | AgentReport::Refused { delta, .. }
         | AgentReport::StillReady { delta, .. }
         | AgentReport::UpdateRefused { delta, .. } => &mut delta.tasks,
-    };
-    tasks.iter_mut().for_each(change);
+    }
 }
 
 impl World {

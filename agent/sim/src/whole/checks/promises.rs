@@ -1,0 +1,28 @@
+//! No node opens a session with an older placer than one that it has answered (PROTOCOL 7).
+
+use std::collections::BTreeMap;
+
+use placement::ids::{Activation, NodeId};
+
+use super::CheckResult;
+
+#[derive(Default)]
+pub(in super::super) struct Promises {
+    last_hello: BTreeMap<NodeId, Activation>,
+    answered: BTreeMap<NodeId, Activation>,
+}
+
+impl Promises {
+    pub(in super::super) fn hello(&mut self, id: NodeId, activation: Activation) {
+        self.last_hello.insert(id, activation);
+    }
+
+    /// The node opens a session for the last hello.
+    pub(super) fn opens(&mut self, id: NodeId) -> CheckResult {
+        let placer = self.last_hello[&id];
+        match self.answered.insert(id, placer) {
+            Some(before) if before > placer => Err(format!("n{} answers {placer:?} after {before:?}", id.0)),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Members with which the last connection has failed because of a certificate.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use placement::ids::NodeId;
+use quinn::{ConnectionError, TransportErrorCode};
+
+use super::Transport;
+
+/// TLS alert `certificate_expired`, which is also sent for certificates that are not valid yet.
+const CERTIFICATE_EXPIRED: u8 = 45;
+/// TLS alerts `unknown_ca`, and `decrypt_error`, which is sent if the other authority has the same name.
+const OTHER_AUTHORITY: [u8; 2] = [48, 51];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Conflict {
+    Clock,
+    OtherCell,
+}
+
+#[derive(Default)]
+pub(super) struct Conflicts(Mutex<BTreeMap<NodeId, Conflict>>);
+
+impl Conflicts {
+    /// Notes how a connection to `node` has ended.
+    pub(super) fn note(&self, node: NodeId, ended: Option<&ConnectionError>) {
+        let code = match ended {
+            Some(ConnectionError::ConnectionClosed(closed)) => Some(closed.error_code),
+            Some(ConnectionError::TransportError(error)) => Some(error.code),
+            _ => None,
+        };
+        let is = |alert| code == Some(TransportErrorCode::crypto(alert));
+        if is(CERTIFICATE_EXPIRED) {
+            self.nodes().insert(node, Conflict::Clock);
+        } else if OTHER_AUTHORITY.into_iter().any(is) {
+            self.nodes().insert(node, Conflict::OtherCell);
+        } else {
+            self.nodes().remove(&node);
+        }
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Conflict>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Transport {
+    /// Whether the last connection with `node` failed because a certificate was expired or not valid yet: the clock of one of the
+    /// two nodes is wrong.
+    pub fn has_clock_conflict(&self, node: NodeId) -> bool {
+        self.shared.conflicts.nodes().get(&node) == Some(&Conflict::Clock)
+    }
+
+    /// Whether the last connection to the address of `node` was answered with a certificate of another cell.
+    pub fn has_met_other_cell(&self, node: NodeId) -> bool {
+        self.shared.conflicts.nodes().get(&node) == Some(&Conflict::OtherCell)
+    }
+}

@@ -1,0 +1,34 @@
+use crate::fixture::Cell;
+
+/// The ledger of the node that created the cell is cut short. Its agent says what to do, and that brings the node back.
+#[test]
+fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
+    let cell = Cell::new("ledger-damaged", 3);
+    let all = cell.hosts().unwrap();
+    cell.run("h1", &cell.web_job("web", 3));
+    let ledger = cell.dir("h1").join("data/ledger.redb").display().to_string();
+    let members = cell.dir("h1").join("data/members.json").display().to_string();
+    cell.wait("h1 has stored the addresses of the others", || {
+        let stored = cell.run_script("h1", &format!("cat {members} || true"));
+        if stored.contains(',') { Ok(()) } else { Err(stored) }
+    });
+    cell.kill_agent("h1").unwrap();
+    cell.run_script("h1", &format!("truncate -s 8192 {ledger}"));
+    let refused =
+        cell.start_agent("h1").and_then(|()| cell.wait_agent_answers("h1")).unwrap_err().to_string();
+    assert!(refused.contains("move it away and start the agent again"), "{refused}");
+
+    cell.run_script("h1", &format!("mv {ledger} {ledger}.damaged"));
+    cell.start_agent("h1").unwrap();
+    cell.wait_settled("h1", &all);
+    // Doctor asks the node itself. The others take it for a voter also before they have noticed the loss.
+    cell.wait("h1 votes again", || {
+        let doctor = cell.run_script("h1", "covey doctor --json || true");
+        let found: serde_json::Value = serde_json::from_str(&doctor).unwrap_or_default();
+        let voters = found["nodes"].as_array().into_iter().flatten().filter(|node| node["voter"] == true);
+        if voters.count() == 3 { Ok(()) } else { Err(doctor) }
+    });
+    // Without its vote there would be no majority.
+    cell.crash("h2").unwrap();
+    cell.covey("h1", &["scale", "web", "2"]).unwrap();
+}
