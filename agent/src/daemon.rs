@@ -3,6 +3,7 @@
 
 mod assemble;
 mod duplicate_node;
+mod early_election;
 mod end;
 mod error;
 pub mod ledger_copy;
@@ -13,6 +14,7 @@ mod own_ports;
 pub mod placer;
 pub mod raft_transport;
 mod session_stream;
+mod silent_machine;
 mod start;
 mod streams;
 mod voters;

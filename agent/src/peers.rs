@@ -100,6 +100,12 @@ impl Peers {
         node == self.me || self.members.borrow().contains_key(&node)
     }
 
+    /// Whether a node is dead, or sends nothing for this long although it is probed.
+    pub async fn is_silent(&self, node: NodeId, how_long: Duration) -> bool {
+        let Some(peer) = self.members.borrow().get(&node).copied() else { return true };
+        self.transport.is_silent(peer, how_long).await
+    }
+
     /// Whether this node and another one refuse each other's certificates by their clocks.
     pub fn has_clock_conflict(&self, node: NodeId) -> bool {
         self.transport.has_clock_conflict(node)

@@ -17,6 +17,8 @@ pub enum PlacerMsg {
         node: NodeId,
         attempt: u64,
     },
+    /// The machine of a dead member does not answer.
+    MachineSilent(NodeId),
     /// The result of this node's activation.
     Proposed {
         done: bool,

@@ -2,7 +2,8 @@
 //!
 //! - `figures death MEMBERS COUNT`: seconds until all others know of a death; real endpoints, one thread each
 //! - `figures wire MEMBERS`: bytes a second that each sends when nothing happens, as the loopback device counts them
-//! - `figures simulated MEMBERS`: bytes a second of membership's own datagrams for each, in virtual time
+//! - `figures simulated MEMBERS`: in virtual time: bytes a second of membership's own datagrams for each; seconds until all
+//!   know of a death, and of a tenth that dies at once; verdicts about live members
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[allow(dead_code)]
@@ -28,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const QUIET: Duration = Duration::from_secs(20);
 /// Long enough for rarely used connections to be closed and reopened.
 const WINDOW: Duration = Duration::from_secs(60);
+/// Single deaths in the simulation.
+const DEATHS: usize = 9;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
@@ -138,9 +141,25 @@ fn loopback() -> u64 {
 fn simulated(members: usize) {
     // One percent of all datagrams is lost.
     let mut sim = Sim::start(1, Net { lost: 10, ..LAN }, members);
-    sim.until(TIMEOUT, Sim::complete).expect("all see all others");
-    sim.run(QUIET);
+    sim.introduce_all();
+    sim.run(ms(5_000));
+    assert!(sim.complete(), "all see all others");
     let before = sim.bytes;
     sim.run(QUIET);
     println!("{:.1}", (sim.bytes - before) as f64 / QUIET.as_secs_f64() / members as f64);
+    let mut times: Vec<Duration> = (0..DEATHS)
+        .map(|victim| {
+            sim.crash(victim);
+            let took = sim.until(TIMEOUT, |sim| sim.all_know_dead(victim)).expect("all know of a death");
+            sim.run(ms(1_000));
+            took
+        })
+        .collect();
+    times.sort();
+    println!("{:.2}", times[DEATHS / 2].as_secs_f64());
+    let tenth = DEATHS..DEATHS + members / 10;
+    tenth.clone().for_each(|victim| sim.crash(victim));
+    let took = sim.until(TIMEOUT, |sim| tenth.clone().all(|victim| sim.all_know_dead(victim)));
+    println!("{:.2}", took.expect("all know of all deaths").as_secs_f64());
+    println!("{}", sim.downs.iter().filter(|(.., whom)| *whom >= Sim::id(tenth.end)).count());
 }

@@ -3,17 +3,20 @@
 //!
 //! The additions: announcements each second until a member answers, also to members of earlier runs; a full state sync
 //! with one member every ten seconds, since gossip alone leaves views incomplete for minutes after many nodes have
-//! joined; settings that depend on the size of the cell; and a node that was paused does not blame the others.
+//! joined (`reunion`); gossip as soon as there is news; a node that was paused does not blame the others; and verdicts
+//! that depend on the health of both sides (`verdict`, `suspicion`).
 
 mod effects;
+mod packet;
+mod reunion;
 mod seen;
+mod suspicion;
 mod timing;
+mod verdict;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use foca::{
-    Foca, Header, Member, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer,
-};
+use foca::{Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer};
 use placement::ids::NodeId;
 use rand_chacha::{
     ChaCha8Rng,
@@ -21,8 +24,9 @@ use rand_chacha::{
 };
 
 pub use seen::{Health, MemberState, StateSync};
+pub use timing::MIN_SUSPICION;
 
-use self::effects::Effects;
+use self::{effects::Effects, packet::Packet, suspicion::Suspicions};
 use crate::peer::Peer;
 
 /// Time since an arbitrary fixed moment, on a monotonic clock.
@@ -85,6 +89,12 @@ pub enum InvalidMessage {
 enum Due {
     Foca(Timer<Peer>),
     Tick,
+    Gossip,
+    /// The next round of the check that began at `since`.
+    Check {
+        suspect: NodeId,
+        since: Duration,
+    },
 }
 
 /// One node's view of the membership.
@@ -105,6 +115,11 @@ pub struct Membership {
     duplicate: Option<Peer>,
     sync_at: Duration,
     configured_for: usize,
+    suspicions: Suspicions,
+    /// The identity and incarnation in which this node was last suspected.
+    refuted: Option<(Peer, u16)>,
+    /// The earliest time of the next round of gossip. None: it is scheduled.
+    gossip_at: Option<Duration>,
 }
 
 impl Membership {
@@ -126,6 +141,9 @@ impl Membership {
             duplicate: None,
             sync_at: now,
             configured_for: 1,
+            suspicions: Suspicions::default(),
+            refuted: None,
+            gossip_at: Some(now),
         };
         // Nodes that start at the same time should not tick at the same time.
         let phase = timing::TICK_INTERVAL.mul_f64(new.below(1000) as f64 / 1000.0);
@@ -205,13 +223,21 @@ impl Membership {
             match first.remove() {
                 Due::Tick => self.tick(now, &mut out),
                 Due::Foca(timer) => self.timer(timer, now, &mut out),
+                Due::Check { suspect, since } => self.check_round(suspect, since, now, &mut out),
+                Due::Gossip => {
+                    self.gossip_at = Some(now + timing::GOSSIP_INTERVAL);
+                    let has_news = self.foca.updates_backlog() > 0;
+                    if has_news {
+                        let _ = self.call_foca(now, &mut out, |foca, effects| foca.gossip(effects));
+                    }
+                }
             }
         }
         out
     }
 
     /// The time without pauses of this node. Otherwise a machine that was paused would find all its probes unanswered
-    /// and declare the whole cell dead. (The simplest part of Lifeguard's local health.)
+    /// and declare the whole cell dead.
     fn own_time(&mut self, now: Now) -> Duration {
         let own = now.saturating_sub(self.paused);
         let Some(((next, _), _)) = self.due.first_key_value() else { return own };
@@ -221,34 +247,41 @@ impl Membership {
         }
         // Leaves some time to handle messages that have arrived meanwhile.
         self.paused += late + timing::MAX_WAKE_DELAY;
-        now.saturating_sub(self.paused)
+        let own = now.saturating_sub(self.paused);
+        self.suspicions.note_slow(self.me().id, own);
+        own
     }
 
     fn datagram(&mut self, from: NodeId, bytes: &[u8], now: Duration, out: &mut Vec<Output>) {
         let garbled = |why: String| Output::InvalidMessage(InvalidMessage::Datagram(bytes.len(), from, why));
-        let (header, rest) = match postcard::take_from_bytes::<Header<Peer>>(bytes) {
-            Ok(parsed) => parsed,
-            Err(error) => return out.push(garbled(error.to_string())),
+        if bytes.len() > timing::MAX_PACKET {
+            return out.push(garbled("it is too long".to_string()));
+        }
+        let mut packet = match Packet::decode(bytes) {
+            Ok(packet) => packet,
+            Err(why) => return out.push(garbled(why)),
         };
-        if header.src.id != from {
-            return out.push(Output::InvalidMessage(InvalidMessage::Forged { from, claimed: header.src.id }));
+        let sender = packet.header.src;
+        if sender.id != from {
+            return out.push(Output::InvalidMessage(InvalidMessage::Forged { from, claimed: sender.id }));
         }
         if from == self.me().id {
-            return self.report_duplicate(header.src, out);
+            return self.report_duplicate(sender, out);
         }
-        let result = if header.dst.known_id().is_none() && header.message == Message::Announce {
-            // The sender knew only this node's address. An announcement consists of its header only.
-            if !rest.is_empty() {
-                return out.push(garbled("bytes after an announcement".to_string()));
-            }
-            let header = Header { dst: self.me(), ..header };
-            let bytes = postcard::to_allocvec(&header).unwrap_or_default();
-            self.call_foca(now, out, |foca, effects| foca.handle_data(&bytes, effects))
-        } else {
-            self.call_foca(now, out, |foca, effects| foca.handle_data(bytes, effects))
-        };
-        if let Err(error) = result {
+        if packet.header.dst.known_id().is_none() && packet.header.message == Message::Announce {
+            // The sender knew only this node's address.
+            packet.header.dst = self.me();
+        }
+        // A member that leaves reports its own death.
+        let doubted = packet.updates.extract_if(.., |one| one.id().id != from && self.is_doubtful(one, now));
+        let doubtful: Vec<_> = doubted.collect();
+        if let Err(error) =
+            self.call_foca(now, out, |foca, effects| foca.handle_data(&packet.encode(), effects))
+        {
             out.push(garbled(error.to_string()));
+        } else if packet.header.dst == self.me() && self.alive.get(&from) == Some(&sender) {
+            self.note_packet(&packet, now);
+            self.verify(&doubtful, now, out);
         }
         self.detect_duplicate(out);
     }
@@ -266,21 +299,6 @@ impl Membership {
     fn report_duplicate(&mut self, duplicate: Peer, out: &mut Vec<Output>) {
         if self.duplicate.replace(duplicate) != Some(duplicate) {
             out.push(Output::DuplicateNode(duplicate));
-        }
-    }
-
-    fn apply_state(&mut self, seen: Vec<MemberState>, now: Duration, out: &mut Vec<Output>) {
-        let many = seen.len();
-        let members = seen.into_iter().filter(|one| one.peer.known_id().is_some()).map(Member::from);
-        let before = self.digest();
-        // Not gossiped: a burst would crowd out other membership updates. The others sync, too.
-        let result = self.call_foca(now, out, |foca, e| foca.apply_many(members, false, e));
-        if let Err(error) = result {
-            out.push(Output::InvalidMessage(InvalidMessage::State(many, error.to_string())));
-        }
-        self.detect_duplicate(out);
-        if self.digest() != before {
-            self.sync_soon(now);
         }
     }
 
@@ -306,6 +324,7 @@ impl Membership {
     fn tick(&mut self, now: Duration, out: &mut Vec<Output>) {
         self.schedule(now + timing::TICK_INTERVAL, Due::Tick);
         self.ticks += 1;
+        self.check_overdue(now);
         if !self.active {
             self.announce(now, out);
         } else {
@@ -318,41 +337,6 @@ impl Membership {
         }
     }
 
-    /// Announces this node to a few random known or former members.
-    fn announce(&mut self, now: Duration, out: &mut Vec<Output>) {
-        let mut who: Vec<Peer> = self.foca.iter_membership_state().map(|m| *m.id()).collect();
-        who.extend(self.seeds.iter().map(|addr| Peer::unknown_at(*addr)));
-        let me = self.me();
-        who.retain(|peer| peer.addr != me.addr && peer.id != me.id);
-        for _ in 0..timing::MAX_ANNOUNCED {
-            if who.is_empty() {
-                break;
-            }
-            let to = who.swap_remove(self.below(who.len()));
-            let _ = self.call_foca(now, out, |foca, effects| foca.announce(to, effects));
-        }
-    }
-
-    /// After a restart of the whole cell it may be split into groups that do not know each other. Announces this node
-    /// to a known address that no live member has.
-    fn announce_to_partition(&mut self, now: Duration, out: &mut Vec<Output>) {
-        let taken = |addr| addr == self.me().addr || self.alive.values().any(|peer| peer.addr == addr);
-        let free: Vec<SocketAddr> = self.seeds.iter().copied().filter(|addr| !taken(*addr)).collect();
-        if !free.is_empty() {
-            let to = Peer::unknown_at(free[self.below(free.len())]);
-            let _ = self.call_foca(now, out, |foca, effects| foca.announce(to, effects));
-        }
-    }
-
-    fn sync_state(&mut self, now: Duration, out: &mut Vec<Output>) {
-        if self.alive.is_empty() {
-            return;
-        }
-        let nth = self.below(self.alive.len());
-        out.extend(self.alive.values().nth(nth).map(|with| Output::SyncState { with: *with }));
-        self.sync_at = now + timing::SYNC_INTERVAL;
-    }
-
     /// Calls foca and applies the effects that it requests.
     fn call_foca(
         &mut self,
@@ -362,15 +346,27 @@ impl Membership {
     ) -> Result<(), foca::Error> {
         let mut effects = Effects::default();
         let result = call(&mut self.foca, &mut effects);
-        for (timer, after) in effects.timers {
-            self.schedule(now + after, Due::Foca(timer));
-        }
         // foca stores earlier epochs of this node as dead members, and would send announcements to them.
         let me = self.me().id;
         let others = effects.sent.into_iter().filter(|(to, _)| to.id != me);
         out.extend(others.map(|(to, bytes)| Output::Datagram { to, bytes }));
         for event in effects.events {
             self.event(event, now, out);
+        }
+        self.update_suspicions(now);
+        for (timer, after) in effects.timers {
+            match timer {
+                // A probe of this node has failed.
+                Timer::ChangeSuspectToDown { member_id, .. } => self.check(member_id.id, now),
+                timer => self.schedule(now + after, Due::Foca(timer)),
+            }
+        }
+        // foca's own rounds of gossip would wake an idle node ten times a second.
+        if self.foca.updates_backlog() > 0
+            && !self.alive.is_empty()
+            && let Some(earliest) = self.gossip_at.take()
+        {
+            self.schedule(earliest.max(now), Due::Gossip);
         }
         if self.alive.len() + 1 != self.configured_for {
             self.configured_for = self.alive.len() + 1;
@@ -385,6 +381,10 @@ impl Membership {
                 if self.alive.insert(peer.id, peer) != Some(peer) {
                     out.push(Output::Up(peer));
                     self.sync_soon(now);
+                }
+                if peer.rejoins > 0 {
+                    // It was declared dead while it was alive.
+                    self.suspicions.note_slow(peer.id, now);
                 }
             }
             OwnedNotification::Rename(_, peer) => {
@@ -405,15 +405,11 @@ impl Membership {
             }
             OwnedNotification::Idle | OwnedNotification::Rejoin(_) | OwnedNotification::Defunct => {
                 self.active = false;
+                // The fault was probably this node's.
+                self.suspicions.open.clear();
                 out.push(Output::Isolated);
             }
         }
-    }
-
-    /// Members often join in groups, and gossip misses some. So the next sync is earlier.
-    fn sync_soon(&mut self, now: Duration) {
-        let soon = now + timing::MIN_SYNC_INTERVAL.mul_f64(1.0 + self.below(1000) as f64 / 1000.0);
-        self.sync_at = self.sync_at.min(soon);
     }
 
     fn schedule(&mut self, at: Duration, due: Due) {

@@ -12,6 +12,7 @@ mod error;
 mod handshakes;
 mod links;
 mod removed;
+mod silence;
 mod sole_member;
 mod stream;
 

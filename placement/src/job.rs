@@ -299,6 +299,11 @@ impl Job {
         self.overrides.get(&index).map_or(&self.task, |task| task)
     }
 
+    /// Whether the task of this index is latency-sensitive.
+    pub fn is_latency_sensitive(&self, index: u32) -> bool {
+        self.template(index).container.is_latency_sensitive(self.band)
+    }
+
     /// The images of all indexes, including overrides beyond the count.
     pub fn images(&self) -> BTreeSet<&str> {
         let overrides = self.overrides.values().map(|task| task.image.as_str());

@@ -41,6 +41,9 @@ pub const HTTPS: &str = "net.https";
 /// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
 pub const TAINT: &str = "taint";
 
+/// The kind of the finding that a node has become slow.
+pub const SLOW_NODE: &str = "slow_node";
+
 /// Properties of a node that rarely change while its agent runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
@@ -65,7 +68,7 @@ pub struct NodeInfo {
     /// Tasks that failed repeatedly on this node, including those that have moved since. Each record expires.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
-    /// What the checks of `covey doctor` have found on this node. Placement does not use it.
+    /// What the checks of `covey doctor` have found on this node. Placement uses only `SLOW_NODE`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<NodeFinding>,
 }

@@ -23,6 +23,7 @@ mod rebalance;
 mod replace;
 mod request;
 mod settle;
+mod slow_nodes;
 mod start_first;
 mod strict;
 pub mod system;

@@ -14,7 +14,7 @@ use crate::{
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Band, Kind},
     ledger::{Holder, IndexName},
-    node::{Allocations, NodeInfo},
+    node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
     preemption::Victim,
     resources::Resources,
     task::Report,
@@ -217,6 +217,11 @@ impl NodeView {
         self.sent_updates.remove(&key);
         self.needs_restart.remove(&key);
         self.tasks.remove(&key)
+    }
+
+    /// Why the node has found itself slow. None: it is not.
+    pub fn slowness(&self) -> Option<&NodeFinding> {
+        self.info.as_ref()?.findings.iter().find(|finding| finding.kind == SLOW_NODE)
     }
 
     /// Whether the deadline of its drain has passed.

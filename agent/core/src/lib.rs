@@ -25,5 +25,6 @@ pub mod record;
 pub mod recovery;
 mod refusal;
 pub mod services;
+pub mod slowness;
 pub mod summary;
 pub mod usage_summary;

@@ -61,6 +61,7 @@ use crate::{
     history::History,
     record::{CopyId, Trial},
     services::ServiceList,
+    slowness::SlownessDetector,
 };
 
 /// Time until a failed write is retried.
@@ -124,6 +125,7 @@ pub struct NodeCore {
     estimation: Estimation,
     /// Resource pressure by band.
     band_pressure: BTreeMap<Band, ResourcePressure>,
+    slowness: SlownessDetector<RunId>,
     /// Usage history of the node's jobs.
     history: History,
     /// All services of the cell, as the placer sent them.
@@ -160,6 +162,7 @@ impl NodeCore {
             failures_expire: BTreeMap::new(),
             estimation: Estimation::new(config.estimator.take()),
             band_pressure: BTreeMap::new(),
+            slowness: SlownessDetector::default(),
             history: History::default(),
             services: Arc::new(std::mem::take(&mut config.services)),
             losses: BTreeMap::new(),

@@ -49,6 +49,7 @@ pub use leaderless::self_report;
 pub use preview::{JobPreview, preview_job};
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
+pub use timeouts::MIN_SUSPICION_MS;
 pub use update_status::UpdateStatus;
 
 use crate::services::ServiceList;
@@ -82,6 +83,8 @@ pub enum PlacerEvent {
     MemberAlive(NodeId),
     /// Membership has declared the node dead.
     MemberDead(NodeId),
+    /// The machine of a dead member does not answer either. So it is not just the agent that restarts or is slow.
+    MachineSilent(NodeId),
     /// This node is no longer the placer: there is another one, or it has lost its quorum.
     Deposed,
     /// The time of the last `SetTimer` has come.
@@ -190,6 +193,10 @@ struct Link {
     heard_ms: u64,
     /// Monotonic time at which membership declared it dead.
     dead_ms: Option<u64>,
+    /// `MachineSilent` has followed that verdict.
+    machine_silent: bool,
+    /// Like `heard_ms`, but the end of a session does not count.
+    traffic_ms: u64,
     /// Monotonic time of the oldest offer without an answer.
     offered_ms: Option<u64>,
     /// Digests of the node's list of services, until they are compared.
@@ -326,6 +333,11 @@ impl Active {
             }
             PlacerEvent::MemberAlive(node) => self.set_member_dead(node, None),
             PlacerEvent::MemberDead(node) => self.set_member_dead(node, Some(now.mono_ms)),
+            PlacerEvent::MachineSilent(node) => {
+                self.watched.insert(node);
+                self.links.entry(node).and_modify(|link| link.machine_silent = link.dead_ms.is_some());
+                return Effect::Nothing;
+            }
             PlacerEvent::TimerFired => {
                 self.wake = None;
                 return Effect::Nothing;
@@ -399,7 +411,11 @@ impl Active {
                 continue;
             }
             self.node_changed(*id);
-            self.links.entry(*id).or_insert_with(|| Link { heard_ms: now.mono_ms, ..Link::default() });
+            self.links.entry(*id).or_insert_with(|| Link {
+                heard_ms: now.mono_ms,
+                traffic_ms: now.mono_ms,
+                ..Link::default()
+            });
             let node = self.view.nodes.entry(*id).or_insert_with(|| {
                 // A member that was admitted later has never answered an older placer (PROTOCOL 8).
                 let new = member.admitted > self.activation.index;
@@ -426,6 +442,7 @@ impl Active {
         self.node_changed(node);
         if let Some(link) = self.links.get_mut(&node) {
             link.dead_ms = dead_ms.map(|now| link.dead_ms.unwrap_or(now));
+            link.machine_silent &= dead_ms.is_some();
         }
     }
 }

@@ -106,8 +106,12 @@ async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, pha
         let placer = node.0.lock().unwrap().placer;
         let from = sources.borrow().next(peers.me(), placer, |id| peers.is_alive(id));
         if let Some(from) = from.or(placer) {
-            let question =
-                PeerRequest::PullLedger { after, wait_ms: INTERVAL.as_millis() as u64, level: LEVEL, generation: Default::default() };
+            let question = PeerRequest::PullLedger {
+                after,
+                wait_ms: INTERVAL.as_millis() as u64,
+                level: LEVEL,
+                generation: Default::default(),
+            };
             let answer = timeout(2 * INTERVAL, async { peers.begin(from, &question).await?.next().await });
             let (count, voters) = match answer.await {
                 Ok(Ok(PeerResponse::Entries { entries, voters, .. })) => (entries.len(), voters),

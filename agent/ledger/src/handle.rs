@@ -94,6 +94,8 @@ pub struct LedgerHandle {
     admitted: Arc<AtomicBool>,
     /// Held during a change of voters.
     changing_voters: Arc<Semaphore>,
+    /// Held while a call is noted, and from the check of the silence until the core has the order to campaign.
+    campaigning: Arc<tokio::sync::Mutex<()>>,
     stop: Arc<watch::Sender<bool>>,
 }
 
@@ -167,6 +169,7 @@ impl LedgerHandle {
             core,
             admitted: Arc::default(),
             changing_voters,
+            campaigning: Arc::default(),
             stop,
         })
     }
@@ -304,7 +307,9 @@ impl LedgerHandle {
         let core = core.ok_or(RaftCallError::Closed)?;
         // Read after the core: if the generation has changed in between, that core has stopped.
         let call = generation::unmarked(call, self.generation())?;
+        let campaigning = self.campaigning.lock().await;
         self.quorum_clock.record_call();
+        drop(campaigning);
         if !is_empty(&core) {
             // Should the ledger get lost from now on, the node has to be admitted again.
             self.admitted.store(false, Ordering::Release);
@@ -342,6 +347,24 @@ impl LedgerHandle {
         let (caller, halted) = oneshot::channel();
         self.halts.send(caller).await.map_err(|_| ProposeError::Closed)?;
         halted.await.map_err(|_| ProposeError::Closed)?
+    }
+
+    /// Milliseconds since another voter last called this node. None: none has since its start.
+    pub fn millis_since_call(&self) -> Option<u64> {
+        self.quorum_clock.since_call_ms()
+    }
+
+    /// Calls an election now, without Raft's random timeout (PROTOCOL 134). Does nothing within the leader's lease: a candidate
+    /// votes for itself.
+    pub async fn campaign(&self) {
+        let _alone = self.campaigning.lock().await;
+        let core = self.core.borrow().clone();
+        if let Some(core) = core
+            && self.millis_since_call().is_some_and(|silent| silent > core.config().election_timeout_max)
+        {
+            // It fails only if the core has stopped.
+            let _ = core.trigger().elect().await;
+        }
     }
 
     /// Completes current work, closes the file and waits for both. Waiting proposals are rejected.

@@ -86,8 +86,8 @@ pub const SNAPSHOT_INTERVAL_ENTRIES: u64 = 5_000;
 const MAX_ENTRIES_BEHIND_SNAPSHOT: u64 = 1_000;
 
 /// Timing for a LAN. A voter rejects candidates for 500 ms after the leader's last message, then waits 300 to
-/// 500 ms more. So a new leader is elected 0.8 to 1.2 s after the old one stopped. A sole voter needs no
-/// election timeout.
+/// 500 ms more. So a new leader is elected 0.8 to 1.2 s after the old one stopped, unless a voter calls
+/// [`LedgerHandle::campaign`]. A sole voter needs no election timeout.
 pub fn raft_config() -> openraft::Config {
     openraft::Config {
         cluster_name: "covey".into(),

@@ -30,8 +30,8 @@ use tokio::{
 
 pub(super) use self::halt::Halt;
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, generation, log_limit::limit_log,
-    network::RaftTransport,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, generation,
+    log_limit::limit_log, network::RaftTransport,
 };
 
 /// Limits of a batch. It always holds at least one request.
@@ -445,6 +445,11 @@ impl QuorumClock {
     /// Another voter called: the network works in that direction.
     pub(super) fn record_call(&self) {
         self.called_ms.store(clock::now().mono_ms, Ordering::Relaxed);
+    }
+
+    pub(super) fn since_call_ms(&self) -> Option<u64> {
+        let called_ms = self.called_ms.load(Ordering::Relaxed);
+        (called_ms > 0).then(|| clock::now().mono_ms.saturating_sub(called_ms))
     }
 
     /// Whether this node leads, and has received neither a call nor a majority's answers for too long.

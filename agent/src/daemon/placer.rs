@@ -33,6 +33,7 @@ use tokio::{
 };
 use wire::{SessionId, ToAgent};
 
+use super::silent_machine;
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
@@ -186,6 +187,7 @@ impl PlacerLoop {
             match message {
                 PlacerMsg::Read(read) => reads.push(read),
                 PlacerMsg::Session(end) => events.extend(self.session(end)),
+                PlacerMsg::MachineSilent(node) => events.push(PlacerEvent::MachineSilent(node)),
                 PlacerMsg::Over { node, attempt } => {
                     if self.sessions.get(&node).is_some_and(|link| link.attempt == attempt) {
                         self.drop_link(node);
@@ -353,6 +355,9 @@ impl PlacerLoop {
     }
 
     fn handle(&mut self, events: Vec<PlacerEvent>) {
+        if self.lease.activation().is_some() {
+            silent_machine::probe_dead(&events, &self.cell.peers, &self.tell);
+        }
         for action in self.core.handle_all(clock::now(), events) {
             match action {
                 PlacerAction::Send { node, message: order } => {

@@ -133,6 +133,7 @@ fn start_cell(supervisor: &Supervisor, services: &Services) {
     supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
     supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
     supervisor.spawn("elections", voters::stand(cell()));
+    supervisor.spawn("early elections", super::early_election::run(cell()));
     supervisor.spawn("authority", voters::let_go(cell(), identity()));
     supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));
     let (held, node, log) = (identity(), node.clone(), journal.clone());

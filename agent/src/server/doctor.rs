@@ -139,6 +139,7 @@ pub(super) async fn examine_with(
     peers.sort_by_key(|reach| reach.node);
     let oom_killed = services.node.read(|core| core.oom_killed()).await.unwrap_or_default();
     let min_free_disk = services.node.read(|core| core.min_free_disk()).await.flatten();
+    let slow = services.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = services.containers.bundles.parent().and_then(certificate_validity);
     let problem = services.containers.dns.problem();
     let discovery = spawn_blocking(move || health::diagnose(problem, firewalls)).await.ok();
@@ -155,6 +156,7 @@ pub(super) async fn examine_with(
         duplicate: cell.has_duplicate_node(),
         disk: disk(services),
         min_free_disk,
+        slow,
         certificate_begins_ms: certificate.map(|(from, _)| from),
         certificate_ends_ms: certificate.map(|(_, until)| until),
         not_reporting: silent.unwrap_or_default(),

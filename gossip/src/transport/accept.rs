@@ -149,6 +149,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
             biased;
             () = &mut removed => return transport.turn_away(node, connection),
             datagram = connection.read_datagram() => match datagram {
+                // A probe, or a keep-alive. QUIC has acknowledged it.
                 Ok(bytes) if bytes.is_empty() => {}
                 Ok(bytes) => transport.send_event(Event::Datagram { from: node, bytes }).await,
                 Err(_) => return,

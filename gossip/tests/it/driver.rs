@@ -114,6 +114,21 @@ fn id(cell: &Cell, host: &Host) -> NodeId {
     cell.credentials(&host.key, &host.name, std::time::SystemTime::now()).subject.node
 }
 
+#[tokio::test]
+async fn a_member_is_silent_only_when_its_transport_has_stopped() {
+    let cell = Cell::new("covey");
+    let host = |name: &str| Host { key: Key::generate().unwrap(), name: name.into(), life: 0 };
+    let mut n1 = host("n1").start(&cell, vec![]);
+    let n2 = host("n2").start(&cell, vec![addr(&n1)]);
+    sees(&mut n1, 1).await;
+    let peer = *n1.members.borrow().values().next().unwrap();
+    assert!(!n1.transport.is_silent(peer, TIMEOUT).await);
+    drop(n2);
+    // A busy machine makes the answer `false`.
+    let silent = async { while !n1.transport.is_silent(peer, Duration::from_millis(100)).await {} };
+    tokio::time::timeout(TIMEOUT, silent).await.unwrap();
+}
+
 #[test]
 fn a_taken_port_is_named() {
     let cell = Cell::new("covey");

@@ -20,6 +20,7 @@ mod request_bounds;
 #[path = "../sim/mod.rs"]
 mod sim;
 mod stream_wire;
+mod suspicion;
 mod tls;
 mod transport;
 mod wire;

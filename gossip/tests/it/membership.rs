@@ -10,7 +10,7 @@ use gossip::{
 };
 
 /// The seeds to run: all, or the one in COVEY_SIM_SEED.
-fn seeds(all: u64) -> Vec<u64> {
+pub(crate) fn seeds(all: u64) -> Vec<u64> {
     match std::env::var("COVEY_SIM_SEED") {
         Ok(one) => vec![one.parse().expect("COVEY_SIM_SEED is a number")],
         Err(_) => (0..all).collect(),
@@ -79,7 +79,7 @@ fn the_same_seed_is_the_same_run() {
     assert_ne!(faults(1, 4), faults(2, 4));
 }
 
-fn formed(seed: u64, net: Net, nodes: usize) -> (Sim, Duration) {
+pub(crate) fn formed(seed: u64, net: Net, nodes: usize) -> (Sim, Duration) {
     let mut sim = Sim::start(seed, net, nodes);
     let took = sim.until(ms(60_000), Sim::complete);
     let took =
@@ -112,7 +112,7 @@ fn figures_a_death() {
             "{nodes} nodes: all know of a death: median {median:.2} s, worst {worst:.2} s of {}",
             times.len()
         );
-        assert!(median <= 4.0 && worst <= 6.0, "median {median} s, worst {worst} s");
+        assert!(median <= 1.5 && worst <= 3.0, "median {median} s, worst {worst} s");
     }
 }
 
@@ -136,7 +136,7 @@ fn figures_joining_and_standing() {
             took.as_secs_f64()
         );
         assert!(took <= ms(20_000), "{took:?}");
-        assert!(each <= 300.0, "{each} B/s");
+        assert!(each <= 350.0, "{each} B/s");
         assert_eq!(false_alarms, 0);
     }
 }

@@ -126,6 +126,14 @@ impl Sim {
         sim
     }
 
+    /// Gives each node the list of all, which saves the time of joining.
+    #[allow(dead_code, reason = "only the example `figures` uses it")]
+    pub(crate) fn introduce_all(&mut self) {
+        let all: Vec<MemberState> =
+            self.nodes.iter().filter_map(|n| n.membership.as_ref()?.state().pop()).collect();
+        (0..self.nodes.len()).for_each(|node| self.tell(node, Input::State(all.clone())));
+    }
+
     fn fresh_addr(&mut self) -> SocketAddr {
         self.next_host += 1;
         (Ipv4Addr::from(self.next_host), 7946).into()
@@ -175,7 +183,8 @@ impl Sim {
 
     /// Pauses a node: nothing is lost, everything is late.
     pub(crate) fn pause(&mut self, node: usize, how_long: Duration) {
-        self.nodes[node].asleep_until = self.now + how_long;
+        let until = &mut self.nodes[node].asleep_until;
+        *until = (self.now + how_long).max(*until);
     }
 
     pub(crate) fn cut(&mut self, from: usize, to: usize) {

@@ -39,6 +39,9 @@ pub struct NodeDiagnosis {
     /// Under disk pressure: the bytes that must stay free. The node refuses and evicts batch and free tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_free_disk: Option<u64>,
+    /// What its latency-sensitive tasks wait for, if the node has become slow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow: Option<SlowPart>,
     /// From when on its certificate is valid, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_begins_ms: Option<u64>,
@@ -170,4 +173,12 @@ pub struct BrakeState {
     /// Tasks per second.
     pub rate: u32,
     pub waiting_tasks: usize,
+}
+
+/// The part of a node that has become slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SlowPart {
+    Cpu,
+    Disk,
 }

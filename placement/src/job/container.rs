@@ -50,6 +50,11 @@ impl Container {
     pub fn is_default(&self) -> bool {
         *self == Container::default()
     }
+
+    /// Whether a task in this band is latency-sensitive: production and monitoring are, unless their class is `batch`.
+    pub fn is_latency_sensitive(&self, band: super::Band) -> bool {
+        band.is_prod() && self.class != Some(Class::Batch)
+    }
 }
 
 /// Latency class. It only matters among production tasks, since all other bands yield to production anyway.

@@ -156,7 +156,7 @@ pub static JOB: Keys = Keys {
         key(
             "rebalance",
             Form::Flag,
-            "`false`: its tasks are not moved to restore the spread after a node has returned. Default `true`.",
+            "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
         ),
         key(
             "singleton",

@@ -56,7 +56,9 @@ impl Command {
         match self {
             Command::Leases(_) => LEASE_LEVEL,
             Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => LEASE_LEVEL,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
+                LEASE_LEVEL
+            }
             Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
             Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,

@@ -21,6 +21,7 @@ pub(super) struct Directory {
     on_node: BTreeMap<NodeId, Vec<(TaskKey, Arc<JobKey>)>>,
     pub(super) not_reported: BTreeSet<NodeId>,
     pub(super) gone: BTreeSet<NodeId>,
+    pub(super) slow: BTreeSet<NodeId>,
     pub(super) failures: NodesBy<Uid>,
     pub(super) refusals: NodesBy<TaskKey>,
     /// By `OWNER/NAME` and index.
@@ -53,6 +54,10 @@ impl Directory {
                 false => set.remove(&id),
             };
         }
+        match node.and_then(NodeView::slowness) {
+            Some(_) => self.slow.insert(id),
+            None => self.slow.remove(&id),
+        };
         let info = || node.and_then(|node| node.info.as_ref()).into_iter();
         self.failures.set(id, info().flat_map(|info| &info.failures).map(|failure| failure.key.uid));
         self.refusals.set(id, node.into_iter().flat_map(|node| node.refusals.keys().copied()));

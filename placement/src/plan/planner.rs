@@ -17,6 +17,7 @@ use super::{
     directory::{Directory, Locations},
     preempt, rebalance, replace,
     settle::{self, JobProgress},
+    slow_nodes,
     system::{self, SystemJobs},
     update_in_place, update_step,
 };
@@ -98,6 +99,7 @@ impl Planner {
             let budgets = &mut Budgets::new(cell, &mut jobs);
             preempt::end_victims(budgets, &mut plan);
             replace::replace(budgets, nodes, &mut plan);
+            slow_nodes::leave(budgets.open, nodes, &mut plan);
             rebalance::rebalance(budgets, nodes, &mut plan);
             if has_offers_in_allocs {
                 allocs::drop_futile_offers(&mut plan);

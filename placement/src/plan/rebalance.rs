@@ -81,8 +81,19 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
     moves > 0
 }
 
-/// A less crowded row with room, which the job prefers no less. The job's spread does not count the copy.
+/// A less crowded row. The job's spread does not count the copy.
 fn better_place<'a>(
+    now: &mut JobProgress<'a>,
+    (from, copy): (usize, &Copy<'_>),
+    nodes: &mut Nodes,
+) -> Option<(Request<'a>, Place)> {
+    let (request, place) = other_place(now, (from, copy), nodes)?;
+    let ((_, spread), table) = (now.spread.as_ref()?, &nodes.table);
+    (spread.crowd(table, place.row) < spread.crowd(table, from)).then_some((request, place))
+}
+
+/// The best other row, if it has room, its node is not slow, and the job prefers it no less.
+pub(super) fn other_place<'a>(
     now: &mut JobProgress<'a>,
     (from, copy): (usize, &Copy<'_>),
     nodes: &mut Nodes,
@@ -90,15 +101,15 @@ fn better_place<'a>(
     let mut request = Request::new(now, copy.report.key.index, Some(from), nodes).ok()?;
     // Also after the pause: the task would be stopped again and again for a node that refuses it.
     let refusals = now.cell.directory.refusals.range(now.wanted.task(0)..=now.wanted.task(u32::MAX));
-    for row in refusals.filter_map(|(_, id)| nodes.table.row_of(*id)) {
+    let unsuitable = refusals.map(|(_, id)| id).chain(&now.cell.directory.slow);
+    for row in unsuitable.filter_map(|id| nodes.table.row_of(*id)) {
         request.search.only(&nodes.table).remove(nodes.table.place(row));
     }
     let place = request.best(now, nodes).filter(|place| place.victims.is_empty())?;
-    let ((job, spread), table) = (now.spread.as_ref()?, &nodes.table);
+    let ((job, _), table) = (now.spread.as_ref()?, &nodes.table);
     let keeps_preferences = job.prefer.iter().all(|(wish, _)| {
         let [here, there] = [from, place.row].map(|row| satisfies(wish, table.rows[row].label(&wish.label)));
         there || !here
     });
-    (keeps_preferences && spread.crowd(table, place.row) < spread.crowd(table, from))
-        .then_some((request, place))
+    keeps_preferences.then_some((request, place))
 }

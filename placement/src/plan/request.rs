@@ -122,6 +122,10 @@ impl<'a> Request<'a> {
                 None => {}
             }
         }
+        if job.is_latency_sensitive(index) {
+            let slow = cell.directory.slow.iter().filter_map(|id| table.row_of(*id));
+            slow.for_each(|row| request.search.avoid(table, row));
+        }
         request.exclude_full(now, table);
         Ok(request)
     }

@@ -11,7 +11,7 @@ use super::{
     max_per::Occupancy,
     missing, node_avoidance,
     planner::OpenJob,
-    start_first,
+    slow_nodes, start_first,
 };
 use crate::{
     change::Change,
@@ -42,6 +42,8 @@ pub(super) struct JobProgress<'a> {
     pub(super) restart: Vec<Copy<'a>>,
     /// Failed repeatedly on their node.
     pub(super) failing: Vec<Copy<'a>>,
+    /// Should leave a node that has become slow.
+    pub(super) on_slow_nodes: Vec<Copy<'a>>,
     /// Are being stopped, and their successors have no place yet.
     pub(super) stopping: Vec<Copy<'a>>,
     /// Have ended or are ending on a drained node, and start again once their nodes have forgotten them.
@@ -67,6 +69,7 @@ impl<'a> JobProgress<'a> {
             outdated: Vec::new(),
             restart: Vec::new(),
             failing: Vec::new(),
+            on_slow_nodes: Vec::new(),
             stopping: Vec::new(),
             ended: Vec::new(),
             preempting: Vec::new(),
@@ -80,7 +83,7 @@ impl<'a> JobProgress<'a> {
     fn listed(&self) -> usize {
         let lists =
             [&self.update, &self.outdated, &self.restart, &self.failing, &self.stopping, &self.preempting];
-        lists.iter().map(|list| list.len()).sum()
+        lists.iter().map(|list| list.len()).sum::<usize>() + self.on_slow_nodes.len()
     }
 
     pub(super) fn needs_nodes(&self) -> bool {
@@ -374,6 +377,8 @@ fn settle_staying<'a>(
         now.restart.push(*copy);
     } else if !update && !copy.is_settled(checked) && node_avoidance::is_unwanted(copy, now.wanted) {
         now.failing.push(*copy);
+    } else if !update && only && !restarting && slow_nodes::should_leave(copy, now.wanted) {
+        now.on_slow_nodes.push(*copy);
     }
 }
 

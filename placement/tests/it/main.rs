@@ -29,6 +29,7 @@ mod quota;
 mod recovery;
 mod schedules;
 mod shared_map;
+mod slow_nodes;
 mod start_first;
 mod strict;
 mod system;

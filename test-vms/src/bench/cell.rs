@@ -3,12 +3,13 @@
 pub(crate) mod allocs;
 pub(crate) mod batch;
 pub(crate) mod crash;
+pub(crate) mod false_deaths;
 pub(crate) mod kills;
 pub(crate) mod placer;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
-pub(crate) mod submissions;
 pub(crate) mod strict;
+pub(crate) mod submissions;
 pub(crate) mod submit;
 pub(crate) mod system;
 pub(crate) mod up;

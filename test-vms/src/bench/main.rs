@@ -102,6 +102,12 @@ const BENCHES: &[Bench] = &[
         5,
         cell::recover::run,
     ),
+    (
+        "false-deaths",
+        "N minutes of 20 hosts with overcommitted CPUs and packet loss",
+        10,
+        cell::false_deaths::run,
+    ),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
     (
         "submissions",
@@ -139,7 +145,7 @@ const BENCHES: &[Bench] = &[
     (
         "death-50",
         "failure of one of 50 members, to its detection by all others",
-        10,
+        20,
         membership::failure_detection,
     ),
     ("page-render", "the page: size, first paint, and one render of 2,000 nodes", 15, |count| {
@@ -148,7 +154,12 @@ const BENCHES: &[Bench] = &[
     ("agents", "sessions of N agents with one placer: steady, fail-over, a tenth lost", 10_000, |count| {
         Ok(agents::run(count)?)
     }),
-    ("swim", "network traffic of membership for each node", 1, membership::traffic),
+    (
+        "swim",
+        "membership alone: traffic of each node, and deaths among 2,000 in virtual time",
+        1,
+        membership::traffic,
+    ),
     ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {
         Ok(placement::run(count)?)
     }),

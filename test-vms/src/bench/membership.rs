@@ -6,13 +6,13 @@ use std::time::Duration;
 use test_vms::Error;
 use test_vms::lab::Result;
 
-use crate::report::{Series, show, show_at_most};
+use crate::report::{Series, show, show_at_most, show_check};
 
-const MAX_DETECTION: Duration = Duration::from_secs(4);
+const MAX_DETECTION: Duration = Duration::from_millis(1500);
 const SERF_RESULT: Duration = Duration::from_millis(9400);
-const MAX_BYTES_PER_SECOND: f64 = 300.0;
+const MAX_BYTES_PER_SECOND: f64 = 500.0;
 const MEMBERS: &str = "50";
-const MANY: &str = "1000";
+const MANY: &str = "2000";
 
 /// Time until all members know of a failure. The members are real endpoints in one process; one after another stops
 /// answering.
@@ -24,12 +24,18 @@ pub(crate) fn failure_detection(count: usize) -> Result<bool> {
     Ok(show(&[series, Series::known_result("Serf", SERF_RESULT)], MAX_DETECTION))
 }
 
-/// Network traffic of a member in a stable cell, in bytes per second.
+/// Network traffic of a member in a stable cell, in bytes per second; and deaths, in virtual time.
 pub(crate) fn traffic(_: usize) -> Result<bool> {
     let mut met = true;
     for members in [MEMBERS, MANY] {
-        let [payload] = figures(&["simulated", members])?[..] else { return Err(invalid_output()) };
+        let [payload, one, tenth, wrong] = figures(&["simulated", members])?[..] else {
+            return Err(invalid_output());
+        };
         met &= show_at_most(&format!("payload, simulated {members}"), payload, MAX_BYTES_PER_SECOND, "B/s");
+        println!(
+            "  all know of a death after {one} s (median); of a tenth that dies at once after {tenth} s"
+        );
+        met &= show_check("no live member was declared dead", wrong == 0.0, &wrong.to_string());
     }
     let [wire] = figures(&["wire", MEMBERS])?[..] else { return Err(invalid_output()) };
     println!(

@@ -67,6 +67,13 @@ pub(crate) fn show(series: &[Series], goal: Duration) -> bool {
     met
 }
 
+/// Like [`show`], with a second goal for covey's worst sample.
+pub(crate) fn show_with_worst(series: &[Series], [median, worst]: [Duration; 2]) -> bool {
+    let longest = series.first().map_or(Duration::MAX, Series::worst);
+    show(series, median)
+        & show_at_most("the worst", longest.as_secs_f64() * 1e3, worst.as_secs_f64() * 1e3, "ms")
+}
+
 /// Prints covey's series, which is the first, and the peers' series. Returns whether covey's median is at most `goal`
 /// times that of the first peer; false without a peer.
 pub(crate) fn show_ratio(series: &[Series], goal: f64) -> bool {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use placement::{obstacle::format_amount, resources::DISK};
-use wire::diagnosis::NodeDiagnosis;
+use placement::{node::SLOW_NODE, obstacle::format_amount, resources::DISK};
+use wire::diagnosis::{NodeDiagnosis, SlowPart};
 
 use super::{CellFacts, Finding, Severity, approximate_duration, finding, list};
 
@@ -15,9 +15,28 @@ const MIN_FREE_DIVISOR: u64 = 20;
 /// A certificate is renewed at half of its seven days. If it expires this soon, renewals have failed for days.
 const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
 
+fn slow(name: &str, part: SlowPart) -> Finding {
+    let (what, hint) = match part {
+        SlowPart::Cpu => {
+            ("CPU", "look for programs outside of covey that use its CPU, and for a limit of its cgroup")
+        }
+        SlowPart::Disk => ("disk", "look for programs that keep its disk busy, and for errors of the disk"),
+    };
+    finding(
+        SLOW_NODE,
+        vec![name.to_owned()],
+        format!(
+            "{name} is slow: for five minutes, waits for its {what} made tasks at least 2.5 times slower"
+        ),
+        "latency-sensitive tasks move to other nodes, and avoid it until 30 minutes after the last such wait",
+        hint,
+    )
+}
+
 /// Findings about one node.
 pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Finding>) {
     let name = || vec![node.name.clone()];
+    found.extend(node.slow.map(|part| slow(&node.name, part)));
     if node.removed {
         found.push(finding(
             "removed",

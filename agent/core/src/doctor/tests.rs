@@ -26,6 +26,7 @@ fn well() -> CellFacts {
         duplicate: false,
         disk: Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(true) }),
         min_free_disk: None,
+        slow: None,
         certificate_begins_ms: Some(NOW - 2 * 24 * 3_600_000),
         certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
         not_reporting: Vec::new(),
@@ -391,4 +392,13 @@ fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
         );
     }
     assert_eq!((Vec::from_iter(pinged), check.peers(&[]).len()), (neighbours, 0));
+}
+
+#[test]
+fn a_slow_node_reports_the_finding_that_placement_reads() {
+    let mut facts = well();
+    facts.node(1).slow = Some(wire::diagnosis::SlowPart::Disk);
+    let found = own_findings(facts.examined[&NodeId(1)].clone(), facts.roster.clone(), &[], NOW);
+    assert_eq!(found[0].kind, placement::node::SLOW_NODE);
+    assert!(found[0].text.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
 }

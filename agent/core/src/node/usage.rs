@@ -8,13 +8,16 @@ use placement::{
     resources::{CPU, DISK, MEMORY, Resources},
     task::{Cause, ResourcePressure},
 };
-use wire::history::{Figures, Measured, Subject};
+use wire::{
+    diagnosis::SlowPart,
+    history::{Figures, Measured, Subject},
+};
 
 use super::{
     NodeCore,
     task::{Goal, Task},
 };
-use crate::{event::RunId, record::CopyId};
+use crate::{event::RunId, record::CopyId, slowness};
 
 /// Usage is reported when it has changed by more than one in so many parts of the limit,
 const MIN_CHANGE_DIVISOR: u64 = 20;
@@ -56,6 +59,14 @@ impl NodeCore {
                 if task.pressure.replace(strain).is_none_or(|before| pressure_changed(&before, &strain)) {
                     self.dirty.insert(id.key);
                 }
+                let (spec, cpu_milli) = (&task.record.spec, task.usage.get(CPU));
+                // A task with a limit for IO waits for that.
+                if spec.container.is_latency_sensitive(spec.band)
+                    && spec.container.io.is_unlimited()
+                    && slowness::is_busy(&strain, cpu_milli)
+                {
+                    self.slowness.observe(id, &strain, cpu_milli, self.now.mono_ms);
+                }
                 let held_back = strain.throttled_permille.unwrap_or(0);
                 self.history.record_throttling(id, &task.record.spec.job.base(), held_back, self.now.wall_ms);
             }
@@ -92,6 +103,11 @@ impl NodeCore {
             (task.is_alloc() || task.running_container().is_some()) && !task.usage.0.is_empty()
         };
         self.tasks.values().filter(is_measured).map(row).collect()
+    }
+
+    /// What has become slow on this node, at this monotonic time.
+    pub fn slow_part(&self, now_ms: u64) -> Option<SlowPart> {
+        self.slowness.slow_part(now_ms)
     }
 
     /// Resource pressure of each band, as last measured.

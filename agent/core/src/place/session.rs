@@ -31,7 +31,7 @@ impl Active {
             return Effect::Nothing;
         };
         let before = link.session.replace(session);
-        (link.next, link.heard_ms) = (0, now.mono_ms);
+        (link.next, link.heard_ms, link.traffic_ms) = (0, now.mono_ms, now.mono_ms);
         (link.service_digests, link.has_services) = (None, false);
         if let Some(before) = before.filter(|before| *before != session) {
             actions.push(PlacerAction::CloseSession { node: id, session: before });
@@ -86,7 +86,7 @@ impl Active {
             actions.push(PlacerAction::CloseSession { node: id, session: from.session });
             return self.on_session_closed(id, from.session, now);
         }
-        (link.next, link.heard_ms) = (link.next + 1, now.mono_ms);
+        (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
 
         let effect = match from.report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {

@@ -13,6 +13,8 @@ use super::{Active, Link, PlacerAction, PlacerConfig};
 
 /// A proposed completion that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_RETRY_INTERVAL_MS: u64 = 5_000;
+/// Membership declares a member dead after it has been suspected for at least this long.
+pub const MIN_SUSPICION_MS: u64 = 800;
 
 impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
@@ -129,8 +131,12 @@ impl Link {
             (None, NodeStatus::Gone) => None,
             // A live session has precedence over membership (PROTOCOL 13).
             (None, _) => {
-                let verdict =
-                    self.dead_ms.map(|at| at.max(self.heard_ms).saturating_add(config.lost_after_ms));
+                // PROTOCOL 133.
+                let since = |dead_ms: u64| match self.machine_silent {
+                    true => dead_ms.saturating_sub(MIN_SUSPICION_MS).max(self.traffic_ms),
+                    false => dead_ms.max(self.heard_ms),
+                };
+                let verdict = self.dead_ms.map(|at| since(at).saturating_add(config.lost_after_ms));
                 Some(silent(self.heard_ms).min(verdict.unwrap_or(u64::MAX)))
             }
             (Some(_), NodeStatus::Live) => {

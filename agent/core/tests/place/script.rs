@@ -209,6 +209,7 @@ impl Script {
                 self.event(PlacerEvent::Report { node: self.id(&name), message: from });
             }
             "dead" => self.event(PlacerEvent::MemberDead(self.id(&name))),
+            "silent" => self.event(PlacerEvent::MachineSilent(self.id(&name))),
             "alive" => self.event(PlacerEvent::MemberAlive(self.id(&name))),
             _ => self.report_line(words, name)?,
         }

@@ -256,3 +256,30 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
     }
     tokio::time::timeout(Duration::from_secs(60), follow(&ledgers, &[1, 2, 3], 3)).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let mut ledgers = BTreeMap::from([(1, nodes.start(&dir, 1).await)]);
+    ledgers[&1].initialize(vec![found(), admit(1)]).await.unwrap();
+    for id in [2, 3] {
+        ledgers.insert(id, nodes.start(&dir, id).await);
+    }
+    let leader = follow(&ledgers, &[1, 2, 3], 3).await;
+    // Only `campaign` calls elections from now on.
+    ledgers.values().for_each(|ledger| ledger.allow_candidacy(false));
+    ledgers.remove(&leader).unwrap().shutdown().await;
+    let elected = async {
+        for ledger in ledgers.values().cycle() {
+            ledger.campaign().await;
+            let mut role = ledger.role();
+            if tokio::time::timeout(Duration::from_millis(700), role.wait_for(|role| role.is_leader()))
+                .await
+                .is_ok()
+            {
+                return;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), elected).await.unwrap();
+}

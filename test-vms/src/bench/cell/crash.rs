@@ -9,9 +9,11 @@ use test_vms::Error;
 use test_vms::lab::Result;
 
 use super::{Cell, HOSTS, POLL_INTERVAL, TIMEOUT, swarm, swarm_series};
-use crate::report::{Series, show};
+use crate::report::{Series, show_with_worst};
 
-const GOAL: Duration = Duration::from_secs(4);
+/// Median and worst; the same if the host was the placer.
+const GOALS: [[Duration; 2]; 2] =
+    [[Duration::from_secs(2), Duration::from_secs(3)], [Duration::from_secs(3), Duration::from_secs(4)]];
 const SWARM_RESULT: Duration = Duration::from_millis(12_100);
 const TASKS: usize = 50;
 
@@ -48,7 +50,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         "  (from the power loss until all {TASKS} tasks run on other hosts; polled every {} ms)",
         POLL_INTERVAL.as_millis()
     );
-    Ok(all.iter().fold(true, |met, series| met & show(series, GOAL)))
+    Ok(all.iter().zip(GOALS).fold(true, |met, (series, goals)| met & show_with_worst(series, goals)))
 }
 
 fn once(cell: &Cell, victim: &str, placer: &str) -> Result<Duration> {

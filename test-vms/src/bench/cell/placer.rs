@@ -6,9 +6,10 @@ use test_vms::Error;
 use test_vms::lab::Result;
 
 use super::{Cell, TIMEOUT, swarm, swarm_series, timed};
-use crate::report::{Series, show};
+use crate::report::{Series, show_with_worst};
 
-const GOAL: Duration = Duration::from_millis(2500);
+/// Median and worst.
+const GOALS: [Duration; 2] = [Duration::from_millis(700), Duration::from_millis(1500)];
 const SWARM_RESULT: Duration = Duration::from_secs(22);
 
 pub(crate) fn run(count: usize) -> Result<bool> {
@@ -48,5 +49,5 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         }
     }
     println!("  ({refused} requests were refused before; 0 means that no retry was needed)");
-    Ok(show(&[series, docker], GOAL))
+    Ok(show_with_worst(&[series, docker], GOALS))
 }

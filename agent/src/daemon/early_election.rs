@@ -1,0 +1,65 @@
+//! Calls an election as soon as the lease of a leader ends whose node does not answer at all (PROTOCOL 134). A leader that is
+//! only slow keeps the whole of Raft's timeout.
+
+use std::time::Duration;
+
+use agent_core::cell::may_campaign;
+use ledger::{Role, raft_config};
+use placement::ids::NodeId;
+use tokio::time::sleep;
+
+use crate::cell::Cell;
+
+/// After this time without a call, two heartbeats are missing, and the leader's node is probed.
+const PROBE_AFTER_MS: u64 = 300;
+/// The other voters may have received the last heartbeat a little later than this one.
+const LEASE_MARGIN_MS: u64 = 30;
+/// Time between the candidacies of two voters. An election takes a round trip and two writes to disk.
+const TURN_MS: u64 = 100;
+
+/// Runs until the ledger is shut down.
+pub(super) async fn run(cell: Cell) {
+    let mut role = cell.ledger.role();
+    let lease_ms = raft_config().election_timeout_max;
+    loop {
+        let Ok(Some(leader)) =
+            role.wait_for(|role| leader_of(*role).is_some()).await.map(|role| leader_of(*role))
+        else {
+            return;
+        };
+        let silent_ms = cell.ledger.millis_since_call().unwrap_or(0);
+        if silent_ms < PROBE_AFTER_MS {
+            sleep(Duration::from_millis(PROBE_AFTER_MS - silent_ms)).await;
+            continue;
+        }
+        // Later than its turn, this node was paused, or the election is not possible.
+        if let Some(due_ms) = turn(&cell, leader).map(|turn| lease_ms + LEASE_MARGIN_MS + turn * TURN_MS)
+            && silent_ms + TURN_MS < due_ms
+        {
+            let left = Duration::from_millis(due_ms - silent_ms);
+            let (is_silent, ()) = tokio::join!(cell.peers.is_silent(leader, left), sleep(left));
+            if is_silent && leader_of(*role.borrow()) == Some(leader) {
+                cell.ledger.campaign().await;
+            }
+        }
+        // A former voter is never called again.
+        sleep(Duration::from_millis(silent_ms.min(1_000))).await;
+    }
+}
+
+fn leader_of(role: Role) -> Option<NodeId> {
+    match role {
+        Role::Follower { leader } => leader,
+        Role::Leader { .. } | Role::Broken => None,
+    }
+}
+
+/// This node's position among the live voters that could follow the leader. None: it is no candidate. Lower ids come first,
+/// since within a term openraft lets a higher id outvote a lower one.
+fn turn(cell: &Cell, leader: NodeId) -> Option<u64> {
+    let (voters, mut alive) = (cell.ledger.voters(), cell.peers.alive());
+    alive.remove(&leader);
+    let leaving = cell.state().roster.get(&cell.me()).is_some_and(|member| member.leaving);
+    let position = voters.intersection(&alive).position(|voter| *voter == cell.me())?;
+    may_campaign(&voters, &alive, leaving).then_some(position as u64)
+}

@@ -1,0 +1,90 @@
+//! Who is suspected, and how long a suspect has to refute it (PROTOCOL 130 to 132). After Lifeguard (Dadgar, Phillips and
+//! Currey, 2018): the timeout grows while this node or the suspect has been slow, and while no witness confirms it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use placement::ids::NodeId;
+
+use super::timing::{
+    CONFIRMATION_LIFETIME, CONFIRMATIONS, MAX_SUSPICION_FACTOR, MIN_SUSPICION, SLOWNESS_LIFETIME,
+};
+use crate::peer::Peer;
+
+/// A member that has not refuted a suspicion yet.
+pub(super) struct Suspicion {
+    pub(super) peer: Peer,
+    pub(super) incarnation: u16,
+    /// When this node heard of it.
+    pub(super) since: Duration,
+    /// Set if this node checks the suspect itself. Only a check ends with a verdict.
+    pub(super) check: Option<Check>,
+}
+
+/// Repeated probes of a suspect, directly and through witnesses.
+pub(super) struct Check {
+    pub(super) since: Duration,
+    /// With the time of their last message. A witness that answers, but has no answer of the suspect, confirms the suspicion.
+    pub(super) witnesses: Vec<(Peer, Option<Duration>)>,
+}
+
+#[derive(Default)]
+pub(super) struct Suspicions {
+    pub(super) open: BTreeMap<NodeId, Suspicion>,
+    /// For the members that were slow, this node included: when the last of these incidents is forgotten.
+    slow_until: BTreeMap<NodeId, Duration>,
+}
+
+impl Suspicions {
+    /// Takes over foca's suspects. `is_alive` tells a refutation from a death or a restart.
+    pub(super) fn update(
+        &mut self,
+        suspects: &BTreeMap<Peer, u16>,
+        is_alive: impl Fn(&Peer) -> bool,
+        now: Duration,
+    ) {
+        let has_ended = |_: &NodeId, one: &mut Suspicion| suspects.get(&one.peer) != Some(&one.incarnation);
+        let ended: Vec<Peer> = self.open.extract_if(.., has_ended).map(|(_, one)| one.peer).collect();
+        for refuted in ended.into_iter().filter(is_alive) {
+            self.note_slow(refuted.id, now);
+        }
+        for (&peer, &incarnation) in suspects {
+            self.open.entry(peer.id).or_insert(Suspicion { peer, incarnation, since: now, check: None });
+        }
+    }
+
+    /// A member was alive, and did not answer or run in time.
+    pub(super) fn note_slow(&mut self, member: NodeId, now: Duration) {
+        self.slow_until.retain(|_, until| *until > now);
+        let until = self.slow_until.entry(member).or_insert(now);
+        *until = (*until + SLOWNESS_LIFETIME).min(now + SLOWNESS_LIFETIME * MAX_SUSPICION_FACTOR);
+    }
+
+    /// A message of this member has arrived.
+    pub(super) fn note_message(&mut self, from: NodeId, now: Duration) {
+        let checks = self.open.values_mut().filter_map(|one| one.check.as_mut());
+        for (_, heard) in checks.flat_map(|check| &mut check.witnesses).filter(|(peer, _)| peer.id == from) {
+            *heard = Some(now);
+        }
+    }
+
+    pub(super) fn checks(&self) -> usize {
+        self.open.values().filter(|one| one.check.is_some()).count()
+    }
+
+    /// Whether another member's verdict is believed: the suspect has had time to refute, as this node has seen.
+    pub(super) fn believes_dead(&self, member: NodeId, now: Duration) -> bool {
+        self.open.get(&member).is_some_and(|one| now >= one.since + MIN_SUSPICION / 2)
+    }
+
+    /// How long the check of a suspect lasts, as things are now.
+    pub(super) fn timeout(&self, me: NodeId, suspect: NodeId, check: &Check, now: Duration) -> Duration {
+        let slowness = |member| {
+            let left = self.slow_until.get(&member).map_or(Duration::ZERO, |until| until.saturating_sub(now));
+            left.as_millis().div_ceil(SLOWNESS_LIFETIME.as_millis()) as u32
+        };
+        let heard = check.witnesses.iter().filter_map(|(_, heard)| *heard);
+        let confirmed = heard.filter(|at| now <= *at + CONFIRMATION_LIFETIME).count();
+        let missing = CONFIRMATIONS.min(check.witnesses.len()).saturating_sub(confirmed) as u32;
+        MIN_SUSPICION * (1 + slowness(me) + slowness(suspect) + missing).min(MAX_SUSPICION_FACTOR)
+    }
+}

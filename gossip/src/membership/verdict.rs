@@ -1,0 +1,113 @@
+//! From a failed probe to the verdict (PROTOCOL 130 to 132). This replaces foca's fixed timeout.
+
+use std::time::Duration;
+
+use foca::{Header, Member, Message, State};
+use placement::ids::NodeId;
+
+use super::{Due, Membership, Output, packet::Packet, suspicion::Check, timing};
+use crate::peer::Peer;
+
+impl Membership {
+    /// Follows foca's list after it may have changed.
+    pub(super) fn update_suspicions(&mut self, now: Duration) {
+        let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
+        let suspects = suspects.map(|member| (*member.id(), member.incarnation())).collect();
+        self.suspicions.update(&suspects, |peer| self.alive.get(&peer.id) == Some(peer), now);
+    }
+
+    /// Begins to check a suspect, unless this node does so already.
+    pub(super) fn check(&mut self, suspect: NodeId, now: Duration) {
+        if self.suspicions.open.get(&suspect).is_none_or(|one| one.check.is_some()) {
+            return;
+        }
+        let mut others: Vec<Peer> = self.alive.values().filter(|peer| peer.id != suspect).copied().collect();
+        let witnesses = (0..timing::WITNESSES.min(others.len()))
+            .map(|_| (others.swap_remove(self.below(others.len())), None))
+            .collect();
+        if let Some(suspicion) = self.suspicions.open.get_mut(&suspect) {
+            suspicion.check = Some(Check { since: now, witnesses });
+        }
+        self.schedule(now, Due::Check { suspect, since: now });
+    }
+
+    /// One round of the check that began at `since`: the verdict, or more probes.
+    pub(super) fn check_round(&mut self, id: NodeId, since: Duration, now: Duration, out: &mut Vec<Output>) {
+        let Some(suspicion) = self.suspicions.open.get(&id) else { return };
+        let Some(check) = suspicion.check.as_ref().filter(|check| check.since == since) else { return };
+        let (me, suspect, incarnation) = (self.me(), suspicion.peer, suspicion.incarnation);
+        if now >= since + self.suspicions.timeout(me.id, id, check, now) {
+            return self.declare(Member::new(suspect, incarnation, State::Down), now, out);
+        }
+        // Each message names the suspicion, so that the suspect need not wait for gossip to refute it.
+        let mut send = |to: Peer, message| {
+            let header = Header { src: me, src_incarnation: 0, dst: to, message };
+            let updates = vec![Member::new(suspect, incarnation, State::Suspect)];
+            out.push(Output::Datagram { to, bytes: Packet { header, updates }.encode() });
+        };
+        send(suspect, Message::Ping(0));
+        for (witness, _) in &check.witnesses {
+            send(*witness, Message::PingReq { target: suspect, probe_number: 0 });
+            // SWIM has no negative answer to a request. The answer to this stands for it.
+            send(*witness, Message::Ping(0));
+        }
+        self.schedule(now + timing::CHECK_INTERVAL, Due::Check { suspect: id, since });
+    }
+
+    /// Notes what a packet of a live member says about this node and its checks.
+    pub(super) fn note_packet(&mut self, packet: &Packet, now: Duration) {
+        self.suspicions.note_message(packet.header.src.id, now);
+        if let Message::ForwardedAck { origin, .. } = packet.header.message
+            && let Some(suspicion) = self.suspicions.open.get_mut(&origin.id)
+        {
+            // It has answered a witness. Its refutation comes by gossip.
+            (suspicion.since, suspicion.check) = (now, None);
+        }
+        let me = self.me();
+        for own in packet.updates.iter().filter(|one| *one.id() == me && one.state() == State::Suspect) {
+            if self.refuted < Some((me, own.incarnation())) {
+                self.refuted = Some((me, own.incarnation()));
+                self.suspicions.note_slow(me.id, now);
+            }
+        }
+    }
+
+    /// Whether this is a verdict of another member that this node has to check first. After a partition, each side
+    /// reports the other one as dead.
+    pub(super) fn is_doubtful(&self, update: &Member<Peer>, now: Duration) -> bool {
+        let peer = update.id();
+        update.state() == State::Down
+            && self.alive.get(&peer.id) == Some(peer)
+            && !self.suspicions.believes_dead(peer.id, now)
+    }
+
+    /// Suspects and checks members that another one calls dead. Those beyond the limit are left to later messages.
+    pub(super) fn verify(&mut self, doubtful: &[Member<Peer>], now: Duration, out: &mut Vec<Output>) {
+        for peer in doubtful.iter().map(Member::id) {
+            if self.suspicions.checks() >= timing::MAX_CHECKS {
+                return;
+            }
+            let known = self.foca.iter_members().find(|member| member.id() == peer);
+            if let Some(incarnation) = known.map(Member::incarnation) {
+                self.declare(Member::new(*peer, incarnation, State::Suspect), now, out);
+                self.check(peer.id, now);
+            }
+        }
+    }
+
+    /// Checks the suspects whose verdict or refutation has not arrived here.
+    pub(super) fn check_overdue(&mut self, now: Duration) {
+        let unchecked = self.suspicions.open.values().filter(|one| one.check.is_none());
+        let overdue = unchecked.filter(|one| now >= one.since + timing::OVERDUE_AFTER).map(|one| one.peer.id);
+        let room = timing::MAX_CHECKS.saturating_sub(self.suspicions.checks());
+        for suspect in overdue.take(room).collect::<Vec<_>>() {
+            self.check(suspect, now);
+        }
+    }
+
+    /// Applies an update and gossips it.
+    fn declare(&mut self, update: Member<Peer>, now: Duration, out: &mut Vec<Output>) {
+        // Only the encoding could fail.
+        let _ = self.call_foca(now, out, |foca, e| foca.apply_many([update].into_iter(), true, e));
+    }
+}

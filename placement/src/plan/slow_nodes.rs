@@ -1,0 +1,52 @@
+//! Latency-sensitive tasks leave nodes that have become slow, within the limit of their job (docs/placement.md).
+
+use alloc::format;
+
+use super::{
+    Plan, PlannedStop,
+    copies::Copy,
+    disruption::{DownCause, Purpose},
+    rebalance,
+    settle::JobProgress,
+};
+use crate::{
+    intent::DesiredJob,
+    job::{Job, Kind},
+    search::Nodes,
+};
+
+/// Whether the copy is on a slow node, and is to move if there is a place.
+pub(super) fn should_leave(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
+    let index = copy.report.key.index;
+    let is_movable = |job: &Job| {
+        job.rebalance && job.kind == Kind::Service && job.alloc.is_none() && job.is_latency_sensitive(index)
+    };
+    copy.node.slowness().is_some()
+        && wanted.record.open_update().is_none()
+        && wanted.job_of(index).is_ok_and(is_movable)
+}
+
+pub(super) fn leave(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
+    for now in jobs.iter_mut().filter(|now| now.cell.knows_copies(now.wanted)) {
+        let limit = now.wanted.job.as_ref().map_or(1, Job::disruption_limit);
+        for copy in core::mem::take(&mut now.on_slow_nodes) {
+            if copy.is_connected() && now.down.blocker(copy.report.key.index, Purpose::Move, limit).is_none()
+            {
+                move_copy(now, &copy, nodes, plan);
+            }
+        }
+    }
+}
+
+/// None: there is no place on a node that is not slow, and the copy stays.
+fn move_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> Option<()> {
+    let (from, finding) = (nodes.table.row_of(copy.id)?, copy.node.slowness()?);
+    let (mut request, place) = rebalance::other_place(now, (from, copy), nodes)?;
+    request.take(&place, now, nodes);
+    let (key, generation, to) = (copy.report.key, copy.report.generation, &nodes.table.rows[place.row]);
+    now.down.add(key.index, DownCause::Ordered);
+    plan.destinations.push((key, to.id));
+    let reason = format!("it moves to {}, since {}", to.name, finding.text);
+    plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
+    Some(())
+}
