@@ -6,6 +6,7 @@ mod duplicate_node;
 mod early_election;
 mod end;
 mod error;
+mod late_commands;
 pub mod ledger_copy;
 mod member_events;
 pub mod node;

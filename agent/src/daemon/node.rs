@@ -141,7 +141,6 @@ impl NodeLoop {
                     self.out = Some(out);
                     Event::Hello { hello, nonce: fresh }
                 }
-                // Only for the part that serves the stream.
                 NodeMsg::Session(AgentEnd::Order(order)) => Event::Command(order),
                 NodeMsg::Session(AgentEnd::Closed(session)) => {
                     self.session.take_if(|(open, _)| *open == session);

@@ -10,7 +10,7 @@ use wire::{
     recovery::RecoveryRequest,
 };
 
-use super::{ledger_copy, member_events, raft_transport, session_stream::SessionStream};
+use super::{late_commands, ledger_copy, member_events, raft_transport, session_stream::SessionStream};
 use crate::{
     cell::Acting,
     images, join, recording, removed,
@@ -88,6 +88,10 @@ async fn placed(from: NodeId, stream: Stream, services: &Services) {
             // Before the promise is written: a node whose disk hangs still forwards requests.
             services.cell.heard(Acting { node: hello.placer, activation: hello.activation });
             services.node.session(AgentEnd::Hello { hello, fresh, out });
+        }
+        AgentEnd::Order(message) if message.needs_entry > 0 => {
+            let (node, applied) = (services.node.clone(), services.cell.ledger.applied_index());
+            late_commands::deliver(message, applied, move |message| node.session(AgentEnd::Order(message)));
         }
         other => services.node.session(other),
     };

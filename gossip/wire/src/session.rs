@@ -51,12 +51,25 @@ pub struct ToAgent {
     /// What has changed in the list of services.
     #[serde(default, skip_serializing_if = "ServiceChanges::is_empty")]
     pub services: ServiceChanges,
+    /// The node obeys the command once its copy of the ledger has the entry with this index (PROTOCOL 30). 0: at once.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub needs_entry: u64,
+}
+
+fn is_zero(index: &u64) -> bool {
+    *index == 0
 }
 
 impl ToAgent {
     /// A command without profiles and services.
     pub fn new(session: SessionId, order: PlacerCommand) -> Self {
-        ToAgent { session, command: order, profiles: Vec::new(), services: ServiceChanges::default() }
+        ToAgent {
+            session,
+            command: order,
+            profiles: Vec::new(),
+            services: ServiceChanges::default(),
+            needs_entry: 0,
+        }
     }
 }
 

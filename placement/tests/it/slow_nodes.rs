@@ -6,7 +6,7 @@ use serde_json::json;
 
 fn slow_down(world: &mut World, node: u64) {
     let (kind, text) = (SLOW_NODE.to_string(), format!("n{node} is slow"));
-    let finding = NodeFinding { kind, text, hint: String::new(), peer: None, since_ms: 0 };
+    let finding = NodeFinding { kind, text, ..NodeFinding::default() };
     world.node(node).info.as_mut().unwrap().findings.push(finding);
 }
 

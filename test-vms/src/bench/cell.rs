@@ -190,6 +190,9 @@ pub(crate) fn swarm() -> Option<Swarm> {
     Swarm::up(HOSTS).map_err(|why| println!("  docker swarm: not measured here ({why})")).ok()
 }
 
+/// Swarm takes a minute to recover from a power loss, so it takes part only in so many rounds of those.
+pub(crate) const SWARM_CRASHES: usize = 2;
+
 /// The series for Swarm's samples; if Swarm is not available, a known result from elsewhere.
 pub(crate) fn swarm_series(swarm: Option<&Swarm>, known: Duration) -> Series {
     match swarm {

@@ -94,8 +94,8 @@ const BENCHES: &[Bench] = &[
     }),
     ("cell-up", "create five hosts and form a cell", 5, cell::up::run),
     ("cell-submit", "submit to all tasks healthy, five hosts, image present", 10, cell::submit::run),
-    ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 5, cell::crash::run),
-    ("cell-placer", "power loss of the placer, to the next job accepted", 5, cell::placer::run),
+    ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 20, cell::crash::run),
+    ("cell-placer", "power loss of the placer, to the next job accepted", 20, cell::placer::run),
     (
         "recover",
         "power loss of all voters but one, to all tasks running after one command",

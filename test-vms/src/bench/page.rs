@@ -17,7 +17,7 @@ use crate::usage::process_cpu;
 /// Goals, in percent of a core.
 const MAX_LARGE_PERCENT: f64 = 0.5;
 const MAX_READER_PERCENT: f64 = 0.2;
-/// The goal without a reader is 0. The kernel counts CPU time in steps of 10 ms, so two equal agents differ by up to this.
+/// The goal without a reader is 0. Two equal agents differ by up to this.
 const NOISE_PERCENT: f64 = 0.05;
 const TASKS: usize = 50;
 /// By then the work that follows the start of an agent and of its tasks is done.
@@ -46,6 +46,7 @@ pub(crate) fn run(seconds: usize) -> Result<bool> {
     // The node that is read starts its tasks last, so that any work left over counts against the goal.
     nodes.iter().rev().try_for_each(|node| node.run("many", &idle_job(TASKS)))?;
     sleep(SETTLE_TIME);
+    let before = extra_percent(&nodes, seconds)?;
     let failed = |why| Error::Missing(format!("cannot read the stream of the agent: {why}"));
     let mut stream = UnixStream::connect(nodes[0].socket()).map_err(failed)?;
     stream.write_all(REQUEST.as_bytes()).map_err(failed)?;
@@ -60,7 +61,7 @@ pub(crate) fn run(seconds: usize) -> Result<bool> {
     );
     Ok(met
         & show_check("the stream stayed open", was_open && summaries > 0, &format!("{summaries} summaries"))
-        & show_check("the agents are comparable", with_reader > -NOISE_PERCENT, "")
+        & show_check("equal before the reader", before.abs() <= NOISE_PERCENT, &format!("{before:.3} %"))
         & show_at_most("one reader", with_reader, MAX_READER_PERCENT, "%")
         & show_at_most("after it has left: 0 + noise", extra_percent(&nodes, seconds)?, NOISE_PERCENT, "%"))
 }

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::time::ClockId;
+use nix::unistd::Pid;
 use test_vms::node::Node;
 use test_vms::{Error, Result};
 
@@ -66,15 +68,11 @@ pub(crate) fn cgroup_cpu(dir: &Path) -> Option<Duration> {
     nanoseconds().map(Duration::from_nanos).or_else(|| microseconds().map(Duration::from_micros))
 }
 
-/// CPU time of a process so far, including threads that have ended (proc_pid_stat(5)).
+/// CPU time of a process so far, including threads that have ended (clock_getcpuclockid(3)).
 pub(crate) fn process_cpu(pid: u32) -> Result<Duration> {
-    let text = read(&format!("/proc/{pid}/stat"))?;
-    // The second field is the command name in parentheses, which may contain any character.
-    let fields = text.rsplit_once(") ").map_or("", |(_, fields)| fields);
-    let ticks: u64 = fields.split(' ').skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
-    // SAFETY: sysconf has no preconditions.
-    let a_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1).unsigned_abs();
-    Ok(Duration::from_millis(ticks * 1000 / a_second))
+    let time = ClockId::pid_cpu_clock_id(Pid::from_raw(pid as i32)).and_then(ClockId::now);
+    time.map(Duration::from)
+        .map_err(|why| Error::Missing(format!("cannot read the CPU time of {pid}: {why}")))
 }
 
 fn kib(text: &str, key: &str) -> Option<f64> {

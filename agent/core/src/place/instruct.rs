@@ -7,6 +7,7 @@ use placement::{
     intent::Verdict,
     ledger::Command,
     plan::{Plan, PlannedOffer, PlannedRestart, PlannedStep, PlannedStop, PlannedUpdate, plan},
+    task::State,
     time::Now,
     view::{NodeStatus, NodeView, OpenUpdate, SentStep},
 };
@@ -57,10 +58,7 @@ impl Active {
             self.send(node, PlacerCommand::Stop { key, generation, reason, if_down }, actions);
         }
         for (id, key) in plan.forgets {
-            self.update_view(id, |node| {
-                node.sent_forgets.insert(key);
-            });
-            self.send(id, PlacerCommand::Forget { key }, actions);
+            self.forget(id, key, actions);
         }
         for keep in plan.keeps {
             self.update_view(keep.node, |node| {
@@ -180,6 +178,20 @@ impl Active {
         if let Some(node) = self.view.nodes.get_mut(&id) {
             f(node);
             self.node_changed(id);
+        }
+    }
+
+    /// A node keeps the record of a success until its own copy of the ledger has the completion (PROTOCOL 30).
+    fn forget(&mut self, node: NodeId, key: TaskKey, actions: &mut Vec<PlacerAction>) {
+        let mut has_succeeded = false;
+        self.update_view(node, |node| {
+            node.sent_forgets.insert(key);
+            has_succeeded = node.tasks.get(&key).is_some_and(|copy| copy.state == State::Succeeded);
+        });
+        if let Some(session) = self.links.get(&node).and_then(|l| l.session) {
+            let needs_entry = if has_succeeded { self.ledger.applied } else { 0 };
+            let message = ToAgent { needs_entry, ..ToAgent::new(session, PlacerCommand::Forget { key }) };
+            actions.push(PlacerAction::Send { node, message });
         }
     }
 

@@ -37,7 +37,9 @@ impl World {
             }
             (Rule::Roster, PlacerEvent::Activated { ledger, .. } | PlacerEvent::Ledger(ledger)) => {
                 let alive = agent.swim.alive();
-                Arc::make_mut(ledger).roster.retain(|node, _| alive.contains(node));
+                let dead: Vec<NodeId> =
+                    ledger.roster.keys().copied().filter(|id| !alive.contains(id)).collect();
+                dead.iter().for_each(|node| drop(Arc::make_mut(ledger).roster.remove(node)));
             }
             (Rule::SilentNodes, PlacerEvent::Activated { .. }) => {
                 agent.placer.core =

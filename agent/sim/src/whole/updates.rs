@@ -152,7 +152,7 @@ pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
 pub(super) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
     match report {
         AgentReport::Full { tasks, .. } => tasks,
-        AgentReport::AskLease(_) | AgentReport::Ping => return,
+        AgentReport::AskLease(_) | AgentReport::Ping => &mut [],
         AgentReport::Delta(delta)
         | AgentReport::Accepted { delta, .. }
         | AgentReport::Refused { delta, .. }

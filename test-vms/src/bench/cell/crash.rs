@@ -8,7 +8,7 @@ use serde_json::Value;
 use test_vms::Error;
 use test_vms::lab::Result;
 
-use super::{Cell, HOSTS, POLL_INTERVAL, TIMEOUT, swarm, swarm_series};
+use super::{Cell, HOSTS, POLL_INTERVAL, SWARM_CRASHES, TIMEOUT, swarm, swarm_series};
 use crate::report::{Series, show_with_worst};
 
 /// Median and worst; the same if the host was the placer.
@@ -36,7 +36,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             cell.wait_whole()?;
             cell.stop("h1", "web")?;
 
-            if let Some(swarm) = &mut swarm {
+            if let Some(swarm) = swarm.as_mut().filter(|_| round < SWARM_CRASHES) {
                 swarm.run("h1", "web", TASKS)?;
                 let leader = swarm.leader()?;
                 let victim = pick(&leader, &swarm.others(&leader));

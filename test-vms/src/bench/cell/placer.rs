@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use test_vms::Error;
 use test_vms::lab::Result;
 
-use super::{Cell, TIMEOUT, swarm, swarm_series, timed};
+use super::{Cell, SWARM_CRASHES, TIMEOUT, swarm, swarm_series, timed};
 use crate::report::{Series, show_with_worst};
 
 /// Median and worst.
@@ -40,7 +40,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         cell.boot(&placer, None)?;
         cell.wait_whole()?;
 
-        if let Some(swarm) = &mut swarm {
+        if let Some(swarm) = swarm.as_mut().filter(|_| round < SWARM_CRASHES) {
             let leader = swarm.leader()?;
             let others = swarm.others(&leader);
             let through = others[round % others.len()];
