@@ -22,6 +22,8 @@ use wire::peer_request::{PeerRequest, PeerResponse};
 
 /// Timeout of a request that is answered at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest text of a whole ledger that is taken from another node.
+const MAX_LEDGER_BYTES: usize = 4 << 30;
 /// A third of the time after which an unused connection is closed.
 const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -187,6 +189,22 @@ impl Answers {
             Ok(None) => Err(AskError::Closed(node)),
             Err(source) => Err(AskError::Frame { node, source }),
         }
+    }
+
+    /// As `next`, with all parts of a ledger joined into one. `patience`: for each of them.
+    pub async fn next_joined(&mut self, patience: Duration) -> Result<PeerResponse, AskError> {
+        let (node, mut whole) = (self.node, String::new());
+        while whole.len() <= MAX_LEDGER_BYTES {
+            let next = timeout(patience, self.next()).await;
+            match next.map_err(|_| AskError::Silent { node, after: patience })?? {
+                PeerResponse::LedgerPart { text, last: false } => whole += &text,
+                PeerResponse::LedgerPart { text, last } => {
+                    return Ok(PeerResponse::LedgerPart { text: whole + &text, last });
+                }
+                other => return Ok(other),
+            }
+        }
+        Err(AskError::Closed(node))
     }
 }
 

@@ -23,10 +23,12 @@ use super::{
     Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
     SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, generation, handle_rpc,
     network::RaftTransport,
-    no_transport, raft_config,
+    no_transport,
+    quorum_clock::QuorumClock,
+    raft_config,
     responses::{ResponseTracker, track_responses},
     rpc::is_empty,
-    supervisor::{Halt, QuorumClock, RaftSupervisor, Request},
+    supervisor::{Halt, RaftSupervisor, Request},
     voter_set,
 };
 

@@ -3,16 +3,8 @@
 
 mod halt;
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use host::clock;
 use openraft::{
     Config, EmptyNode, LogIdOptionExt, Raft, RaftMetrics, ServerState,
     error::{ClientWriteError, Fatal, RaftError},
@@ -31,7 +23,7 @@ use tokio::{
 pub(super) use self::halt::Halt;
 use super::{
     Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, generation,
-    log_limit::limit_log, network::RaftTransport,
+    log_limit::limit_log, network::RaftTransport, quorum_clock::QuorumClock,
 };
 
 /// Limits of a batch. It always holds at least one request.
@@ -306,7 +298,7 @@ fn publish_role(
     let shown = role.clone();
     let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
-        quorum_clock.update(metrics.millis_since_quorum_ack.unwrap_or(0), sole_voter(metrics), leads);
+        quorum_clock.update(metrics.millis_since_quorum_ack, sole_voter(metrics), leads);
         let new = match metrics.state {
             _ if stalled => Role::Broken,
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },
@@ -418,53 +410,5 @@ fn answer(waiting: Waiting, committed: Result<Vec<Answer>, ProposeError>) {
         let part = answers.as_mut().map(|answers| answers.by_ref().take(count).collect());
         // The proposer may be gone.
         let _ = reply.send(part.map_err(|e| e.clone()));
-    }
-}
-
-/// When a majority of voters last answered this leader.
-#[derive(Debug, Default)]
-pub(super) struct QuorumClock {
-    acked_ms: AtomicU64,
-    alone: AtomicBool,
-    leads: AtomicBool,
-    /// When another voter last called this node.
-    called_ms: AtomicU64,
-}
-
-/// A leader whose messages arrive, but which receives none, would stay leader forever: Raft does not detect
-/// one-way loss. After this time it stops sending, so that the others elect a new leader.
-const ISOLATED_TIMEOUT_MS: u64 = 1_000;
-
-impl QuorumClock {
-    fn update(&self, millis_ago: u64, alone: bool, leads: bool) {
-        self.leads.store(leads, Ordering::Relaxed);
-        self.acked_ms.store(clock::now().mono_ms.saturating_sub(millis_ago), Ordering::Relaxed);
-        self.alone.store(alone, Ordering::Relaxed);
-    }
-
-    /// Another voter called: the network works in that direction.
-    pub(super) fn record_call(&self) {
-        self.called_ms.store(clock::now().mono_ms, Ordering::Relaxed);
-    }
-
-    pub(super) fn since_call_ms(&self) -> Option<u64> {
-        let called_ms = self.called_ms.load(Ordering::Relaxed);
-        (called_ms > 0).then(|| clock::now().mono_ms.saturating_sub(called_ms))
-    }
-
-    /// Whether this node leads, and has received neither a call nor a majority's answers for too long.
-    pub(super) fn is_isolated(&self) -> bool {
-        let called = clock::now().mono_ms.saturating_sub(self.called_ms.load(Ordering::Relaxed));
-        self.leads.load(Ordering::Relaxed)
-            && self.age_ms() >= ISOLATED_TIMEOUT_MS
-            && called >= ISOLATED_TIMEOUT_MS
-    }
-
-    /// Milliseconds since a majority last answered.
-    pub(super) fn age_ms(&self) -> u64 {
-        if self.alone.load(Ordering::Relaxed) {
-            return 0;
-        }
-        clock::now().mono_ms.saturating_sub(self.acked_ms.load(Ordering::Relaxed))
     }
 }

@@ -38,7 +38,7 @@ mod tests {
     #[tokio::test]
     async fn a_success_is_forgotten_only_when_the_copy_has_it() {
         let ((sender, mut told), applied) = (unbounded_channel(), watch::Sender::new(4));
-        let forget = PlacerCommand::Forget { key: TaskKey { uid: Uid { cell: 1, index: 2 }, index: 0 } };
+        let forget = PlacerCommand::Forget { key: TaskKey { uid: Uid::default(), index: 0 } };
         let session = wire::SessionId { placer: 1, agent: 2 };
         let message = ToAgent { needs_entry: 6, ..ToAgent::new(session, forget.clone()) };
         deliver(message, applied.subscribe(), move |message| sender.send(message.command).unwrap());

@@ -36,8 +36,6 @@ enum PullError {
     Copy(#[from] CopyError),
     #[error("node {0} answers another question")]
     Unfitting(NodeId),
-    #[error("node {0} has not answered")]
-    Silent(NodeId),
 }
 
 /// Pulls until the ledger is shut down, except while this node is the leader, which has all entries.
@@ -118,23 +116,13 @@ async fn pull(
             level: known_level(),
             generation,
         };
-        let mut answers = cell.peers.begin(from, &question).await?;
-        let mut whole = String::new();
-        loop {
-            let silent = |_| PullError::Silent(from);
-            match timeout(wait + MAX_WAIT / 2, answers.next()).await.map_err(silent)?? {
-                PeerResponse::Entries { first, entries, voters } => {
-                    sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
-                    return Ok(Pulled::Entries(first, entries));
-                }
-                PeerResponse::LedgerPart { text, last } => {
-                    whole.push_str(&text);
-                    if last {
-                        return Ok(Pulled::Whole(whole));
-                    }
-                }
-                _ => return Err(PullError::Unfitting(from)),
+        match cell.peers.begin(from, &question).await?.next_joined(wait + MAX_WAIT / 2).await? {
+            PeerResponse::Entries { first, entries, voters } => {
+                sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
+                Ok(Pulled::Entries(first, entries))
             }
+            PeerResponse::LedgerPart { text, .. } => Ok(Pulled::Whole(text)),
+            _ => Err(PullError::Unfitting(from)),
         }
     };
     let pulled = match pulled.await {

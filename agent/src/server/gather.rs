@@ -271,18 +271,10 @@ pub(super) async fn newest(
     };
     let pulled = async {
         let mut answers = services.cell.peers.begin(newest.node.id, &question).await.ok()?;
-        let mut whole = String::new();
-        loop {
-            match answers.next().await.ok()? {
-                PeerResponse::Entries { first, entries, .. } => return grown(&ledger, first, &entries),
-                PeerResponse::LedgerPart { text, last } => {
-                    whole.push_str(&text);
-                    if last {
-                        return serde_json::from_str(&whole).ok().map(Arc::new);
-                    }
-                }
-                _ => return None,
-            }
+        match answers.next_joined(within).await.ok()? {
+            PeerResponse::Entries { first, entries, .. } => grown(&ledger, first, &entries),
+            PeerResponse::LedgerPart { text, .. } => serde_json::from_str(&text).ok().map(Arc::new),
+            _ => None,
         }
     };
     // If the newer ledger cannot be read, this node's copy is used.

@@ -39,11 +39,12 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 /// The cell needs no recovery, another node is making one, or this node cannot make it. The ledger is unchanged then.
 pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -> Result<Recovered, Refusal> {
     let (cell, me) = (&services.cell, services.cell.me());
-    let survey = survey::survey(services).await;
-    let own = cell.state();
-    check_needed(me, &survey, &own)?;
-    let new_authority = needs_authority(me, &survey, &own, call.new_authority)?;
+    let survey = survey::survey(services).await?;
+    check_needed(me, &survey, &cell.state())?;
     let source = newest_copy(me, &survey);
+    follow_first(services, source, &survey).await?;
+    let own = cell.state();
+    let new_authority = needs_authority(me, &survey, &own, call.new_authority)?;
     let copy = if source == me { own } else { survey::fetch(cell, source).await? };
     let off = nodes_off(&copy, &survey, &call.off)?;
     let Some((number, owner)) = next_number(&survey, &copy).filter(|_| copy.roster.contains_key(&me)) else {
@@ -56,7 +57,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
         cell: services.identity.identity().cell_name,
         copy_of: names(&copy, [source]).concat(),
         applied: copy.applied,
-        changed: clock::rfc3339(copy.clock_ms),
+        last_change: clock::rfc3339(copy.clock_ms),
         heard: names(&copy, survey.keys().copied()),
         unheard: names(&copy, unheard),
         off: names(&copy, off.iter().copied()),
@@ -75,15 +76,15 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let age = |ledger: &Ledger| (ledger.cell_generation().number, ledger.applied);
     let (newest, committed) =
         if age(&copy) > age(&halted.newest) { (&copy, &copy) } else { (&halted.newest, &halted.committed) };
-    (document.applied, document.changed) = (newest.applied, clock::rfc3339(newest.clock_ms));
+    (document.applied, document.last_change) = (newest.applied, clock::rfc3339(newest.clock_ms));
     let ledger = Arc::new(newest.recovered(committed, (number, me), &off, clock::now().wall_ms));
     if new_authority {
         document.command = Some(authority::replace(services)?);
     }
     halted.lead(ledger).await.map_err(failed)?;
-    let Recovered { copy_of, changed, .. } = &document;
+    let Recovered { copy_of, last_change, .. } = &document;
     let text = format!(
-        "{by} recovered the cell as generation {number}, from the ledger of {copy_of} as of {changed}"
+        "{by} recovered the cell as generation {number}, from the ledger of {copy_of} as of {last_change}"
     );
     tracing::warn!("{text}");
     services.journal.add(of_cell("recovered", text));
@@ -91,6 +92,20 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let followers = survey.into_keys().filter(|_| !new_authority).collect();
     let ledger = await_followers(services, followers).await;
     Ok(Recovered { generation: Some(number), unheard: names(&ledger, ledger.unheard()), ..document })
+}
+
+/// If `source` has a newer generation, this node gives way to it first: else the changes that only it has would be lost.
+async fn follow_first(services: &Services, source: NodeId, survey: &Survey) -> Result<(), Refusal> {
+    let cell = &services.cell;
+    let generation = survey.get(&source).map(|node| node.generation).unwrap_or_default();
+    services.recovery.saw(cell, source, generation);
+    let mut applied = cell.ledger.applied_index();
+    let is_behind = || cell.state().cell_generation().number < generation.number;
+    let follows = async { while is_behind() && applied.changed().await.is_ok() {} };
+    timeout(FOLLOW_TIMEOUT, follows).await.map_err(|_| {
+        let message = format_args!("this node is still fetching the newer ledger of {}", cell.name(source));
+        Refusal::new("conflict", message, Some("repeat the command"))
+    })
 }
 
 /// The nodes that the operator has declared off. None of them may have answered.
@@ -116,5 +131,5 @@ async fn await_followers(services: &Services, nodes: BTreeSet<NodeId>) -> Arc<Le
 }
 
 fn failed(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new("io", error, Some("repair that, and repeat the command"))
+    Refusal::new("failed", error, Some("repair that, and repeat the command"))
 }

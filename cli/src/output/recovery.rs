@@ -19,8 +19,8 @@ pub(crate) fn recovered(done: &Recovered) -> String {
         None => format!("the cell {} has no majority, and can be recovered\n", text(&done.cell)),
     };
     let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<10} {value}\n"));
-    let (node, ago) = (text(&done.copy_of), age(&done.changed, SystemTime::now()));
-    line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.changed)));
+    let (node, ago) = (text(&done.copy_of), age(&done.last_change, SystemTime::now()));
+    line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.last_change)));
     for (name, nodes) in [("heard", &done.heard), ("not heard", &done.unheard), ("off", &done.off)] {
         if !nodes.is_empty() {
             line(name, nodes_text(nodes));
@@ -34,6 +34,9 @@ pub(crate) fn recovered(done: &Recovered) -> String {
             Some(_) => "Strict singletons wait for the nodes not heard. If those are off: covey recover --off NODE,…\n",
             None => "If the nodes not heard run behind a network failure, tasks run twice until it ends.\n",
         });
+    }
+    if !done.off.is_empty() {
+        all.push_str("Keep the nodes that are off from starting until they can reach this cell.\n");
     }
     match &done.command {
         Some(command) => all.push_str(&format!(

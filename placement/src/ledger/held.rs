@@ -24,6 +24,8 @@ use crate::{
 
 /// The most held changes. Nodes keep further ones until there is room.
 const MAX_HELD: usize = 1_000;
+/// A held job with more completions than these is reported without them, so that it fits into an entry.
+const MAX_HELD_COMPLETIONS: usize = 10_000;
 
 /// A change that waits for an operator.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -95,6 +97,15 @@ impl Item {
         digest(&(self.name(), content))
     }
 
+    fn shortened(mut self) -> Item {
+        if let Item::Job(_, job) = &mut self
+            && job.finished.len() > MAX_HELD_COMPLETIONS
+        {
+            Arc::make_mut(job).finished.clear();
+        }
+        self
+    }
+
     /// Whether it has no effect any more. `now_ms`: milliseconds since 1970.
     fn has_ended(&self, now_ms: u64) -> bool {
         match self {
@@ -120,6 +131,11 @@ impl Held {
 
     fn digest(&self) -> u64 {
         digest(&(self.item.digest(), self.change == HeldChange::Removed))
+    }
+
+    /// With the generation: the same change may be made and lost again after a later recovery.
+    fn decision(&self) -> u64 {
+        digest(&(self.digest(), self.as_of.0))
     }
 }
 
@@ -148,14 +164,17 @@ impl Ledger {
     /// What this ledger of `node` has got since it separated from the ledger `recovered`, and that one lacks.
     pub fn surplus(&self, node: NodeId, recovered: &Ledger) -> Surplus {
         let fork = self.recoveries.fork(&recovered.recoveries).filter(|fork| self.applied > fork.index);
-        let Some(base) = fork.map(|fork| &fork.digests) else { return Surplus::default() };
+        let Some(fork) = fork else { return Surplus::default() };
+        // A ledger that ends within the entries that may not have been committed has not seen all that they created.
+        let base =
+            fork.committed.as_ref().filter(|_| self.applied < fork.last_index).unwrap_or(&fork.digests);
         let (now_ms, as_of) = (self.clock_ms, (self.cell_generation().number, self.applied));
         let mut theirs: BTreeMap<String, Item> = recovered.items().map(|item| (item.name(), item)).collect();
         let mut changes = Vec::new();
         for item in self.items() {
             let (other, content) = (theirs.remove(&item.name()), item.digest());
             let change = match (&item, &other) {
-                _ if base.contains(&content) => continue,
+                _ if base.contains(&content) || fork.digests.contains(&content) => continue,
                 (_, Some(other)) if item.has_ended(now_ms) && other.has_ended(now_ms) => continue,
                 // Only the summary of a job that has finished is left.
                 (Item::Job(_, job), Some(Item::Job(_, other)))
@@ -166,12 +185,15 @@ impl Ledger {
                 (_, Some(_)) => HeldChange::Changed,
                 (_, None) => HeldChange::Created,
             };
-            changes.push((item, change));
+            changes.push((item.shortened(), change));
         }
         let removed =
             theirs.into_iter().filter(|(name, _)| base.contains(&digest(name))).map(|(_, item)| item);
-        changes
-            .extend(removed.filter(|item| !item.has_ended(now_ms)).map(|item| (item, HeldChange::Removed)));
+        changes.extend(
+            removed
+                .filter(|item| !item.has_ended(now_ms))
+                .map(|item| (item.shortened(), HeldChange::Removed)),
+        );
         let new = changes.into_iter().map(|(item, change)| Arc::new(Held { item, change, node, as_of }));
         let held = self.recoveries.held.values().cloned().chain(new);
         Surplus {
@@ -207,7 +229,7 @@ impl Ledger {
         let wanted = (held.change != HeldChange::Removed).then(|| held.item.digest());
         let is_newer = |known: &Arc<Held>| known.as_of < held.as_of && known.digest() != held.digest();
         self.present(&held.item).map(|item| item.digest()) != wanted
-            && !self.recoveries.decided.contains(&held.digest())
+            && !self.recoveries.decided.contains(&held.decision())
             && self.recoveries.held.get(&held.item.name()).is_none_or(is_newer)
     }
 
@@ -264,12 +286,10 @@ impl Ledger {
         if let Item::Job(key, job) = &held.item {
             uids.extend(self.jobs.get(key).map(|present| present.uid).into_iter().chain([job.uid]));
         }
-        let dropped_node = self.stranger(&held).filter(|_| !adopt);
         let recoveries = Arc::make_mut(&mut self.recoveries);
         recoveries.held.remove(name);
-        recoveries.decided.insert(held.digest());
+        recoveries.decided.insert(held.decision());
         recoveries.known_jobs.extend(uids);
-        recoveries.unheard.retain(|node| Some(*node) != dropped_node);
         match (adopt, held.change, &held.item) {
             (true, HeldChange::Removed, item) => self.adopt_removal(at, item),
             (true, _, item) => self.adopt(at, item.clone()),

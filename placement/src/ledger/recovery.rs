@@ -17,7 +17,8 @@ use crate::ids::{NodeId, Uid};
 
 /// The ledger level from which there are recoveries.
 pub(super) const RECOVERY_LEVEL: u32 = 5;
-/// A recovery skips so many indexes. Nodes remember indexes of lost entries, such as that of a restart (PROTOCOL 33).
+/// A recovery skips so many indexes for each number of a generation. Nodes remember indexes of lost entries, also of those of a rival
+/// generation, such as that of a restart (PROTOCOL 33).
 const SKIPPED_INDEXES: u64 = 1_000_000;
 /// So many recoveries keep their digests. For a node from before them, each difference is held.
 const MAX_WITH_DIGESTS: usize = 4;
@@ -71,6 +72,10 @@ pub(super) struct Recovery {
     at_ms: u64,
     /// The digests of all that the copy contained. They show which side has changed something since.
     pub(super) digests: Arc<BTreeSet<u64>>,
+    /// The copy's last entry.
+    pub(super) last_index: u64,
+    /// The digests at `index`, if the copy had later entries.
+    pub(super) committed: Option<Arc<BTreeSet<u64>>>,
 }
 
 /// An entry that follows a recovery.
@@ -136,9 +141,16 @@ impl Ledger {
             from,
             index: committed.applied,
             at_ms,
-            digests: Arc::new(committed.digests().chain(self.digests()).collect()),
+            digests: Arc::new(self.digests().collect()),
+            last_index: self.applied,
+            committed: (committed.applied < self.applied).then(|| Arc::new(committed.digests().collect())),
         });
-        recoveries.list.iter_mut().rev().skip(MAX_WITH_DIGESTS).for_each(|old| old.digests = Arc::default());
+        recoveries
+            .list
+            .iter_mut()
+            .rev()
+            .skip(MAX_WITH_DIGESTS)
+            .for_each(|old| (old.digests, old.committed) = Default::default());
         let uids = self.jobs.values().map(|job| job.uid);
         recoveries.known_jobs.extend(uids.filter(|uid| uid.cell == from && uid.index > committed.applied));
         recoveries.unheard.extend(self.roster.keys());
@@ -146,7 +158,8 @@ impl Ledger {
         if let Some(cell) = &mut new.cell {
             cell.generation = number;
         }
-        (new.applied, new.placer) = (self.applied + SKIPPED_INDEXES, None);
+        (new.applied, new.placer) =
+            (self.applied + SKIPPED_INDEXES * number.saturating_sub(from).max(1), None);
         new.raise_level(RECOVERY_LEVEL);
         new
     }

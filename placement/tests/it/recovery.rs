@@ -80,7 +80,7 @@ fn only_what_the_other_side_has_changed_is_held() {
     decide(&mut dropped, false);
     assert_eq!((&dropped.jobs, &dropped.roster), (&new.jobs, &new.roster));
     assert_eq!(report(&mut dropped, &old), [""; 0], "what was dropped is not held again");
-    assert_eq!(intent(&dropped).unheard, [NodeId(2), NodeId(3)].into());
+    assert_eq!(intent(&dropped).unheard, [NodeId(2), NodeId(3), NodeId(4)].into(), "n4 may still run tasks");
 
     decide(&mut new, true);
     let job = |name| new.jobs.get(&key(name)).unwrap();

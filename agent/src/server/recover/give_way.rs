@@ -2,21 +2,27 @@
 //! (PROTOCOL 116).
 
 use std::{
+    ops::Bound::{Excluded, Unbounded},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use agent_core::recovery::gives_way;
+use host::ticks::next_tick;
 use placement::{
     ids::NodeId,
     ledger::{Refusal, Surplus},
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, sleep_until},
+};
 use wire::recovery::{RecoveryRequest, ReportPart};
 
 use super::{failed, survey};
 use crate::{
+    cell::Cell,
     dir::{read_json, remove, write_json},
     server::{Services, no_quorum},
 };
@@ -25,6 +31,9 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The same if the disk has failed.
 const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which one other member is asked for its generation. A node that was off may not know the new placer, and then
+/// refuses its sessions.
+const ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// Most completions in one entry.
 const MAX_COMPLETIONS: usize = 1_000;
 
@@ -37,6 +46,7 @@ pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
     let mut must_report = path.exists() || cell.state().unheard().contains(&cell.me());
     // The node whose generation has to be compared, and whether it is the placer that this node obeys.
     let mut other: Option<(NodeId, bool)> = None;
+    let (mut ask_at, mut asked) = (next_tick(ASK_INTERVAL), cell.me());
     loop {
         tokio::select! {
             Ok(()) = acting.changed() => {
@@ -46,7 +56,10 @@ pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
             }
             Ok(()) = newer.changed() => other = newer.borrow_and_update().map(|node| (node, false)).or(other),
             () = sleep(RETRY_INTERVAL), if must_report || other.is_some() => {}
-            else => return,
+            () = sleep_until(ask_at) => {
+                other = newer_member(cell, &mut asked).await.map(|node| (node, false)).or(other);
+                ask_at = next_tick(ASK_INTERVAL);
+            }
         }
         if let Some((node, is_promised)) = other {
             match give_way(&services, node, is_promised, &path).await {
@@ -67,6 +80,17 @@ pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
                 .is_err();
         }
     }
+}
+
+/// Asks the live member after `asked`. Returns it if its generation is newer.
+async fn newer_member(cell: &Cell, asked: &mut NodeId) -> Option<NodeId> {
+    *asked = {
+        let roster = &cell.state().roster;
+        let in_turn = roster.range((Excluded(*asked), Unbounded)).chain(roster.range(..=*asked));
+        in_turn.map(|(node, _)| *node).find(|node| *node != cell.me() && cell.peers.is_alive(*node))?
+    };
+    let standing = cell.standing(*asked, survey::patience(cell, *asked)).await?;
+    (standing.generation.number > cell.ledger.generation().number).then_some(*asked)
 }
 
 /// Enters the generation of `node`, if that is newer. Returns whether it has.
@@ -125,15 +149,16 @@ async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
     let (file, generation) = (path.to_owned(), cell.ledger.generation());
     let Surplus { mut held, succeeded } = spawn_blocking(move || read(&file)).await.map_err(failed)??;
     held.retain(|held| cell.state().is_news(held));
-    let succeeded: Vec<_> =
-        succeeded.chunks(MAX_COMPLETIONS).map(|done| ReportPart::Succeeded(done.to_vec())).collect();
-    let parts: Vec<_> = succeeded
-        .into_iter()
-        .chain(held.into_iter().map(ReportPart::Held))
-        .chain([ReportPart::End])
-        .collect();
-    for part in parts {
-        survey::ask(services, placer, RecoveryRequest::Report { generation, part }).await?;
+    let send = |part| survey::ask(services, placer, RecoveryRequest::Report { generation, part });
+    if !succeeded.is_empty() {
+        for done in succeeded.chunks(MAX_COMPLETIONS) {
+            send(ReportPart::Succeeded(done.to_vec())).await?;
+        }
+        // The rest may have to wait until an operator has made room.
+        write_json(path, &Surplus { held: held.clone(), succeeded: Vec::new() }, 0o600).map_err(failed)?;
+    }
+    for part in held.into_iter().map(ReportPart::Held).chain([ReportPart::End]) {
+        send(part).await?;
     }
     remove(path).map_err(failed)
 }

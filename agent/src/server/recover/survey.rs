@@ -66,20 +66,37 @@ impl State {
 }
 
 /// Asks all members.
-pub(super) async fn survey(services: &Services) -> Survey {
+///
+/// # Errors
+/// `conflict`: a node answers, but not this question. It may belong to a majority, and could not give way.
+pub(super) async fn survey(services: &Services) -> Result<Survey, Refusal> {
     let cell = &services.cell;
     let nodes: BTreeSet<NodeId> = cell.state().roster.keys().copied().chain(cell.peers.alive()).collect();
     let mut asked = JoinSet::new();
     for node in nodes.into_iter().filter(|node| *node != cell.me()) {
         let cell = cell.clone();
-        asked.spawn(async move { Some((node, cell.standing(node, patience(&cell, node)).await?)) });
+        asked.spawn(async move { standing_of(&cell, node).await });
     }
     let mut survey = Survey::new();
     while let Some(answer) = asked.join_next().await {
-        survey.extend(answer.ok().flatten());
+        survey.extend(answer.map_err(super::failed)??);
     }
     survey.insert(cell.me(), standing(services).await);
-    survey
+    Ok(survey)
+}
+
+async fn standing_of(cell: &Cell, node: NodeId) -> Result<Option<(NodeId, Standing)>, Refusal> {
+    let standing = cell.standing(node, patience(cell, node)).await;
+    if standing.is_none()
+        && cell.peers.is_alive(node)
+        && cell.peers.ask_within(node, &PeerRequest::Ping, DEAD_NODE_TIMEOUT).await.is_ok()
+    {
+        let message = format_args!("{} answers, but does not say what it has of the ledger", cell.name(node));
+        let hint =
+            "repeat the command; if that node runs an older version of covey, upgrade it or stop it first";
+        return Err(Refusal::new("conflict", message, Some(hint)));
+    }
+    Ok(standing.map(|standing| (node, standing)))
 }
 
 pub(super) fn patience(cell: &Cell, node: NodeId) -> Duration {
@@ -153,16 +170,10 @@ pub(super) async fn fetch(cell: &Cell, node: NodeId) -> Result<Arc<Ledger>, Refu
         let silent = |_| AskError::Silent { node, after: PART_TIMEOUT };
         let request = PeerRequest::Recovery(RecoveryRequest::Ledger);
         let mut answers = timeout(PART_TIMEOUT, cell.peers.begin(node, &request)).await.map_err(silent)??;
-        let mut whole = String::new();
-        while let PeerResponse::LedgerPart { text, last } =
-            timeout(PART_TIMEOUT, answers.next()).await.map_err(silent)??
-        {
-            whole.push_str(&text);
-            if last {
-                return Ok(whole);
-            }
+        match answers.next_joined(PART_TIMEOUT).await? {
+            PeerResponse::LedgerPart { text, .. } => Ok(text),
+            _ => Err(AskError::Closed(node)),
         }
-        Err(AskError::Closed(node))
     };
     let text = fetched.await.map_err(|error| no_answer(cell, node, error.of_it()))?;
     let read = spawn_blocking(move || serde_json::from_str::<Ledger>(&text)).await.map_err(super::failed)?;

@@ -16,7 +16,7 @@ pub struct Recovered {
     /// The index of that copy's last entry.
     pub applied: u64,
     /// The time of that entry, RFC 3339. Later changes are missing.
-    pub changed: String,
+    pub last_change: String,
     /// Names of the nodes that have answered, the recovering one included.
     pub heard: Vec<String>,
     /// Names of the nodes that strict singletons wait for.

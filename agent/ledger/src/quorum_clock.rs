@@ -1,0 +1,70 @@
+//! How long ago other voters were heard.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use host::clock;
+
+/// When a majority of voters last answered this leader.
+#[derive(Debug, Default)]
+pub(super) struct QuorumClock {
+    acked_ms: AtomicU64,
+    alone: AtomicBool,
+    leads: AtomicBool,
+    /// When another voter last called this node.
+    called_ms: AtomicU64,
+}
+
+/// A leader whose messages arrive, but which receives none, would stay leader forever: Raft does not detect
+/// one-way loss. After this time it stops sending, so that the others elect a new leader.
+const ISOLATED_TIMEOUT_MS: u64 = 1_000;
+
+impl QuorumClock {
+    /// `millis_ago`: None if no majority has answered yet. The time then counts from the moment at which this node began to lead.
+    pub(super) fn update(&self, millis_ago: Option<u64>, alone: bool, leads: bool) {
+        let led = self.leads.swap(leads, Ordering::Relaxed);
+        if let Some(millis_ago) = millis_ago.or((!led || alone).then_some(0)) {
+            self.acked_ms.store(clock::now().mono_ms.saturating_sub(millis_ago), Ordering::Relaxed);
+        }
+        self.alone.store(alone, Ordering::Relaxed);
+    }
+
+    /// Another voter called: the network works in that direction.
+    pub(super) fn record_call(&self) {
+        self.called_ms.store(clock::now().mono_ms, Ordering::Relaxed);
+    }
+
+    pub(super) fn since_call_ms(&self) -> Option<u64> {
+        let called_ms = self.called_ms.load(Ordering::Relaxed);
+        (called_ms > 0).then(|| clock::now().mono_ms.saturating_sub(called_ms))
+    }
+
+    /// Whether this node leads, and has received neither a call nor a majority's answers for too long.
+    pub(super) fn is_isolated(&self) -> bool {
+        let called = clock::now().mono_ms.saturating_sub(self.called_ms.load(Ordering::Relaxed));
+        self.leads.load(Ordering::Relaxed)
+            && self.age_ms() >= ISOLATED_TIMEOUT_MS
+            && called >= ISOLATED_TIMEOUT_MS
+    }
+
+    /// Milliseconds since a majority last answered.
+    pub(super) fn age_ms(&self) -> u64 {
+        if self.alone.load(Ordering::Relaxed) {
+            return 0;
+        }
+        clock::now().mono_ms.saturating_sub(self.acked_ms.load(Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_without_any_answer_does_not_start_its_clock_again() {
+        let clock = QuorumClock::default();
+        clock.update(None, false, true);
+        clock.acked_ms.fetch_sub(ISOLATED_TIMEOUT_MS, Ordering::Relaxed);
+        clock.update(None, false, true);
+        assert!(clock.is_isolated());
+    }
+}
