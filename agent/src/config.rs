@@ -97,6 +97,6 @@ pub struct Http {
 impl Config {
     /// Whether the data directory already holds a node of a cell.
     pub fn has_cell(&self) -> bool {
-        self.data.join("identity.json").exists()
+        self.data.join(crate::dir::IDENTITY).exists()
     }
 }

@@ -62,7 +62,7 @@ pub struct Format {
 /// other files are not used.
 const OF_THE_CELL: [&str; 14] = [
     HTTP_KEYS,
-    "identity.json",
+    IDENTITY,
     SURPLUS,
     "authority.json",
     "joining.json",
@@ -76,6 +76,9 @@ const OF_THE_CELL: [&str; 14] = [
     "registries.json",
     "services.json",
 ];
+/// The node's key and certificates.
+pub(crate) const IDENTITY: &str = "identity.json";
+
 /// The hashes of the keys of the HTTP API.
 pub(crate) const HTTP_KEYS: &str = "http-keys.json";
 

@@ -12,7 +12,7 @@ use placement::{
 use serde::{Deserialize, Serialize};
 use wire::{AuthorityKey, join::NewNode};
 
-use crate::dir::{DataDir, DirError, read_json, remove, write_json};
+use crate::dir::{DataDir, DirError, IDENTITY, read_json, remove, write_json};
 pub use handle::IdentityHandle;
 
 /// An identity that cannot be created or read.
@@ -89,7 +89,6 @@ impl fmt::Debug for Identity {
     }
 }
 
-const IDENTITY: &str = "identity.json";
 /// `AuthorityKey`, readable by root alone. Only voters and the second of two nodes have it, and copies of the ledger never contain it.
 const AUTHORITY: &str = "authority.json";
 /// The key of a node that has begun to join. If it has to begin again, it keeps its id in the cell.

@@ -82,7 +82,7 @@ fn holder(data: &Path, emptied: bool) -> Home {
         // The directory of a `covey dev` that was killed: no agent will be started with it again.
         return Home::Gone;
     }
-    match read_json::<Identity>(&data.join("identity.json"), "an identity") {
+    match read_json::<Identity>(&data.join(crate::dir::IDENTITY), "an identity") {
         Ok(Some(identity)) => Home::Holds(identity.node),
         Ok(None) if emptied => Home::Gone,
         Ok(None) | Err(_) => Home::Unknown,

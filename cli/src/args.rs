@@ -269,7 +269,7 @@ pub(crate) enum Verb {
     },
     Leave(cell::Leave),
     Recover(recover::Recover),
-    /// Remove dead nodes from the cell, and orphaned containers from hosts
+    /// Remove nodes that are gone, and orphaned containers from hosts
     #[command(subcommand)]
     Node(cell::Node),
     Cell(cell::Cell),
@@ -400,9 +400,12 @@ pub(crate) struct Events {
     /// Only events of this job: NAME or OWNER/NAME
     #[arg(long, value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
-    /// Only events of this node; HOST:PORT: send the request there
+    /// Only events that this node has written; HOST:PORT: send the request there
     #[arg(long, value_name = "NAME|HOST:PORT", value_parser = endpoint_or_node_name)]
     pub(crate) node: Vec<String>,
+    /// Only events of this node, and what others say about it, such as that it is gone
+    #[arg(long, value_name = "NODE")]
+    pub(crate) about: Option<String>,
     /// Only newer events: an age (10m) or a time (2026-05-04T12:00:00Z)
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<TimeArg>,
@@ -413,7 +416,7 @@ pub(crate) struct Events {
     #[arg(long, value_name = "KIND")]
     pub(crate) kind: Option<String>,
     /// Only the latest N events [default and maximum: 10000]
-    #[arg(short = 'n', long, value_name = "N")]
+    #[arg(short = 'n', long = "tail", value_name = "N")]
     pub(crate) last: Option<u32>,
     /// Print new events as they happen
     #[arg(short, long)]

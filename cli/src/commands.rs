@@ -240,11 +240,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Grant(_) => "list users and their rights".into(),
         Verb::User(args::access::User::Ls) => "list users".into(),
         Verb::User(args::access::User::Rm { name, .. }) => format!("remove the user {name}"),
-        Verb::Quota(args::access::Quota::Set(new)) => format!("set the quota of {}", new.owner),
-        Verb::Quota(args::access::Quota::Rm { owner, .. }) => format!("remove the quota of {owner}"),
+        Verb::Quota(verb) => describe_quota(verb),
         Verb::Audit(_) => "show the audit log".into(),
-        Verb::Quota(args::access::Quota::Bounds(_)) => "show or change the bounds of owners".into(),
-        Verb::Quota(_) => "show quotas".into(),
         Verb::Token(args::cell::Token { verb: Some(args::access::TokenVerb::Ls), .. }) => {
             "list tokens".into()
         }
@@ -258,5 +255,15 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Image(args) => image::describe(args),
         Verb::Volume(args::Volume::Ls) => "list volumes".into(),
         Verb::Volume(args::Volume::Rm { volume, .. }) => format!("delete {volume}"),
+    }
+}
+
+fn describe_quota(verb: &args::access::Quota) -> String {
+    use args::access::Quota;
+    match verb {
+        Quota::Set(new) => format!("set the quota of {}", new.owner),
+        Quota::Rm { owner, .. } => format!("remove the quota of {owner}"),
+        Quota::Bounds(_) => "show or change the bounds of owners".into(),
+        _ => "show quotas".into(),
     }
 }

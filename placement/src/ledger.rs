@@ -62,6 +62,7 @@ pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings}
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
+pub(crate) use update::UPDATE_LEVEL;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 
 use crate::{
@@ -315,7 +316,7 @@ pub enum Expect {
     Version {
         uid: Uid,
         version: Version,
-        #[serde(default, skip_serializing_if = "is_zero_u64")]
+        #[serde(default, skip_serializing_if = "crate::is_default")]
         revision: u64,
     },
 }
@@ -365,10 +366,10 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bounds: BTreeMap<String, Share>,
     /// The latest time of an entry, in milliseconds since 1970. It never goes back, so that a quota that has expired stays so.
-    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub clock_ms: u64,
     /// The service address that was assigned last (see `service_address`). 0: none yet.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub last_service_address: u16,
     /// The newest job of each name, including ended ones until they are deleted.
     #[serde(with = "pairs")]
@@ -423,11 +424,3 @@ pub struct Cell {
 
 /// Fields of a stored record that this build does not know. They are written back unchanged (docs/design.md, Formats).
 pub type UnknownFields = BTreeMap<String, Value>;
-
-fn is_zero_u64(number: &u64) -> bool {
-    *number == 0
-}
-
-fn is_zero(number: &u16) -> bool {
-    *number == 0
-}

@@ -33,3 +33,8 @@ pub mod volume_affinity;
 pub mod voters;
 pub mod whatif;
 pub mod why;
+
+/// For `skip_serializing_if`: a field with its default value is not written.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -217,7 +217,7 @@ pub struct PredictedUsage {
     pub peak: Resources,
     /// The part of the CPU in `peak` that prod does not use now, in thousandths of a core. Batch and free tasks that fit on no
     /// node beside the peak get it, and are throttled while prod needs it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub idle_cpu: u64,
     /// The highest usage that was measured. `peak` is above it by a margin.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
@@ -234,10 +234,6 @@ pub struct PredictedUsage {
     /// Headroom that the node keeps free in addition, for sudden demand of production.
     #[serde(default)]
     pub kept: Resources,
-}
-
-fn is_zero(amount: &u64) -> bool {
-    *amount == 0
 }
 
 impl Allocations {

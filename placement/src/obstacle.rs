@@ -13,6 +13,9 @@ use self::amounts::Amounts;
 pub use self::amounts::{format_amount, resource_name, shortage_text};
 use crate::{ids::Generation, job::quantity::format_duration};
 
+/// Previews cut the text of obstacles at this length, since they have one for each task.
+pub(crate) const MAX_SHOWN_BYTES: usize = 400;
+
 /// An obstacle names so many nodes, and counts the others.
 pub const MAX_NAMED_NODES: usize = 20;
 

@@ -211,10 +211,6 @@ fn is_usual_watch(ms: &u64) -> bool {
     *ms == DEFAULT_WATCH_MS
 }
 
-fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
 fn usual_settle() -> u64 {
     DEFAULT_SETTLE_MS
 }
@@ -291,7 +287,7 @@ pub struct Report {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<GateReport>,
     /// How often it failed by itself in this generation and version. Evictions and failures from outside do not count.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The successor that was started beside this copy, or how the last one failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -391,7 +387,7 @@ pub struct Successor {
     /// `Starting` or `Running`; `Stopping` when it was cancelled or has failed; `Failed` when it is gone.
     pub state: State,
     /// How many successors of this version and `restart_at` have failed by themselves, one after the other.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The reason for the state, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]

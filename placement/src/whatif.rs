@@ -28,8 +28,6 @@ use crate::{
 
 /// The most nodes that one question adds.
 pub const MAX_NEW_NODES: u32 = 1_000;
-/// The text of a task. It may quote long constraints.
-const MAX_TEXT_BYTES: usize = 400;
 
 /// A change that is not made.
 #[derive(Debug, Clone, PartialEq)]
@@ -151,8 +149,10 @@ pub fn whatif(
         }
         let texts = obstacles_of(&rest, key).iter().map(ToString::to_string).chain(remarks.remove(&key));
         let [node, to] = [old, new].map(|copy| copy.map(|(_, name, _)| name.to_string()));
-        let (evicted_by, text) =
-            (evicted.remove(&key), truncate(texts.collect::<Vec<_>>().join("; "), MAX_TEXT_BYTES));
+        let (evicted_by, text) = (
+            evicted.remove(&key),
+            truncate(texts.collect::<Vec<_>>().join("; "), crate::obstacle::MAX_SHOWN_BYTES),
+        );
         tasks.push(TaskOutcome { job: job.clone(), index: key.index, outcome, node, to, evicted_by, text });
     }
     tasks.sort_by(|a, b| (a.outcome, &a.job, a.index).cmp(&(b.outcome, &b.job, b.index)));

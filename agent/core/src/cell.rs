@@ -117,7 +117,7 @@ pub fn check_remove(name: &str, status: NodeStatus, leaves: bool, draining: bool
     if status == NodeStatus::Gone || (leaves && draining) {
         return Ok(());
     }
-    let message = format_args!("node {name} is not gone: only a node that is dead can be removed");
+    let message = format_args!("node {name} is not gone, so it cannot be removed");
     let hint = "`covey leave` on the node makes it leave, --force removes one that is in the wrong hands; a node that just died is gone after \
          the cell's lost-after";
     Err(Refusal::new("conflict", message, Some(hint)))

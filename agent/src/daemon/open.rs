@@ -71,7 +71,8 @@ pub(super) struct Opened {
 
 pub(super) async fn open(config: &Config) -> Result<Opened, AgentError> {
     let dir = DataDir::open(&config.data)?;
-    let is_new = !["identity.json", "ledger.redb", "agent.redb"].iter().any(|name| dir.join(name).exists());
+    let is_new =
+        ![crate::dir::IDENTITY, "ledger.redb", "agent.redb"].iter().any(|name| dir.join(name).exists());
     let opened = open_in(config, dir).await;
     if opened.is_err() && is_new && config.join.is_empty() {
         // Otherwise the next start would continue the cell that this one began to create, even if it should join

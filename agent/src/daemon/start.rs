@@ -70,9 +70,7 @@ impl Agent {
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
         start_cell(supervisor, &services);
-        supervisor
-            .spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
-        supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
+        start_recovery(supervisor, &services, dir.path());
         start_storage(supervisor, &services, config);
         start_evictors(supervisor, &services, tasks, config);
 
@@ -101,9 +99,7 @@ impl Agent {
         if is_removed {
             removed::begin(identity, &node, &journal);
         }
-        for warning in &warnings {
-            journal.warn(warning.clone());
-        }
+        warnings.iter().for_each(|warning| journal.warn(warning.clone()));
         let report = Ready { node: info, cell: cell_name, socket: config.socket.clone(), warnings };
         let (containers, ledger) = (containers.clone(), cell.ledger.clone());
         let discovery = discovery.abort_handle();
@@ -123,6 +119,12 @@ impl Agent {
         };
         Started { running, report, requests, left: services.left.clone(), duplicate }
     }
+}
+
+/// Starts the parts that follow a recovery, or make one. `dir`: the data directory.
+fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::path::Path) {
+    supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
+    supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
 }
 
 /// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.

@@ -45,7 +45,7 @@ pub fn clean_up(temp: &Path) -> Vec<String> {
 
 /// Removes the packet rules of the node, which exist while it has jobs with ports.
 fn remove_rules(data: &Path) -> Result<(), String> {
-    match read_json::<Identity>(&data.join("identity.json"), "an identity") {
+    match read_json::<Identity>(&data.join(crate::dir::IDENTITY), "an identity") {
         Ok(Some(identity)) => remove_network(identity.node),
         Ok(None) | Err(_) => Ok(()),
     }

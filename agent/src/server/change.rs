@@ -44,6 +44,15 @@ pub(super) async fn decide(
     leads(services).await?;
     let action = Action::of_change(call, &stamp.principal.0);
     access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+    execute(services, stamp, call, images).await
+}
+
+async fn execute(
+    services: &Services,
+    stamp: &RequestStamp,
+    call: &ChangeCall,
+    images: Option<&BTreeMap<String, String>>,
+) -> Result<Value, ForwardError> {
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
             let (owner, read, keep_images) = (owner.as_ref(), *read, *keep_images);
@@ -88,9 +97,8 @@ pub(super) async fn decide(
             cell::set(services, stamp, *lost_after_ms, *host_network, *node_loss).await
         }
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
-            let (hash, name) = (hash.clone(), name.clone());
-            let wanted = cell::Wanted { hash, role: *role, name, uses: *uses, ttl_ms: *ttl_ms };
-            cell::token(services, stamp, wanted).await
+            let (hash, name, role, uses, ttl_ms) = (hash.clone(), name.clone(), *role, *uses, *ttl_ms);
+            cell::token(services, stamp, cell::Wanted { hash, role, name, uses, ttl_ms }).await
         }
         ChangeCall::Grant { principal, give, take } => {
             cell::grant(services, stamp, principal, give, take).await

@@ -208,7 +208,7 @@ fn disk(services: &Services) -> Option<DiskState> {
 
 /// The validity of the certificate on disk, which is the newest one, in milliseconds since 1970.
 fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
-    let identity: Identity = read_json(&data.join("identity.json"), "an identity").ok()??;
+    let identity: Identity = read_json(&data.join(crate::dir::IDENTITY), "an identity").ok()??;
     let (from, until) = identity.credentials().ok()?.validity().ok()?;
     Some((millis(from)?, millis(until)?))
 }

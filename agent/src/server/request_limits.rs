@@ -19,15 +19,10 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use wire::{Call, PROTOCOL, ReadCall, Request, parsed_bytes};
+use wire::{Call, MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, ReadCall, Request, parsed_bytes};
 
 use super::{Stopped, invalid};
 
-/// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
-/// Linux command line.
-const MAX_JSON_BYTES: usize = 2 << 20;
-/// Maximum memory of one parsed request, in bytes. Many small values use far more memory than their text.
-const MAX_PARSED_BYTES: usize = 16 << 20;
 /// Minimum memory that is counted for a request: its stream, its task and its answer.
 const MIN_REQUEST_BYTES: usize = 16 << 10;
 /// Maximum memory for the requests of one principal.

@@ -42,9 +42,6 @@ use crate::{
     stream,
 };
 
-/// As much as the agent accepts in a request, as text and parsed.
-const MAX_BODY_BYTES: usize = 2 << 20;
-const MAX_PARSED_BYTES: usize = 16 << 20;
 /// The body of a request without a key.
 const MAX_CODE_BYTES: usize = 1024;
 
@@ -156,11 +153,11 @@ async fn read_counted(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<(Input, OwnedSemaphorePermit), Refusal> {
-    let _text =
-        account.reserve(body.size_hint().upper().unwrap_or(u64::MAX).min(MAX_BODY_BYTES as u64) as usize)?;
-    let text = read(headers, body, MAX_BODY_BYTES).await?;
+    let _text = account
+        .reserve(body.size_hint().upper().unwrap_or(u64::MAX).min(wire::MAX_JSON_BYTES as u64) as usize)?;
+    let text = read(headers, body, wire::MAX_JSON_BYTES).await?;
     let bytes = parsed_bytes(&text);
-    if bytes > MAX_PARSED_BYTES {
+    if bytes > wire::MAX_PARSED_BYTES {
         return Err(Refusal::new("too_large", "the body has too many values", Some("send less at a time")));
     }
     let memory = account.reserve(bytes)?;

@@ -161,7 +161,7 @@ pub(crate) struct Label {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
-    /// Remove a dead node from the cell, and revoke its certificate
+    /// Remove a node that is gone, and revoke its certificate
     ///
     /// For a node that will not come back. Its name becomes free, and its key is never accepted again. The command fails for a
     /// node that is alive: run `covey leave` on that node. If it is in the wrong hands, --force removes it at once: the other

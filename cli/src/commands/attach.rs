@@ -17,6 +17,9 @@ use tokio::{
 pub(super) use self::{cp::cp, exec::exec, forward::port_forward};
 use crate::failure::Failure;
 
+/// Bytes of input that are sent in one part.
+const CHUNK_SIZE: usize = 32 << 10;
+
 /// Parts that may wait to be sent.
 const MAX_QUEUED_PARTS: usize = 4;
 

@@ -16,7 +16,7 @@ pub(super) async fn events(args: args::Events, session: &Session, out: &mut Outp
         index: args.of.as_ref().and_then(|target| target.index),
         job: args.job.or(args.of.map(|target| target.job)),
         node: args.node.into_iter().find(|node| !node.contains(':')),
-        about: None,
+        about: args.about,
         kind: args.kind,
         since_ms: args.since.map(|since| since.0),
         until_ms: args.until.map(|until| until.0),

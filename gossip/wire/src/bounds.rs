@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use placement::{
     ids::{Principal, RequestId},
     job::document::{self, MAX_DOCUMENT_BYTES},
-    ledger::MAX_ORIGIN_BYTES,
+    ledger::{MAX_ORIGIN_BYTES, grants::MAX_RIGHTS},
 };
 use serde_json::Value;
 
@@ -19,6 +19,11 @@ use super::{
     series::{SeriesCall, UsageSinceCall},
 };
 
+/// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
+/// Linux command line.
+pub const MAX_JSON_BYTES: usize = 2 << 20;
+/// Maximum memory of one parsed request, in bytes. Many small values use far more memory than their text.
+pub const MAX_PARSED_BYTES: usize = 16 << 20;
 /// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
 const MAX_NAME: usize = 63;
 /// The longest path of Linux.
@@ -43,8 +48,6 @@ const MAX_RUN: usize = 200;
 const MAX_HASH: usize = 64;
 /// A right, which may end in a path.
 const MAX_RIGHT: usize = MAX_PATH;
-/// Number of rights granted or revoked in one request.
-const MAX_RIGHTS: usize = 200;
 /// Number of jobs in one request.
 const MAX_JOBS: usize = 1000;
 /// Number of arguments of a configuration.

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
-    ids::{NodeId, Principal, RequestId, Uid, Version},
+    ids::{Principal, RequestId, Uid, Version},
     job::Band,
-    ledger::{NewBounds, Origin, Refusal, Role, UpdateVerb},
+    ledger::{NewBounds, Origin, Role, UpdateVerb},
     resources::Resources,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{AttachCall, Secret, audit::AuditFilter, usage::UsageBy};
+use crate::{AttachCall, LogPosition, Secret, audit::AuditFilter, usage::UsageBy};
 
 /// A client's first frame on a stream. The node answers with `Reply` frames.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -376,16 +376,6 @@ pub struct JobName {
     pub name: String,
 }
 
-/// A position in a task's log: the next byte of each stream of one run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct LogPosition {
-    pub run: String,
-    #[serde(default)]
-    pub stdout: u64,
-    #[serde(default)]
-    pub stderr: u64,
-}
-
 /// One of several jobs. The fields are those of `ChangeCall::Run`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunJob {
@@ -404,49 +394,4 @@ pub struct ReadVersion {
     /// The number of changes that users have made. 0: not known.
     #[serde(default)]
     pub revision: u64,
-}
-
-/// A node's answer: any number of `Item`, `Progress` and `Log`, then `End`, `Error` or `NotPlacer`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reply {
-    /// A JSON document for the user.
-    Item(Value),
-    Progress {
-        what: String,
-        done: u64,
-        total: u64,
-    },
-    Log {
-        /// The run that wrote it. Offsets count within a run.
-        #[serde(default)]
-        run: String,
-        stream: LogStream,
-        /// Offset of the first byte.
-        offset: u64,
-        text: String,
-        /// The original bytes if they are not UTF-8. `text` is then only a rendering.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        bytes: Vec<u8>,
-        /// Number of bytes before `offset` that were deleted because the log reached its maximum size.
-        #[serde(default)]
-        lost: u64,
-        /// When it was written, or a few seconds later, in milliseconds since 1970.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        time_ms: Option<u64>,
-    },
-    End,
-    Error(Refusal),
-    /// Sent only to a node that forwarded the request: this node is not the placer, and nothing was done. `placer` is
-    /// the placer as far as it knows.
-    NotPlacer {
-        placer: Option<NodeId>,
-    },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum LogStream {
-    Stdout,
-    Stderr,
 }

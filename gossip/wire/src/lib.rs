@@ -20,6 +20,7 @@ pub mod peer_request;
 pub mod problems;
 pub mod profile;
 pub mod recovery;
+mod reply;
 pub mod selector;
 pub mod series;
 pub mod service;
@@ -31,13 +32,12 @@ mod whatif;
 
 pub use self::{
     attach::{AttachCall, TerminalSize},
-    bounds::{TooLong, parsed_bytes},
-    client::{
-        Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request, RunJob,
-    },
+    bounds::{MAX_JSON_BYTES, MAX_PARSED_BYTES, TooLong, parsed_bytes},
+    client::{Call, ChangeCall, JobName, ReadCall, ReadVersion, Request, RunJob},
     event::{EventRecord, EventsCall, MAX_LISTED_EVENTS},
     job_schema::job_schema,
     keys::{AuthorityKey, BadPublicKey, PublicKey, Secret, hex, unhex},
+    reply::{LogPosition, LogStream, Reply},
     session::{
         AgentReport, Delta, FromAgent, Hello, LeaseRequest, Offer, OfferRefusal, PlacerCommand, SessionId,
         ToAgent, UpdateRefusal, Welcome,

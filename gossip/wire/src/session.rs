@@ -52,12 +52,8 @@ pub struct ToAgent {
     #[serde(default, skip_serializing_if = "ServiceChanges::is_empty")]
     pub services: ServiceChanges,
     /// The node obeys the command once its copy of the ledger has the entry with this index (PROTOCOL 30). 0: at once.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "placement::is_default")]
     pub needs_entry: u64,
-}
-
-fn is_zero(index: &u64) -> bool {
-    *index == 0
 }
 
 impl ToAgent {

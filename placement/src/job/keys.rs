@@ -191,7 +191,11 @@ pub static TASK: Keys = Keys {
             TEXTS,
             "The program and its arguments. `${NAME}` stands for a variable of the task. Default: the image's command.",
         ),
-        key("env", Form::Map(&Form::Text), "Environment variables."),
+        key(
+            "env",
+            Form::Map(&Form::Text),
+            "Environment variables. covey adds `COVEY_CELL`, `_OWNER`, `_JOB`, `_INDEX`, `_GENERATION`, `_NODE` and `_GRACE_MS`.",
+        ),
         key("cpu", Form::Amount, "Limit in cores: `0.25` or `\"250m\"`. Default 0.1."),
         key("memory", Form::Amount, "Limit: `\"512MiB\"`. Default 128 MiB."),
         key("disk", Form::Amount, "Limit of written files and logs. Default: none."),

@@ -22,7 +22,7 @@ use crate::{
 use serde_json::Value;
 
 /// Maximum number of rights of a principal.
-const MAX_RIGHTS: usize = 200;
+pub const MAX_RIGHTS: usize = 200;
 
 /// Change and stop all jobs.
 pub const ADMIN_JOBS: &str = "admin.jobs";

@@ -31,7 +31,7 @@ use crate::job::{expand, timing};
 /// 5: recoveries, strict singletons and `stop_after`.
 pub const LEVEL: u32 = 5;
 
-/// From this level on, the placer says when the tasks of earlier versions are replaced.
+/// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
 
 /// The level of covey 0.1.0.

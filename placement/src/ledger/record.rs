@@ -14,7 +14,6 @@ use serde_json::Value;
 
 use super::{
     Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes, UnknownFields, Update,
-    is_zero_u64,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
@@ -31,7 +30,7 @@ pub struct JobRecord {
     pub document: Value,
     pub images: BTreeMap<String, String>,
     /// Raised by each change that a user makes. 0: none since level 2.
-    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub revision: u64,
     /// The update that is open, or the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -179,7 +178,7 @@ impl JobRecord {
         if let Some(update) = self.update.as_mut() {
             update.released.retain(|index| *index < count);
         }
-        if at.level >= 4 && !self.is_system() {
+        if at.level >= super::level::REPLACED_LEVEL && !self.is_system() {
             self.finished.retain(|index, done| *index < count || done.success);
             self.restarts.retain(|index, _| *index < count);
         }

@@ -20,7 +20,6 @@ use serde_json::Value;
 use super::{
     Answer, JobRecord, Ledger, NodeUse, Refusal, UnknownFields, VersionRecord,
     apply::{CHANGED, Context, UNCHANGED},
-    is_zero_u64,
     several::first_state,
 };
 use crate::{
@@ -32,7 +31,7 @@ use crate::{
 pub use verbs::UpdateVerb;
 
 /// The ledger level at which jobs have updates with stages. Below it, all tasks get a new version one after the other.
-pub(super) const UPDATE_LEVEL: u32 = 2;
+pub(crate) const UPDATE_LEVEL: u32 = 2;
 
 /// How often a new placer may extend the deadline without progress in between. More would keep an update open for ever in a
 /// cell whose placer changes all the time.
@@ -64,7 +63,7 @@ pub struct Update {
     #[serde(default)]
     pub seq: u32,
     /// The ledger index of the entry that began it, if it began together with others that `after` connects with it. 0: alone.
-    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub group: u64,
     /// For each index whose failures a user has forgiven by resuming the update: the ledger index of that. Only its tasks of the new
     /// version start again.
@@ -77,7 +76,7 @@ pub struct Update {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_nodes: BTreeMap<NodeId, Generation>,
     /// How many such losses count. A user who resumes the update forgives those before.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub losses: u32,
     /// Wall time of its begin, its last progress and its end, in milliseconds since 1970.
     pub began_ms: u64,
@@ -85,15 +84,11 @@ pub struct Update {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
     /// How often a new placer has extended the deadline since the last progress.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub extensions: u32,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
-}
-
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -24,9 +24,6 @@ use crate::{
     view::View,
 };
 
-/// An obstacle may quote a long constraint, and each task has its own text.
-const MAX_OBSTACLE_BYTES: usize = 400;
-
 /// What happens to a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
@@ -95,7 +92,7 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
 }
 
 fn first(obstacles: &[Obstacle]) -> Option<String> {
-    obstacles.first().map(|obstacle| truncate(obstacle.to_string(), MAX_OBSTACLE_BYTES))
+    obstacles.first().map(|obstacle| truncate(obstacle.to_string(), crate::obstacle::MAX_SHOWN_BYTES))
 }
 
 impl TaskEffect {

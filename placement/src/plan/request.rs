@@ -72,25 +72,7 @@ impl<'a> Request<'a> {
         };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
-        if let Some(id) = wanted.node_of(index) {
-            request.scope = Some(RowSet::of(table, table.row_of(id)));
-        } else if !task.container.volumes.is_empty() {
-            let holders =
-                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
-            let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
-            if let Some(row) = volumes.node {
-                request.scope = Some(RowSet::of(table, [row]));
-                request.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
-            }
-            request.data_loss = volumes.data_loss;
-            if volumes.node.is_none()
-                && request.data_loss.is_none()
-                && cell.view.older_jobs.contains(&wanted.key.base())
-            {
-                let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
-                request.data_loss = VolumeAffinity::possible_loss(gone, task);
-            }
-        }
+        request.limit_scope(now, table);
         if let Some(row) = failed_on {
             request.scope.get_or_insert_with(|| RowSet::all(table)).remove(table.place(row));
         }
@@ -128,6 +110,31 @@ impl<'a> Request<'a> {
         }
         request.exclude_full(now, table);
         Ok(request)
+    }
+
+    /// A task of a system job has one node, and so has a task whose volumes exist.
+    fn limit_scope(&mut self, now: &JobProgress<'_>, table: &Table) {
+        let (cell, wanted, index, task) = (now.cell, now.wanted, self.index, self.job.template(self.index));
+        let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
+        if let Some(id) = wanted.node_of(index) {
+            self.scope = Some(RowSet::of(table, table.row_of(id)));
+        } else if !task.container.volumes.is_empty() {
+            let holders =
+                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
+            let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
+            if let Some(row) = volumes.node {
+                self.scope = Some(RowSet::of(table, [row]));
+                self.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
+            }
+            self.data_loss = volumes.data_loss;
+            if volumes.node.is_none()
+                && self.data_loss.is_none()
+                && cell.view.older_jobs.contains(&wanted.key.base())
+            {
+                let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
+                self.data_loss = VolumeAffinity::possible_loss(gone, task);
+            }
+        }
     }
 
     fn exclude_full(&mut self, now: &JobProgress<'_>, table: &Table) {

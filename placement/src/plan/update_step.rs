@@ -23,14 +23,12 @@ use crate::{
     ids::{Generation, NodeId, TaskKey},
     intent::{DesiredJob, Intent, Verdict},
     job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
-    ledger::{Update, UpdateState, UpdateStep},
+    ledger::{UPDATE_LEVEL, Update, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
     task::{GateVerdict, Report, State},
     view::{NodeStatus, NodeView, View},
 };
 
-/// The ledger level from which jobs have updates.
-const UPDATE_LEVEL: u32 = 2;
 /// An update is given up when so many nodes were lost soon after a task of the new version had started on them. One may be chance.
 const MAX_LOST_NODES: u32 = 2;
 

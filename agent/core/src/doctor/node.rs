@@ -6,12 +6,10 @@ use placement::{node::SLOW_NODE, obstacle::format_amount, resources::DISK};
 use wire::diagnosis::{NodeDiagnosis, SlowPart};
 
 use super::{CellFacts, Finding, Severity, approximate_duration, finding, list};
+use crate::eviction::disk_pressure::DiskSpace;
 
 /// A copy of the ledger that lacks more entries than this does not follow.
 pub(super) const MAX_LEDGER_LAG: u64 = 100;
-/// A disk will soon be full if less than both is free: bytes, and the size divided by this.
-const MIN_FREE_BYTES: u64 = 512 << 20;
-const MIN_FREE_DIVISOR: u64 = 20;
 /// A certificate is renewed at half of its seven days. If it expires this soon, renewals have failed for days.
 const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
 
@@ -75,7 +73,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
     }
     if let Some(disk) = node.disk
         && (node.min_free_disk.is_some()
-            || disk.free_bytes < MIN_FREE_BYTES && disk.free_bytes < disk.size_bytes / MIN_FREE_DIVISOR)
+            || DiskSpace { free: disk.free_bytes, size: disk.size_bytes }.is_short())
     {
         let free = format_amount(DISK, disk.free_bytes);
         found.push(finding(

@@ -61,7 +61,7 @@ fn well() -> CellFacts {
         examined: ids.map(|id| (id, node(id))).into(),
         unresponsive: BTreeMap::new(),
         clock_conflicts: BTreeSet::new(),
-        other_cells: BTreeSet::new(),
+        ..CellFacts::default()
     }
 }
 
@@ -398,7 +398,8 @@ fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
 fn a_slow_node_reports_the_finding_that_placement_reads() {
     let mut facts = well();
     facts.node(1).slow = Some(wire::diagnosis::SlowPart::Disk);
-    let found = own_findings(facts.examined[&NodeId(1)].clone(), facts.roster.clone(), &[], NOW);
+    let found =
+        SelfCheck::default().judge(facts.node(1).clone(), BTreeMap::new(), &BTreeMap::new(), NOW).unwrap();
     assert_eq!(found[0].kind, placement::node::SLOW_NODE);
     assert!(found[0].text.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
 }

@@ -69,7 +69,7 @@ impl Active {
         actions: &mut Vec<PlacerAction>,
     ) -> Effect {
         self.node_changed(id);
-        let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
+        let Some(link) = self.links.get_mut(&id).filter(|_| self.view.nodes.contains_key(&id)) else {
             return Effect::Nothing;
         };
         if link.session != Some(from.session) {
@@ -88,7 +88,27 @@ impl Active {
         }
         (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
 
-        let effect = match from.report {
+        let effect = self.apply_report(id, from.session, from.report, now, actions);
+        if effect == Effect::Replan {
+            self.update_last_reports(id);
+            self.update_moving(id);
+        }
+        from.profiles.into_iter().for_each(|profile| self.import_profile(profile, now));
+        effect
+    }
+
+    fn apply_report(
+        &mut self,
+        id: NodeId,
+        session: SessionId,
+        report: AgentReport,
+        now: Now,
+        actions: &mut Vec<PlacerAction>,
+    ) -> Effect {
+        let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
+            return Effect::Nothing;
+        };
+        let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
                 node.info = Some(info.believed(now.wall_ms));
@@ -126,11 +146,11 @@ impl Active {
                 Effect::Replan
             }
             AgentReport::AskLease(request) => {
-                self.singletons.ask((id, node), from.session, request);
+                self.singletons.ask((id, node), session, request);
                 Effect::Nothing
             }
             AgentReport::Ping => {
-                let message = ToAgent::new(from.session, PlacerCommand::Heartbeat);
+                let message = ToAgent::new(session, PlacerCommand::Heartbeat);
                 actions.push(PlacerAction::Send { node: id, message });
                 Effect::Nothing
             }
@@ -143,11 +163,6 @@ impl Active {
         if node.offers.is_empty() {
             link.offered_ms = None;
         }
-        if effect == Effect::Replan {
-            self.update_last_reports(id);
-            self.update_moving(id);
-        }
-        from.profiles.into_iter().for_each(|profile| self.import_profile(profile, now));
         effect
     }
 

@@ -173,7 +173,14 @@ impl Cell<'_> {
             None => {}
         }
         match found.nodes.len() {
-            1 => found.fix(format!("covey node rm {}", found.problem.subject), "only if it never comes back"),
+            1 => {
+                let name = found.problem.subject.clone();
+                found.fix(
+                    format!("covey events --about {name}"),
+                    "shows what happened; check its power, network and agent",
+                );
+                found.fix(format!("covey node rm {name}"), "only if it never comes back");
+            }
             _ => found
                 .fix("covey doctor", "shows whether any node reaches them; check their power and network"),
         }

@@ -126,7 +126,7 @@ pub(super) fn changes() -> Vec<Route> {
         .with_whatif(),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
             |c| Call::NodePrune { node: c.path("node")? }),
-        route!(DELETE "/v1/nodes/{node}", "Removes a dead node for good", (
+        route!(DELETE "/v1/nodes/{node}", "Removes a node that is gone, for good", (
             /// Also a node that is alive.
             force: bool = false,
         ) -> Removed, |c| ChangeCall::NodeRemove { node: c.path("node")?, leaves: false, force }),

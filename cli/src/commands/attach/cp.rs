@@ -23,7 +23,7 @@ use wire::{
     documents::attach::{Copied, CopyStarted},
 };
 
-use super::{SendWindow, connection_lost, part_sender};
+use super::{CHUNK_SIZE, SendWindow, connection_lost, part_sender};
 use crate::{
     args::attach::{CopyPath, Cp},
     document,
@@ -33,8 +33,6 @@ use crate::{
     session::Session,
 };
 
-/// Bytes of an archive that are sent in one part.
-const CHUNK_SIZE: usize = 32 << 10;
 /// How long the node has to remove a partial copy, or to send its error.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 

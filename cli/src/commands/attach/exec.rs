@@ -17,15 +17,13 @@ use tokio::{
 use wire::{AttachCall, Call, documents::attach::ExecEnded};
 
 use super::{
-    SendWindow, connection_lost, part_sender,
+    CHUNK_SIZE, SendWindow, connection_lost, part_sender,
     terminal::{RawMode, size},
 };
 use crate::{
     args::attach::Exec, commands::task, document, failure::Failure, names::TaskName, session::Session,
 };
 
-/// Bytes of standard input that are sent in one part.
-const CHUNK_SIZE: usize = 32 << 10;
 /// How long the node has to kill the command and confirm it, after an error or an interrupt.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -18,7 +18,7 @@ use tokio::{
 };
 use wire::{AttachCall, Call, ReadCall, documents::task::Task};
 
-use super::{connection_lost, part_sender};
+use super::{CHUNK_SIZE, connection_lost, part_sender};
 use crate::{
     args::attach::{PortForward, PortMapping},
     commands::task,
@@ -28,9 +28,6 @@ use crate::{
     output::{Output, printable},
     session::Session,
 };
-
-/// Bytes of a connection that are sent in one part.
-const CHUNK_SIZE: usize = 32 << 10;
 
 /// A forwarded connection, until it is closed.
 type Connection<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;

@@ -101,7 +101,9 @@ impl JobRecord {
         }
         let mut newest_first = self.versions.iter().rev();
         // The version with the next lower number may have been taken back before this update.
-        let last = self.update.as_ref().filter(|update| level >= 4 && update.state == UpdateState::Done);
+        let last = self.update.as_ref().filter(|update| {
+            level >= crate::ledger::level::REPLACED_LEVEL && update.state == UpdateState::Done
+        });
         let before = last.and_then(|update| self.version_record(update.from)).filter(|record| record.passed);
         let found = match to {
             Some(number) => newest_first.find(|record| record.version.number == number),

@@ -1,0 +1,61 @@
+//! A node's answer to a client's request.
+
+use placement::{ids::NodeId, ledger::Refusal};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A node's answer: any number of `Item`, `Progress` and `Log`, then `End`, `Error` or `NotPlacer`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reply {
+    /// A JSON document for the user.
+    Item(Value),
+    Progress {
+        what: String,
+        done: u64,
+        total: u64,
+    },
+    Log {
+        /// The run that wrote it. Offsets count within a run.
+        #[serde(default)]
+        run: String,
+        stream: LogStream,
+        /// Offset of the first byte.
+        offset: u64,
+        text: String,
+        /// The original bytes if they are not UTF-8. `text` is then only a rendering.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        bytes: Vec<u8>,
+        /// Number of bytes before `offset` that were deleted because the log reached its maximum size.
+        #[serde(default)]
+        lost: u64,
+        /// When it was written, or a few seconds later, in milliseconds since 1970.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        time_ms: Option<u64>,
+    },
+    End,
+    Error(Refusal),
+    /// Sent only to a node that forwarded the request: this node is not the placer, and nothing was done. `placer` is
+    /// the placer as far as it knows.
+    NotPlacer {
+        placer: Option<NodeId>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogStream {
+    Stdout,
+    Stderr,
+}
+
+/// A position in a task's log: the next byte of each stream of one run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct LogPosition {
+    pub run: String,
+    #[serde(default)]
+    pub stdout: u64,
+    #[serde(default)]
+    pub stderr: u64,
+}
