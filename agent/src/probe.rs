@@ -40,8 +40,8 @@ const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const FIRST_COMMAND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest pause between attempts to connect to a port that does not listen yet.
 const MAX_CONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// A port that accepts no connection for this long is probably for UDP.
-const UDP_ONLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A port that accepts no connection for this long is probably for UDP, or not used.
+const ALL_PORTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a status line, and of the stored output of a command, in bytes.
 const MAX_ANSWER_BYTES: usize = 4096;
 /// Size limit of a command after its variables were expanded. It stays in memory.
@@ -153,18 +153,40 @@ impl Command {
     }
 }
 
-/// Waits until all these ports accept connections, at most for [`UDP_ONLY_TIMEOUT`]. A program that took long to
-/// start is seen soon after it listens: the pause between attempts is a share of the time so far.
-pub async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>) {
+/// Waits until all these ports accept connections. After [`ALL_PORTS_TIMEOUT`] one is enough, also one for UDP. A program that took
+/// long to start is seen soon after it listens: the pause between attempts is a share of the time so far. `pid`: of the container.
+pub async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
     let begun = Instant::now();
-    let listening = async {
-        for port in ports {
-            while TcpStream::connect((addr, port)).await.is_err() {
-                sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, MAX_CONNECT_INTERVAL)).await;
+    let pause = || (begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, MAX_CONNECT_INTERVAL);
+    let accepts = async |port: u16| {
+        timeout(ALL_PORTS_TIMEOUT, TcpStream::connect((addr, port))).await.is_ok_and(|stream| stream.is_ok())
+    };
+    let all = async {
+        for port in &ports {
+            while !accepts(*port).await {
+                sleep(pause()).await;
             }
         }
     };
-    let _ = timeout(UDP_ONLY_TIMEOUT, listening).await;
+    if timeout(ALL_PORTS_TIMEOUT, all).await.is_ok() {
+        return;
+    }
+    loop {
+        for port in &ports {
+            if accepts(*port).await || pid().is_some_and(|pid| has_udp_socket(pid, *port)) {
+                return;
+            }
+        }
+        sleep((begun.elapsed() / 10).min(ALL_PORTS_TIMEOUT)).await;
+    }
+}
+
+/// Whether a UDP socket has this local port in the network of a process (proc_net(5)).
+fn has_udp_socket(pid: i32, port: u16) -> bool {
+    let end = format!(":{port:04X}");
+    let is_bound = |line: &str| line.split_whitespace().nth(1).is_some_and(|local| local.ends_with(&end));
+    let table = |name| std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
+    ["udp", "udp6"].into_iter().any(|name| table(name).lines().any(is_bound))
 }
 
 /// Checks a port once. Returns whether it is healthy, and a description of the result.
@@ -317,5 +339,13 @@ mod tests {
             let (ok, text) = once(&health, nobody).await;
             assert!(!ok && text.contains(word), "{text}");
         }
+    }
+
+    #[test]
+    fn a_udp_socket_is_seen_while_it_is_open() {
+        let (socket, pid) = (std::net::UdpSocket::bind("127.0.0.1:0").unwrap(), std::process::id() as i32);
+        let port = socket.local_addr().unwrap().port();
+        assert!(has_udp_socket(pid, port));
+        assert!(!has_udp_socket(pid, 1));
     }
 }

@@ -290,8 +290,10 @@ impl Runner {
     /// Waits until all ports of a run accept connections.
     pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>) {
         let (node, addr) = (self.node.clone(), self.containers.reach(run));
+        let inits = self.inits.clone();
+        let pid = move || Some(inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run)?.pid);
         let task = tokio::spawn(async move {
-            probe::until_listening(addr, ports).await;
+            probe::until_listening(addr, ports, pid).await;
             node.tell(Event::Run { run, event: RunEvent::Listening });
         });
         self.awaited.retain(|_, task| !task.is_finished());

@@ -84,10 +84,11 @@ fn with_harmless_suggestions(mut error: clap::Error) -> clap::Error {
 }
 
 /// What people try who know other tools, and what it is called here.
-const USUAL_VERBS: [(&[&str], &str); 10] = [
+const USUAL_VERBS: [(&[&str], &str); 11] = [
     (&["ps", "ls", "list", "get", "status"], "jobs"),
     (&["describe", "inspect"], "job NAME"),
-    (&["apply", "deploy", "submit", "create", "start", "update"], "run FILE"),
+    (&["apply", "deploy", "submit", "create", "update"], "run FILE"),
+    (&["start"], "run FILE', or for a stopped task 'covey restart JOB/INDEX"),
     (&["images"], "image ls"),
     (&["volumes"], "volume ls"),
     (&["users"], "user ls"),

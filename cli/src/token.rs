@@ -13,6 +13,8 @@ pub(crate) const TOKEN_VARIABLE: &str = "COVEY_TOKEN";
 pub(crate) enum TokenError {
     #[error("cannot read the token in {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
+    #[error("{from}: {path} is a file; to use the token in it, write @{path}")]
+    IsFile { from: String, path: String },
     #[error("{from}: {source}")]
     Invalid { from: String, source: BadToken },
 }
@@ -26,6 +28,9 @@ pub(crate) fn from_env() -> Option<String> {
 pub(crate) fn read(given: &str, from: &str) -> Result<Token, TokenError> {
     let bad = |from: String| move |source| TokenError::Invalid { from, source };
     match given.strip_prefix('@') {
+        None if fs::metadata(given).is_ok() => {
+            Err(TokenError::IsFile { from: from.into(), path: given.into() })
+        }
         None => given.parse().map_err(bad(from.to_owned())),
         Some(path) => {
             let path = PathBuf::from(path);

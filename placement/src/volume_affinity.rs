@@ -1,7 +1,7 @@
 //! Volume affinity: an index whose data is on a node may only start there.
 //!
-//! This applies while the node is in the roster and not gone. After that the index starts on another node, with the
-//! newest remaining data or without any, and a remark says so.
+//! This applies until the node is removed, or is gone without a drain. After that the index starts on another node, with the
+//! newest remaining data or without any, and a remark says so. A drained node is expected to be off for a while.
 
 use alloc::{
     format,
@@ -11,7 +11,7 @@ use alloc::{
 use crate::{
     feasible::CandidateNode,
     ids::JobKey,
-    job::{Template, container::Source},
+    job::{Kind, Template, container::Source},
     obstacle::Infeasible,
     view::{NodeStatus, NodeView},
 };
@@ -56,7 +56,7 @@ impl VolumeAffinity {
         let newest = |is_gone: bool| {
             nodes
                 .clone()
-                .filter(|(_, node)| (node.status == NodeStatus::Gone) == is_gone)
+                .filter(|(_, node)| (node.status == NodeStatus::Gone && !node.draining) == is_gone)
                 .filter_map(held)
                 .max()
         };
@@ -71,14 +71,30 @@ impl VolumeAffinity {
         VolumeAffinity { node: here.map(|(_, _, at, _)| at), volume, data_loss: lost }
     }
 
-    /// The remark for a task without known data, if nodes are gone that have never told this placer their volumes.
-    pub(crate) fn possible_loss<'n>(
-        mut gone: impl Iterator<Item = &'n NodeView>,
+    /// For a task without known data: nodes that are gone may have it, if they have never told this placer their volumes. A service
+    /// waits for such a node if it was drained.
+    pub(crate) fn among_unknown<'n>(
+        gone: impl Iterator<Item = (usize, &'n NodeView)>,
+        kind: Kind,
         task: &Template,
-    ) -> Option<String> {
-        task.container.volumes.iter().find(|volume| matches!(volume.source, Source::Name(_)))?;
-        let node = &gone.find(|node| node.info.is_none())?.name;
-        Some(format!("its volumes start empty: their data may be on {node}, which is gone"))
+    ) -> Option<VolumeAffinity> {
+        let volume = task.container.volumes.iter().find_map(|volume| match &volume.source {
+            Source::Name(name) => Some(name.clone()),
+            _ => None,
+        })?;
+        let (at, node) =
+            gone.filter(|(_, node)| node.info.is_none()).min_by_key(|(_, node)| !node.draining)?;
+        Some(if node.draining && kind == Kind::Service {
+            VolumeAffinity { node: Some(at), volume, data_loss: None }
+        } else {
+            let loss = format!("its volumes start empty: their data may be on {}, which is gone", node.name);
+            VolumeAffinity { node: None, volume, data_loss: Some(loss) }
+        })
+    }
+
+    /// Whether no node is known to have the data.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.node.is_none() && self.data_loss.is_none()
     }
 
     /// Whether the index may start on this candidate.

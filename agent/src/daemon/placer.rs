@@ -19,7 +19,7 @@ use host::{clock, ticks::next_tick};
 use ledger::Role;
 use placement::{
     ids::{Activation, NodeId},
-    ledger::{Answer, Command, Entry, Member},
+    ledger::{Answer, Command, Entry, Member, UpdateStep},
     shared_map::SharedMap,
 };
 use tokio::{
@@ -31,13 +31,13 @@ use tokio::{
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
-use wire::{SessionId, ToAgent};
+use wire::{EventRecord, SessionId, ToAgent};
 
 use super::silent_machine;
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
-    journal::Journal,
+    journal::{Journal, of_job},
     node_handle::NodeHandle,
     session::PlacerEnd,
 };
@@ -386,12 +386,30 @@ impl PlacerLoop {
 
     /// Proposes an entry. If that fails, the core proposes it again.
     fn propose(&self, command: Command) {
+        let event = self.failed_update(&command);
         let entry = Entry::new(None, clock::now().wall_ms, command);
-        let ledger = self.cell.ledger.clone();
+        let (ledger, journal) = (self.cell.ledger.clone(), self.journal.clone());
         tokio::spawn(async move {
-            if let Err(error) = ledger.propose(&entry).await {
-                tracing::warn!("the ledger did not take an entry of the placer yet: {error}");
+            match (ledger.propose(&entry).await, event) {
+                (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),
+                (Ok(_), _) => {}
+                (Err(error), _) => {
+                    tracing::warn!("the ledger did not take an entry of the placer yet: {error}")
+                }
             }
         });
+    }
+
+    /// The event for an entry that gives up an update.
+    fn failed_update(&self, command: &Command) -> Option<EventRecord> {
+        let Command::StepUpdate { uid, step, .. } = command else { return None };
+        let (kind, what, reason) = match step {
+            UpdateStep::GoBack { reason, .. } => ("taken_back", "was taken back", reason),
+            UpdateStep::Halt { reason, .. } => ("update_halted", "is halted", reason),
+            _ => return None,
+        };
+        let job = self.core.view()?.0.by_uid(*uid)?;
+        let version = job.record.open_update()?.to.number;
+        Some(of_job(kind, &job.key, format!("the update to version {version} {what}: {reason}")))
     }
 }

@@ -9,7 +9,10 @@ use placement::{
     ledger::{Refusal, RequestStamp},
 };
 use serde_json::{Value, json};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::{Instant, sleep},
+};
 use wire::{
     documents::{
         Coverage,
@@ -25,6 +28,9 @@ use crate::{api, volumes::VolumeList};
 /// Timeouts for a node to find the volumes, and to delete them. A volume can contain much data.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the removal waits for a task that was stopped: a little longer than the default grace period.
+const STOP_TIMEOUT: Duration = Duration::from_secs(12);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The answers of the nodes, and the nodes that did not answer with the reason.
 #[derive(Default)]
@@ -46,7 +52,17 @@ pub(super) async fn remove(
         None => ledger.roster.keys().copied().collect(),
     };
     // No node removes anything until all nodes were queried.
-    let looked = ask(services, nodes, &of, false).await?;
+    let is_stopped =
+        ledger.jobs.get(&of.job).is_none_or(|job| job.stopped || job.stopped_indexes.contains(&of.index));
+    let until = Instant::now() + if is_stopped { STOP_TIMEOUT } else { Duration::ZERO };
+    let looked = loop {
+        match ask(services, nodes.clone(), &of, false).await {
+            Err(in_use) if in_use.code == "conflict" && Instant::now() < until => {
+                sleep(STOP_CHECK_INTERVAL).await
+            }
+            looked => break looked?,
+        }
+    };
     let have: Vec<NodeId> =
         looked.found.iter().filter(|(_, found)| !found.names.is_empty()).map(|(node, _)| *node).collect();
     if have.is_empty() {
@@ -149,7 +165,9 @@ async fn here(services: &Services, of: &VolumeSelector, remove: bool) -> Result<
         let task = format!("{}/{}", of.job, of.index);
         let them = if of.name.is_some() { "it" } else { "them" };
         let message = format!("{task} uses {them} on {node} ({how})");
-        let hint = format!("covey stop {task} ends the task; --on NODE removes what another node has of it");
+        let hint = format!(
+            "covey stop {task} ends the task, within its grace period; --on NODE removes what another node has of it"
+        );
         return Err(Refusal { code: "conflict".into(), message, hint: Some(hint) });
     }
     if remove {

@@ -72,6 +72,11 @@ impl FromStr for Capacity {
 
 /// Parses an amount: `cpu`, `memory` and `disk` as in a job file, any other resource as a whole number.
 pub(crate) fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), String> {
+    if ["memory", "disk"].contains(&name)
+        && amount.parse().is_ok_and(|bytes: u64| (1..1 << 20).contains(&bytes))
+    {
+        return Err(format!("`{name}={amount}` needs a unit, such as {amount}MiB"));
+    }
     let (name, amount) = match name {
         "cpu" => (CPU, quantity::parse_cpu(amount)),
         "memory" => (MEMORY, quantity::parse_bytes(amount)),

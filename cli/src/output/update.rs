@@ -11,7 +11,7 @@ use wire::documents::{
 use super::{
     full_name,
     job::version,
-    notes, optional, printable,
+    notes, optional, paragraph, printable,
     table::{RowStyle, Table, paragraph},
     task_name, text,
     units::age,
@@ -81,6 +81,7 @@ fn text_of(task: &TaskDiff) -> String {
 
 pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
     let mut table = Table::fitting(&["VERSION", "STATE", "CREATED", "BY", "NODE", "CHANGED"], false);
+    let mut reasons = String::new();
     for item in &list.items {
         let (state, look) = match item.state.known() {
             Some(VersionState::TakenBack) => ("taken back".to_owned(), RowStyle::Error),
@@ -88,16 +89,22 @@ pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
             Some(VersionState::Replaced) => (text(&item.state), RowStyle::Done),
             Some(VersionState::Running) | None => (text(&item.state), RowStyle::Plain),
         };
-        let changed = match &item.reason {
-            // A version that runs again has the reason for which it was once left.
-            Some(reason) if look != RowStyle::Plain => reason.clone(),
-            _ => item.changed.clone(),
-        };
+        // A version that runs again has the reason for which it was once left.
+        if let Some(reason) = item.reason.as_ref().filter(|_| look != RowStyle::Plain) {
+            reasons +=
+                &paragraph(&format!("{} was taken back: {}", version(item.version), printable(reason)));
+        }
         let by = optional(item.by.as_ref().map(|by| &by.0));
         let node = optional(item.node.as_ref());
-        let cells =
-            [version(item.version), state, age(&item.time, now), by, node, printable(&changed).into_owned()];
+        let cells = [
+            version(item.version),
+            state,
+            age(&item.time, now),
+            by,
+            node,
+            printable(&item.changed).into_owned(),
+        ];
         table.row(look, cells);
     }
-    table.render("no versions") + &notes(&list.coverage)
+    table.render("no versions") + &reasons + &notes(&list.coverage)
 }

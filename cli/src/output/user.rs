@@ -29,7 +29,7 @@ pub(crate) fn users(list: &List<User>) -> String {
         let logins = text(joined(user.rights.iter().flat_map(|of| &of.logins), " "));
         table.row(RowStyle::Plain, [text(&user.name), optional(role), optional(created), logins, rights]);
     }
-    table.render("no users; `covey token --role user --name NAME` creates a token for one")
+    table.render("no user has logged in yet; `covey token --role user --name NAME` creates a token for one")
         + &notes(&list.coverage)
 }
 

@@ -49,7 +49,7 @@ pub(crate) fn fit(list: &List<Fit>) -> String {
 /// The tasks of a job, and its name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
     let WhyJob { list, names, excluded } = job;
-    let mut text = why_tasks(list);
+    let mut text = why_tasks(list, names.is_empty());
     text.extend(excluded.iter().map(|why| format!("not on all nodes: {}\n", printable(why))));
     for problem in names {
         text.push_str(&format!("{}\n    {}\n", printable(&problem.text), printable(&problem.hint)));
@@ -57,7 +57,7 @@ pub(crate) fn why_job(job: &WhyJob) -> String {
     text + &notes(&list.coverage)
 }
 
-fn why_tasks(list: &List<Why>) -> String {
+fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
     let (well, ill): (Vec<_>, Vec<_>) =
         list.items.iter().partition(|task| runs_or_succeeded(task) && task.obstacles.is_empty());
     let groups = ill.chunk_by(|one, other| match one.obstacles.is_empty() {
@@ -72,6 +72,7 @@ fn why_tasks(list: &List<Why>) -> String {
     text.push_str(&match (well.len(), text.is_empty()) {
         (0, true) => "the job has no tasks\n".to_owned(),
         (0, false) => String::new(),
+        (_, true) if !is_reachable => "all tasks run\n".to_owned(),
         (_, true) => "no problems: all tasks run or have succeeded\n".to_owned(),
         (1, false) => "1 other task runs or has succeeded\n".to_owned(),
         (count, false) => format!("{count} other tasks run or have succeeded\n"),

@@ -82,8 +82,7 @@ fn why_says_what_keeps_others_from_a_jobs_name() {
     let answer = json!({"items": [task], "names": [problem]});
     let fake = FakeAgent::new(move |_, _| vec![item(answer.clone()), end()]);
     let said = fake.covey(&["why", "web"]).out;
-    let wanted =
-        "no problems: all tasks run or have succeeded\nno port of web has a number\n    give it one\n";
+    let wanted = "all tasks run\nno port of web has a number\n    give it one\n";
     assert_eq!(said, wanted);
 }
 

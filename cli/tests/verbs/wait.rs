@@ -112,7 +112,7 @@ fn without_a_health_check_the_required_running_time_is_shown() {
     });
     let done = fake.covey(&["run", "--wait", &fake.file("web.toml", WEB)]);
     assert_eq!(done.code, Some(0), "{done:?}");
-    let line = "web: 1 of 2 running, 1 just started | web/1 running; settled after running for 3s\n";
+    let line = "web: 1 of 2 running, 1 just started | web/1 running; it has to run for 3s\n";
     assert_eq!(done.err, line);
 }
 

@@ -168,6 +168,10 @@ impl<'a> Table<'a> {
     }
 }
 
+/// Keys of other tools, and what they are called here.
+const USUAL_KEYS: [(&str, &str); 4] =
+    [("replicas", "count"), ("instances", "count"), ("environment", "env"), ("args", "command")];
+
 impl Keys {
     fn knows(&self, key: &str) -> bool {
         self.known.iter().any(|known| known.name == key)
@@ -179,7 +183,8 @@ impl Keys {
             return at.key_error("is not supported yet", "leave it out");
         }
         let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
-        let hint = match (others.knows(key), nearest(key, &names)) {
+        let usual = USUAL_KEYS.iter().find(|(tried, ours)| *tried == key && self.knows(ours));
+        let hint = match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {
             (true, _) => where_to.to_string(),
             (false, Some(near)) => format!("did you mean `{near}`?"),
             (false, None) => format!("known here: {}", names.join(", ")),

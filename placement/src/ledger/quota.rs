@@ -306,7 +306,8 @@ impl Ledger {
                     resource_name(name)
                 );
                 let hint = format!(
-                    "an admin can give more: `covey quota set {owner} {band} …`; `band = \"free\"` needs no quota"
+                    "an admin can raise it to {}: `covey quota set {owner} {band} …`; `band = \"free\"` needs no quota",
+                    show(wants)
                 );
                 return Err(Refusal::new("over_quota", message, Some(&hint)));
             }

@@ -121,19 +121,16 @@ impl<'a> Request<'a> {
         } else if !task.container.volumes.is_empty() {
             let holders =
                 cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
-            let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
+            let mut volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
+            if volumes.is_unknown() && cell.view.older_jobs.contains(&wanted.key.base()) {
+                let gone = cell.directory.gone.iter().copied().filter_map(located);
+                volumes = VolumeAffinity::among_unknown(gone, self.job.kind, task).unwrap_or_default();
+            }
             if let Some(row) = volumes.node {
                 self.scope = Some(RowSet::of(table, [row]));
                 self.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
             }
             self.data_loss = volumes.data_loss;
-            if volumes.node.is_none()
-                && self.data_loss.is_none()
-                && cell.view.older_jobs.contains(&wanted.key.base())
-            {
-                let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
-                self.data_loss = VolumeAffinity::possible_loss(gone, task);
-            }
         }
     }
 

@@ -165,7 +165,10 @@ fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
     let locations = cell.directory.locations(&other.key);
     settled
         && !(is_empty && other.is_system())
-        && other.indexes().all(|index| look(cell, other, locations, index).is_ready)
+        && other.indexes().all(|index| {
+            look(cell, other, locations, index).is_ready
+                && cell.newest(locations, other.task(index)).is_some_and(|copy| copy.serves())
+        })
 }
 
 fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u32) -> Seen<'a> {

@@ -18,6 +18,8 @@ use crate::{
     plan::Plan,
     resources::MEMORY,
     task::Report,
+    view::NodeStatus,
+    volume_affinity::VolumeAffinity,
 };
 
 /// The task or job that is asked about.
@@ -51,6 +53,7 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
         all.extend(question.read_log(index));
         all.extend(question.restart(index));
         if question.wanted.verdict(index) == Verdict::Wanted {
+            all.extend(question.bring_back_volumes(index));
             all.extend(question.load_image(index));
             all.extend(question.more_memory(index));
             all.extend(question.scale_down(index));
@@ -167,6 +170,18 @@ impl Question<'_> {
             text: "shows what it wrote before it failed".to_string(),
             cost: 0,
         })
+    }
+
+    /// Other fixes would start the task without its data.
+    fn bring_back_volumes(&self, index: u32) -> Option<Fix> {
+        let (job, nodes) = (self.wanted.job_of(index).ok()?, || self.cell.view.nodes.values().enumerate());
+        let mut volumes = VolumeAffinity::among(nodes(), &self.wanted.key, index, job.template(index));
+        if volumes.is_unknown() {
+            let gone = nodes().filter(|(_, node)| node.status == NodeStatus::Gone);
+            volumes = VolumeAffinity::among_unknown(gone, job.kind, job.template(index))?;
+        }
+        let text = format!("start the node with its data again; on any other node {}", volumes.data_loss?);
+        Some(Fix { command: String::new(), text, cost: 0 })
     }
 
     /// For indexes that were stopped, have failed, or were refused a moment ago.

@@ -131,7 +131,7 @@ fn the_loser_of_two_recoveries_reports_its_own_changes_and_what_it_held() {
     let mut loser = after(&recovered(&cell(), 2, 1), "submit ann/own");
     report(&mut loser, &after(&later, "submit ann/late"));
     let mut winner = recovered(&later, 4, 3);
-    assert_eq!(report(&mut winner, &loser), ["ann/etl created", "ann/late created", "ann/own created"]);
+    assert_eq!(report(&mut winner, &loser), ["ann/late created", "ann/own created"], "the winner has etl");
     let succeeded = after(&later, "complete ann/etl/0 ok").surplus(NodeId(2), &winner);
     assert_eq!((succeeded.held.len(), succeeded.succeeded.len()), (0, 1));
 }

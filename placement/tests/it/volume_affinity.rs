@@ -113,3 +113,17 @@ fn a_new_placer_says_that_a_node_which_never_reported_may_have_the_data() {
     let lost = "its volumes start empty: their data may be on n2, which is gone";
     assert_eq!(world.plan().offers[0].remark.as_deref(), Some(lost));
 }
+
+#[test]
+fn a_task_waits_for_a_drained_node_that_is_off() {
+    for is_known in [true, false] {
+        let mut world = three();
+        with_volume(&mut world, &[(2, 5)]);
+        world.view.older_jobs.insert(job("me", "db"));
+        (world.node(2).status, world.node(2).draining) = (NodeStatus::Gone, true);
+        world.node(2).info.take_if(|_| !is_known);
+        assert!(world.plan().offers.is_empty());
+        world.node(2).draining = false;
+        assert!(world.plan().offers[0].remark.as_ref().is_some_and(|remark| remark.contains("empty")));
+    }
+}

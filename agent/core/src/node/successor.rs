@@ -91,7 +91,10 @@ impl NodeCore {
         match self.other(task.record.copy_id()) {
             // Until its record is on disk, it is not accepted.
             Some(next) if next.is_on_trial() && next.accepting.is_none() => {
-                report.successor = Some(next.as_successor(task.record.failures_of(&next.record)));
+                let mut successor = next.as_successor(task.record.failures_of(&next.record));
+                let failed = task.record.failed_successor.as_ref().filter(|_| successor.failures > 0);
+                successor.reason = successor.reason.or_else(|| failed?.reason.clone());
+                report.successor = Some(successor);
             }
             Some(older) if !older.is_on_trial() => report.replaces = Some(older.record.generation),
             _ => {}

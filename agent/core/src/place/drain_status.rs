@@ -29,7 +29,11 @@ impl PlacerCore {
         copies.sort_by_key(|(_, obstacles)| obstacles.iter().all(|obstacle| obstacle.reason.is_passing()));
         copies.dedup_by_key(|(copy, _)| copy.key.uid);
         let blocked = copies.into_iter().take(MAX_BLOCKERS).map(|(copy, obstacles)| {
-            let texts: Vec<String> = obstacles.iter().map(Obstacle::text).collect();
+            // That the node is being drained is no news here.
+            let is_news = |obstacle: &&Obstacle| {
+                obstacles.len() == 1 || obstacle.reason != placement::obstacle::Infeasible::Draining
+            };
+            let texts: Vec<String> = obstacles.iter().filter(is_news).map(Obstacle::text).collect();
             (copy.job.clone(), copy.key.index, texts.join("; "))
         });
         Some(DrainStatus { deadline_ms: node.drain_deadline_ms, blocked: blocked.collect() })

@@ -231,7 +231,10 @@ impl Active {
                 (state, Some(HELD.into()))
             }
             (state, NodeStatus::Live) => {
-                let stuck = self.plan.blocked.get(&report.key).and_then(|o| o.first());
+                let stuck = self.plan.blocked.get(&report.key);
+                let stuck = stuck.and_then(|all| {
+                    all.iter().min_by_key(|o| o.reason == placement::obstacle::Infeasible::Draining)
+                });
                 let wanted = self.intent.by_uid(report.key.uid);
                 let is_old =
                     wanted.is_some_and(|w| w.change(report.version, report.key.index) > Change::None);

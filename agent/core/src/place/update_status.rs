@@ -140,8 +140,12 @@ impl Active {
 /// Why a task of the new version does not become ready.
 fn failing(wanted: &DesiredJob, update: &Update, rows: &[TaskRow]) -> Option<String> {
     rows.iter().filter_map(|row| Some((row.key.index, row.report.as_ref()?))).find_map(|(index, report)| {
-        let next = report.successor.as_ref().filter(|next| next.version == update.to && next.failures > 0);
+        let next = report.successor.as_ref().filter(|next| next.version == update.to);
         let (failures, reason) = match next {
+            Some(next) if next.failures == 0 => {
+                let why = next.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+                return Some(format!("the new copy of {}/{index} is not ready yet{why}", wanted.key.name));
+            }
             Some(next) => (next.failures, next.reason.as_deref()),
             None if report.version == update.to && report.failures > 0 => {
                 (report.failures, report.reason.as_deref())

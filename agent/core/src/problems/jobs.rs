@@ -355,7 +355,7 @@ impl<'a> Job<'a> {
                 let command = format!("logs --previous {key}/{index}");
                 (
                     ProblemKind::UpdateFailed,
-                    format!("was taken back: {why}"),
+                    format!("was taken back: {why}; this is listed for an hour"),
                     command,
                     "shows the output of the failed run",
                 )

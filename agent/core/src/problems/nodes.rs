@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
     ids::NodeId,
+    obstacle::Infeasible,
     resources::Resources,
     view::{NodeStatus, NodeView, View},
 };
@@ -56,6 +57,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.groups(gone).into_iter().map(|(subject, nodes)| cell.gone(subject, nodes)));
     found.extend(cell.groups(suspect).into_iter().map(|(subject, nodes)| cell.suspect(subject, nodes)));
     found.extend(cell.drains());
+    found.extend(cell.split_volumes());
     found.extend(cell.promised());
     found.extend(cell.brake());
     found
@@ -207,7 +209,7 @@ impl Cell<'_> {
         let stuck: Vec<_> = copies
             .filter_map(|(id, node, copy)| {
                 let lasting = blocked.get(&copy.key)?.iter().filter(|obstacle| !obstacle.reason.is_passing());
-                Some((id, node, copy, lasting.min_by_key(|obstacle| &obstacle.reason)?))
+                Some((id, node, copy, lasting.min_by_key(|o| (o.reason == Infeasible::Draining, &o.reason))?))
             })
             .collect();
         let (_, node, copy, why) = stuck.first()?;
@@ -223,6 +225,29 @@ impl Cell<'_> {
             found.fix(format!("covey drain {} --deadline 10m", node.name), "then stops what has not moved");
         }
         found.fix(format!("covey undrain {}", node.name), "ends the drain");
+        Some(found)
+    }
+
+    /// One problem for all tasks that have volumes on more than one node: they have started without their earlier data.
+    fn split_volumes(&self) -> Option<Found> {
+        let mut holders: BTreeMap<(&str, u32), Vec<_>> = BTreeMap::new();
+        for (id, info) in self.view.nodes.iter().filter_map(|(id, node)| Some((id, node.info.as_ref()?))) {
+            for (job, indexes) in &info.volumes {
+                for (index, held) in indexes {
+                    holders.entry((job, *index)).or_default().push((held.generation, *id, &*info.name));
+                }
+            }
+        }
+        holders.retain(|_, nodes| nodes.len() > 1);
+        let ((job, index), nodes) = holders.first_key_value()?;
+        let ((_, new_id, new), (_, old_id, old)) = (nodes.iter().max()?, nodes.iter().min()?);
+        let mut cause = format!("{job}/{index} has new volumes on {new}; its earlier data is on {old}");
+        cause.extend((holders.len() > 1).then(|| format!(" (and so for {} more)", holders.len() - 1)));
+        let mut found = Found::new(Waiting, ProblemKind::Finding, "volumes".into(), cause);
+        (found.nodes, found.problem.tasks) = ([*new_id, *old_id].into(), holders.len() as u32);
+        let back = format!("deletes the new data; between `covey stop` and `covey restart` of {job}/{index}");
+        found.fix(format!("covey volume rm {job}/{index} --on {new}"), back);
+        found.fix(format!("covey volume rm {job}/{index} --on {old}"), "deletes the earlier data");
         Some(found)
     }
 

@@ -156,7 +156,12 @@ impl World {
             }
             self.queue_placer_event(id, PlacerEvent::Ledger(ledger.clone()));
         }
-        events.into_iter().for_each(|event| self.queue_placer_event(id, event));
+        for event in events {
+            if let PlacerEvent::MemberAlive(node) = event {
+                self.contact_again(id, node);
+            }
+            self.queue_placer_event(id, event);
+        }
         self.handle_queued(id);
         self.open_sessions(id);
         // Every fifth tick, which is twice as often as in the real agent.

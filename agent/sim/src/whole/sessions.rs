@@ -63,6 +63,14 @@ impl World {
         }
     }
 
+    /// A node that is alive again is contacted at once, not after the last attempt has timed out.
+    pub(super) fn contact_again(&mut self, id: NodeId, node: NodeId) {
+        let link = self.agents.get_mut(&id).unwrap().placer.sessions.get_mut(&node);
+        if let Some(link) = link.filter(|link| link.open.is_none()) {
+            link.at_ms = now_ms().saturating_sub(CONNECT_TIMEOUT_MS);
+        }
+    }
+
     /// A frame arrives at the placer's end of a stream.
     pub(super) fn placer_receives(&mut self, id: NodeId, from: NodeId, stream: StreamId, frame: Frame) {
         let links = &mut self.agents.get_mut(&id).unwrap().placer.sessions;

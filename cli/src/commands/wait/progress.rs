@@ -199,7 +199,7 @@ fn unready_task(target: &Target, task: &Task) -> UnreadyTask {
     if running && !target.is_current(task.version) {
         text.push_str(" in an older version");
     } else if let Some(time) = task.settling_ms.map(format_duration) {
-        details.push_str(&format!("; settled after running for {time}"));
+        details.push_str(&format!("; it has to run for {time}"));
     } else if task.healthy == Some(false) {
         details.push_str(", unhealthy");
     } else if running && task.healthy.is_none() {

@@ -61,7 +61,7 @@ pub(crate) enum Verb {
     },
     /// Remove the lab and everything that belongs to it, also after a crash or an interrupted `up`
     Down,
-    /// Run a command on a host
+    /// Run a command on a host, in the directory /
     #[command(after_help = "Example: covey-lab exec h2 -- covey nodes --json")]
     Exec {
         /// Name of the host: h1, h2 …
