@@ -234,9 +234,9 @@ impl LedgerHandle {
         self.view.members().voter_ids().collect()
     }
 
-    /// Whether this node is a learner, as applied here: it gets the log, but has no vote.
-    pub fn is_learner(&self) -> bool {
-        self.view.members().membership().learner_ids().any(|id| id == self.node)
+    /// The learners, as applied here: they get the log, but have no vote. A learner does not hear that it was removed.
+    pub fn learners(&self) -> BTreeSet<NodeId> {
+        self.view.members().membership().learner_ids().collect()
     }
 
     /// Voters and learners, for [`placement::voters::next_step`]. `None` unless this node leads, a majority has

@@ -123,8 +123,9 @@ pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
             cell.placer().filter(|placer| had_key && *placer != me && !cell.ledger.voters().contains(&me));
         let Some(placer) = placer else { continue };
         let standing = cell.standing(placer, DEMOTION_CHECK_INTERVAL).await.filter(|placer| placer.is_placer);
-        let voters = standing.into_iter().flat_map(|placer| placer.quorums).flatten().collect();
-        if may_drop_authority(me, &voters, cell.ledger.is_learner())
+        let Some(standing) = standing else { continue };
+        let voters = standing.quorums.into_iter().flatten().collect();
+        if may_drop_authority(me, &voters, standing.learners.contains(&me))
             && let Err(error) = who.drop_authority()
         {
             tracing::warn!("the cell's authority stays on this node: {error}");

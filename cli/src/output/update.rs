@@ -11,7 +11,7 @@ use wire::documents::{
 use super::{
     full_name,
     job::version,
-    notes, optional, paragraph, printable,
+    notes, optional, printable,
     table::{RowStyle, Table, paragraph},
     task_name, text,
     units::age,

@@ -86,6 +86,8 @@ pub struct Standing {
     pub quorums: Vec<BTreeSet<NodeId>>,
     /// The index in its log that names them.
     pub quorums_index: u64,
+    /// The nodes that get its log, and are about to vote.
+    pub learners: BTreeSet<NodeId>,
     /// It has the key of the cell's authority.
     pub has_authority: bool,
 }

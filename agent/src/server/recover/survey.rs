@@ -120,6 +120,7 @@ pub(super) async fn standing(services: &Services) -> Standing {
         is_placer,
         quorums,
         quorums_index,
+        learners: cell.ledger.learners(),
         has_authority: services.identity.authority().is_some(),
     }
 }
