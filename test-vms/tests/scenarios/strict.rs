@@ -43,3 +43,23 @@ fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
     assert!(third.generation > second.generation && third.restarts == 0, "{third:?}");
     assert!(token(third) > second_token);
 }
+
+/// The voters that a recovery has not heard may be a majority behind a network failure.
+#[test]
+fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
+    let cell = Cell::new("strict-recovery", 3);
+    let first_token = token(&cell.start_on("h1", "db", "singleton = \"strict\"\nlease = \"2s\""));
+    cell.run("h3", &cell.web_job("web", 3));
+    ["h1", "h2"].into_iter().for_each(|host| cell.crash(host).unwrap());
+    cell.wait("h3 recovers the cell", || {
+        cell.covey("h3", &["recover", "--yes"]).map_err(|why| why.to_string())
+    });
+    let survivor = ["h3".to_owned()];
+    cell.wait_running("h3", "web", 3, &survivor);
+    cell.covey("h3", &["recover", "--off", "h1"]).unwrap();
+    let why = cell.covey("h3", &["why", "db"]).unwrap();
+    assert!(why.contains("recover --off") && cell.containers("h3").len() == 3, "{why}");
+
+    cell.covey("h3", &["recover", "--off", "h2"]).unwrap();
+    assert!(token(&cell.wait_running("h3", "db", 1, &survivor)[&0]) > first_token);
+}
