@@ -82,7 +82,6 @@ pub enum ProposeError {
 /// [`LedgerHandle::shutdown`] waits for that.
 #[derive(Clone)]
 pub struct LedgerHandle {
-    node: NodeId,
     file: LedgerFile,
     requests: mpsc::Sender<Request>,
     halts: mpsc::Sender<Halt>,
@@ -159,7 +158,6 @@ impl LedgerHandle {
         tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
         let (stop, changing_voters) = (Arc::new(stop), Arc::new(Semaphore::new(1)));
         Ok(LedgerHandle {
-            node,
             file,
             requests,
             halts,

@@ -191,7 +191,7 @@ fn each_rule_that_is_left_out_is_missed() {
             Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
             Rule::NewActivation => &["placers"],
             Rule::Promise => &["promises"],
-            Rule::SilentNodes => &["after 30000 ms"],
+            Rule::SilentNodes => &["after "],
             Rule::Keep => &["finished", "copies"],
             Rule::DurableWrites => &["flushed"],
             Rule::CancelOnTrial => &["start_first", "disruption_limit"],

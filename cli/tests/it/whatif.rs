@@ -75,7 +75,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, "set shop/idle memory=1GiB", "task.memory");
     assert_says(&node, "token --role user --name shop", "`shop` is a team");
     assert_says(&node, "token --name ann", "--role user --name ann");
-    assert_says(&node, "quota set shop batch memory=512", "memory 512B");
+    assert_says(&node, "quota set shop batch memory=512", "`memory=512` needs a unit");
 }
 
 #[test]

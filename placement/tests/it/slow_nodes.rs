@@ -17,7 +17,7 @@ fn on(world: &World, job: &str, node: u64) -> usize {
 #[test]
 fn tasks_leave_a_slow_node_within_their_limit_and_say_why() {
     let mut world = three().at_newest_level();
-    world.submit("me", "web", json!({"count": 9, "max_unavailable": 2})).settle();
+    world.submit("me", "web", json!({"band": "production", "count": 9, "max_unavailable": 2})).settle();
     assert_eq!(on(&world, "web", 1), 3);
     slow_down(&mut world, 1);
     let plan = world.plan();
@@ -25,16 +25,16 @@ fn tasks_leave_a_slow_node_within_their_limit_and_say_why() {
     assert_eq!(reasons, ["it moves to n2, since n1 is slow", "it moves to n3, since n1 is slow"]);
     world.settle();
     assert_eq!((on(&world, "web", 1), world.at("me", "web").len()), (0, 9));
-    world.submit("me", "api", json!({"count": 3})).settle();
+    world.submit("me", "api", json!({"band": "production", "count": 3})).settle();
     assert_eq!(on(&world, "api", 1), 0, "new tasks avoid it");
 }
 
 #[test]
 fn other_tasks_stay() {
     for keys in [
-        json!({"count": 3, "task.class": "batch"}),
+        json!({"band": "production", "count": 3, "task.class": "batch"}),
         json!({"count": 3, "band": "batch"}),
-        json!({"count": 3, "rebalance": false}),
+        json!({"band": "production", "count": 3, "rebalance": false}),
     ] {
         let mut world = three().at_newest_level();
         world.submit("me", "web", keys.clone()).settle();
@@ -47,9 +47,9 @@ fn other_tasks_stay() {
 #[test]
 fn a_slow_node_is_better_than_none() {
     let mut world = three().at_newest_level();
-    world.submit("me", "web", json!({"count": 3})).settle();
+    world.submit("me", "web", json!({"band": "production", "count": 3})).settle();
     (1..=3).for_each(|node| slow_down(&mut world, node));
     assert!(world.plan().is_empty());
-    world.submit("me", "api", json!({"count": 3})).settle();
+    world.submit("me", "api", json!({"band": "production", "count": 3})).settle();
     assert_eq!(world.at("me", "api").len(), 3);
 }

@@ -49,6 +49,7 @@ pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) ->
         if !here
             && !lacks_capacity(agent, key)
             && !waits_for_job(agent, job)
+            && !waits_for_drained_node(agent, key)
             && defect(agent, key) != Some(Defect::Crashes)
         {
             return Err(format!("{job}/{} does not run: {:?}", key.index, agent.placer.core.plan()));
@@ -65,6 +66,15 @@ fn desired_job(agent: &Agent, key: TaskKey) -> Option<&DesiredJob> {
 fn defect(agent: &Agent, key: TaskKey) -> Option<Defect> {
     let template = desired_job(agent, key)?.template(key.index)?;
     Defect::of(&template.env, &template.limit).filter(|defect| defect.is_lasting())
+}
+
+/// A task waits for the node with its volume if that was drained, also while it is gone.
+fn waits_for_drained_node(agent: &Agent, key: TaskKey) -> bool {
+    let core = &agent.placer.core;
+    let (Some((_, view)), Some(plan)) = (core.view(), core.plan()) else { return false };
+    let is_drained = |name: &String| view.nodes.values().any(|node| node.name == *name && node.draining);
+    let mut obstacles = plan.pending.get(&key).into_iter().flat_map(|pending| pending.obstacles.iter());
+    obstacles.any(|o| matches!(o.reason, Infeasible::Volume { .. }) && o.nodes.iter().any(is_drained))
 }
 
 fn lacks_capacity(agent: &Agent, key: TaskKey) -> bool {
