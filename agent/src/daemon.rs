@@ -3,8 +3,10 @@
 
 mod assemble;
 mod duplicate_node;
+mod early_election;
 mod end;
 mod error;
+mod late_commands;
 pub mod ledger_copy;
 mod member_events;
 pub mod node;
@@ -13,6 +15,7 @@ mod own_ports;
 pub mod placer;
 pub mod raft_transport;
 mod session_stream;
+mod silent_machine;
 mod start;
 mod streams;
 mod voters;

@@ -22,6 +22,8 @@ use wire::peer_request::{PeerRequest, PeerResponse};
 
 /// Timeout of a request that is answered at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest text of a whole ledger that is taken from another node.
+const MAX_LEDGER_BYTES: usize = 4 << 30;
 /// A third of the time after which an unused connection is closed.
 const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -98,6 +100,12 @@ impl Peers {
     /// Whether a node is alive according to the membership. This node always is.
     pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.me || self.members.borrow().contains_key(&node)
+    }
+
+    /// Whether a node is dead, or sends nothing for this long although it is probed.
+    pub async fn is_silent(&self, node: NodeId, how_long: Duration) -> bool {
+        let Some(peer) = self.members.borrow().get(&node).copied() else { return true };
+        self.transport.is_silent(peer, how_long).await
     }
 
     /// Whether this node and another one refuse each other's certificates by their clocks.
@@ -181,6 +189,22 @@ impl Answers {
             Ok(None) => Err(AskError::Closed(node)),
             Err(source) => Err(AskError::Frame { node, source }),
         }
+    }
+
+    /// As `next`, with all parts of a ledger joined into one. `patience`: for each of them.
+    pub async fn next_joined(&mut self, patience: Duration) -> Result<PeerResponse, AskError> {
+        let (node, mut whole) = (self.node, String::new());
+        while whole.len() <= MAX_LEDGER_BYTES {
+            let next = timeout(patience, self.next()).await;
+            match next.map_err(|_| AskError::Silent { node, after: patience })?? {
+                PeerResponse::LedgerPart { text, last: false } => whole += &text,
+                PeerResponse::LedgerPart { text, last } => {
+                    return Ok(PeerResponse::LedgerPart { text: whole + &text, last });
+                }
+                other => return Ok(other),
+            }
+        }
+        Err(AskError::Closed(node))
     }
 }
 

@@ -28,12 +28,14 @@ mod past;
 mod quota;
 mod reach;
 mod read;
+pub(crate) mod recover;
 mod registries;
 mod remark;
 mod request_limits;
 mod route;
 pub(crate) mod self_check;
 pub(crate) mod snapshot;
+mod stop_here;
 mod survey;
 mod usage;
 mod volume;
@@ -107,6 +109,7 @@ pub(crate) struct Services {
     pub(crate) queries: past::Queries,
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
+    pub(crate) recovery: recover::State,
     /// This node's last diagnosis for `covey doctor`.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,

@@ -7,6 +7,7 @@ pub(crate) mod cell;
 mod image;
 pub(crate) mod node_values;
 mod overview;
+pub(crate) mod recover;
 mod render;
 mod run;
 mod select;
@@ -155,7 +156,7 @@ pub(crate) enum Verb {
     /// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
     /// stopping.
     #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
-    Stop(Targets),
+    Stop(select::Stop),
     /// Remove a job that has ended
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
@@ -267,7 +268,8 @@ pub(crate) enum Verb {
         name: String,
     },
     Leave(cell::Leave),
-    /// Remove dead nodes from the cell, and orphaned containers from hosts
+    Recover(recover::Recover),
+    /// Remove nodes that are gone, and orphaned containers from hosts
     #[command(subcommand)]
     Node(cell::Node),
     Cell(cell::Cell),
@@ -398,9 +400,12 @@ pub(crate) struct Events {
     /// Only events of this job: NAME or OWNER/NAME
     #[arg(long, value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
-    /// Only events of this node; HOST:PORT: send the request there
+    /// Only events that this node has written; HOST:PORT: send the request there
     #[arg(long, value_name = "NAME|HOST:PORT", value_parser = endpoint_or_node_name)]
     pub(crate) node: Vec<String>,
+    /// Only events of this node, and what others say about it, such as that it is gone
+    #[arg(long, value_name = "NODE")]
+    pub(crate) about: Option<String>,
     /// Only newer events: an age (10m) or a time (2026-05-04T12:00:00Z)
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<TimeArg>,
@@ -411,7 +416,7 @@ pub(crate) struct Events {
     #[arg(long, value_name = "KIND")]
     pub(crate) kind: Option<String>,
     /// Only the latest N events [default and maximum: 10000]
-    #[arg(short = 'n', long, value_name = "N")]
+    #[arg(short = 'n', long = "tail", value_name = "N")]
     pub(crate) last: Option<u32>,
     /// Print new events as they happen
     #[arg(short, long)]

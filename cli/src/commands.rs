@@ -17,6 +17,7 @@ mod image;
 mod logs;
 mod node;
 mod once;
+mod recover;
 mod render;
 mod run;
 mod schema;
@@ -150,12 +151,13 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
             update::control(args.job, UpdateVerb::Rollback { to: args.version }, session, out).await
         }
         Verb::History(args) => update::history(args.job, session, out).await,
-        Verb::Stop(targets) => change::each(change::Action::Stop, targets, session, out).await,
+        Verb::Stop(args) => change::stop(args.targets, args.here, session, out).await,
         Verb::Rm(targets) => change::each(change::Action::Remove, targets, session, out).await,
         Verb::Restart(targets) => change::each(change::Action::Restart, targets, session, out).await,
         Verb::Label(args) => node::label(args, session, out).await,
         Verb::Drain { name, deadline } => node::drain(name, true, deadline, session, out).await,
         Verb::Undrain { name } => node::drain(name, false, None, session, out).await,
+        Verb::Recover(args) => recover::recover(args, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
         Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
@@ -199,7 +201,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Abort(args) => format!("abort the update of {}", JobDisplay(&args.job)),
         Verb::Rollback(args) => format!("roll back {}", JobDisplay(&args.job)),
         Verb::History(args) => format!("list the versions of {}", JobDisplay(&args.job)),
-        Verb::Stop(target) => format!("stop {target}"),
+        Verb::Stop(args) => format!("stop {}", args.targets),
         Verb::Restart(target) => format!("restart {target}"),
         Verb::Rm(target) => format!("remove {target}"),
         Verb::Scale { job, .. } => format!("scale {}", JobDisplay(job)),
@@ -219,6 +221,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Label(args) => format!("label node {}", args.name),
         Verb::Drain { name, .. } => format!("drain node {name}"),
         Verb::Undrain { name } => format!("undrain node {name}"),
+        Verb::Recover(args) => args.action().into(),
         Verb::Leave(_) => "leave the cell".into(),
         Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),
@@ -237,11 +240,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Grant(_) => "list users and their rights".into(),
         Verb::User(args::access::User::Ls) => "list users".into(),
         Verb::User(args::access::User::Rm { name, .. }) => format!("remove the user {name}"),
-        Verb::Quota(args::access::Quota::Set(new)) => format!("set the quota of {}", new.owner),
-        Verb::Quota(args::access::Quota::Rm { owner, .. }) => format!("remove the quota of {owner}"),
+        Verb::Quota(verb) => describe_quota(verb),
         Verb::Audit(_) => "show the audit log".into(),
-        Verb::Quota(args::access::Quota::Bounds(_)) => "show or change the bounds of owners".into(),
-        Verb::Quota(_) => "show quotas".into(),
         Verb::Token(args::cell::Token { verb: Some(args::access::TokenVerb::Ls), .. }) => {
             "list tokens".into()
         }
@@ -255,5 +255,15 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Image(args) => image::describe(args),
         Verb::Volume(args::Volume::Ls) => "list volumes".into(),
         Verb::Volume(args::Volume::Rm { volume, .. }) => format!("delete {volume}"),
+    }
+}
+
+fn describe_quota(verb: &args::access::Quota) -> String {
+    use args::access::Quota;
+    match verb {
+        Quota::Set(new) => format!("set the quota of {}", new.owner),
+        Quota::Rm { owner, .. } => format!("remove the quota of {owner}"),
+        Quota::Bounds(_) => "show or change the bounds of owners".into(),
+        _ => "show quotas".into(),
     }
 }

@@ -5,13 +5,14 @@
 
 mod accept;
 mod attempt_limit;
-mod clocks;
+mod conflicts;
 mod connection_limit;
 mod duplicate_node;
 mod error;
 mod handshakes;
 mod links;
 mod removed;
+mod silence;
 mod sole_member;
 mod stream;
 
@@ -48,7 +49,7 @@ use crate::{
     peer::Peer,
     tls::{self, BadSubject, Binding, CertificateIdentity, Credentials, Subject},
 };
-use clocks::ClockConflicts;
+use conflicts::Conflicts;
 use connection_limit::ConnectionLimit;
 use links::Links;
 
@@ -132,7 +133,8 @@ struct Shared {
     endpoint: Endpoint,
     /// The runtime that serves all connections, whoever opened them: a busy agent must not look dead.
     runtime: Handle,
-    cell: CellId,
+    /// The fingerprint of the authority that this node trusts.
+    cell: watch::Sender<CellId>,
     links: Links,
     waiting: AtomicUsize,
     begun: Instant,
@@ -142,7 +144,7 @@ struct Shared {
     revoked: watch::Sender<BTreeMap<NodeId, Option<String>>>,
     /// Limits the connections of principals.
     open: ConnectionLimit,
-    clock_conflicts: ClockConflicts,
+    conflicts: Conflicts,
 }
 
 impl Transport {
@@ -167,7 +169,8 @@ impl Transport {
         let events = teller.downgrade();
         let links = Links::new(me.subject.node);
         let runtime = Handle::current();
-        let (cell, waiting, revoked) = (me.cell.clone(), AtomicUsize::new(0), watch::Sender::default());
+        let (cell, waiting, revoked) =
+            (watch::Sender::new(me.cell.clone()), AtomicUsize::new(0), watch::Sender::default());
         let begun = Instant::now();
         let shared = Shared {
             endpoint,
@@ -179,7 +182,7 @@ impl Transport {
             events,
             revoked,
             open: ConnectionLimit::default(),
-            clock_conflicts: ClockConflicts::default(),
+            conflicts: Conflicts::default(),
         };
         let transport = Transport { shared: Arc::new(shared) };
         tokio::spawn(accept::all(transport.clone(), teller));
@@ -195,7 +198,12 @@ impl Transport {
     pub fn renew(&self, me: &Credentials) -> Result<(), BindError> {
         self.shared.endpoint.set_server_config(Some(server(me)?));
         self.shared.links.renew(client(me.client_config()?)?);
+        self.shared.cell.send_replace(me.cell.clone());
         Ok(())
+    }
+
+    fn cell(&self) -> CellId {
+        self.shared.cell.borrow().clone()
     }
 
     /// Sends a datagram, after connecting if necessary. It may be lost. Never blocks.
@@ -277,8 +285,8 @@ impl Transport {
             return Err(ConnectError::Removed { to: to.to_string() });
         }
         let name = match to.known_id() {
-            Some(node) => Subject::server_name(node, &self.shared.cell),
-            None => tls::any_server_name(&self.shared.cell),
+            Some(node) => Subject::server_name(node, &self.cell()),
+            None => tls::any_server_name(&self.cell()),
         };
         let connecting = match self.shared.links.renewed() {
             Some(config) => self.shared.endpoint.connect_with(config, to.addr, &name),
@@ -289,11 +297,11 @@ impl Transport {
             Err(_) => Err(ConnectError::Silent { to: to.to_string() }),
             Ok(Err(source)) => {
                 if let Some(node) = to.known_id() {
-                    self.shared.clock_conflicts.note(node, Some(&source));
+                    self.shared.conflicts.note(node, Some(&source));
                 }
                 Err(ConnectError::Lost { to: to.to_string(), source })
             }
-            Ok(Ok(connection)) => match accept::who(&connection, &self.shared.cell) {
+            Ok(Ok(connection)) => match accept::who(&connection, &self.cell()) {
                 Some(Ok(CertificateIdentity::Node(subject))) if self.is_revoked(subject.node) => {
                     self.turn_away(subject.node, &connection);
                     Err(ConnectError::Removed { to: to.to_string() })

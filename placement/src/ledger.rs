@@ -12,12 +12,15 @@ mod apply;
 mod bounds;
 mod change;
 pub mod grants;
+mod held;
 mod index;
+mod leases;
 pub mod level;
 mod origin;
 mod pairs;
 mod quota;
 mod record;
+mod recovery;
 mod refusal;
 mod removal;
 mod requests;
@@ -46,15 +49,20 @@ pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT,
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
+pub use held::{Held, HeldChange, Item, Surplus};
 pub use index::JobIndex;
+pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
+pub use recovery::{CellGeneration, Recoveries, RecoveryStep};
+pub use roster::Member;
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
+pub(crate) use update::UPDATE_LEVEL;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 
 use crate::{
@@ -274,6 +282,10 @@ pub enum Command {
     },
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
+    /// What follows a recovery.
+    Recovery(RecoveryStep),
+    /// The placer ends and grants leases of strict singletons.
+    Leases(LeaseChanges),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -304,7 +316,7 @@ pub enum Expect {
     Version {
         uid: Uid,
         version: Version,
-        #[serde(default, skip_serializing_if = "is_zero_u64")]
+        #[serde(default, skip_serializing_if = "crate::is_default")]
         revision: u64,
     },
 }
@@ -333,6 +345,11 @@ pub struct Ledger {
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub rebalancing: bool,
+    #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
+    pub recoveries: Arc<Recoveries>,
+    /// Which copies of strict singletons may run.
+    #[serde(default, skip_serializing_if = "Leases::is_empty")]
+    pub leases: Leases,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -349,10 +366,10 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bounds: BTreeMap<String, Share>,
     /// The latest time of an entry, in milliseconds since 1970. It never goes back, so that a quota that has expired stays so.
-    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub clock_ms: u64,
     /// The service address that was assigned last (see `service_address`). 0: none yet.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub last_service_address: u16,
     /// The newest job of each name, including ended ones until they are deleted.
     #[serde(with = "pairs")]
@@ -380,6 +397,8 @@ impl Default for Ledger {
             removals: BTreeMap::new(),
             settings: Settings::default(),
             rebalancing: false,
+            recoveries: Arc::default(),
+            leases: Leases::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
@@ -403,41 +422,5 @@ pub struct Cell {
     pub generation: u64,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Member {
-    pub name: String,
-    /// Index of the entry that admitted it (PROTOCOL 8).
-    pub admitted: u64,
-    /// The hash of the token with which it joined.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-    /// Set by operators. They override the labels that the agent detects.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-    /// Last known address, `IP:PORT`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub addr: Option<String>,
-    /// It is being drained: its tasks move to other nodes, and it gets no new ones.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub draining: bool,
-    /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drain_deadline_ms: Option<u64>,
-    /// It is being drained in order to leave the cell, so it must not vote.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub leaving: bool,
-    /// Fields written by a later version of covey. Preserved.
-    #[serde(flatten)]
-    pub unknown_fields: UnknownFields,
-}
-
 /// Fields of a stored record that this build does not know. They are written back unchanged (docs/design.md, Formats).
 pub type UnknownFields = BTreeMap<String, Value>;
-
-fn is_zero_u64(number: &u64) -> bool {
-    *number == 0
-}
-
-fn is_zero(number: &u16) -> bool {
-    *number == 0
-}

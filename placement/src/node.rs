@@ -13,7 +13,7 @@ use crate::{
     ids::{Generation, NodeId, TaskKey, Version},
     job::Band,
     ledger::level::{first, is_first},
-    resources::{CPU, Resources},
+    resources::{CPU, MEMORY, Resources},
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
@@ -41,6 +41,9 @@ pub const HTTPS: &str = "net.https";
 /// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
 pub const TAINT: &str = "taint";
 
+/// The kind of the finding that a node has become slow.
+pub const SLOW_NODE: &str = "slow_node";
+
 /// Properties of a node that rarely change while its agent runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
@@ -65,9 +68,39 @@ pub struct NodeInfo {
     /// Tasks that failed repeatedly on this node, including those that have moved since. Each record expires.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
-    /// What the checks of `covey doctor` have found on this node. Placement does not use it.
+    /// What the checks of `covey doctor` have found on this node. Placement uses only `SLOW_NODE`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<NodeFinding>,
+}
+
+/// No machine has more: 65,536 cores, and 256 TiB of memory.
+const MAX_CAPACITY: [(&str, u64); 2] = [(CPU, 65_536_000), (MEMORY, 1 << 48)];
+
+impl NodeInfo {
+    /// What the placer believes of it (PROTOCOL 142): a node with an impossible capacity has none, and a finding that says so.
+    /// `wall_ms`: milliseconds since 1970.
+    pub fn believed(mut self, wall_ms: u64) -> NodeInfo {
+        if let Some((resource, _)) = MAX_CAPACITY.iter().find(|(name, most)| self.capacity.get(name) > *most)
+        {
+            let amount = self.capacity.get(resource);
+            self.findings.push(NodeFinding {
+                severity: Severity::Problem,
+                kind: "capacity".into(),
+                text: format!(
+                    "{} reports a capacity that no machine has ({resource} {amount}), and gets no tasks",
+                    self.name
+                ),
+                hint: format!(
+                    "restart its agent with --capacity; if others may control it: covey node rm {} --force",
+                    self.name
+                ),
+                peer: None,
+                since_ms: wall_ms,
+            });
+            self.capacity = Resources::new(0, 0);
+        }
+        self
+    }
 }
 
 /// How serious a finding is. Worst first.
@@ -184,7 +217,7 @@ pub struct PredictedUsage {
     pub peak: Resources,
     /// The part of the CPU in `peak` that prod does not use now, in thousandths of a core. Batch and free tasks that fit on no
     /// node beside the peak get it, and are throttled while prod needs it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub idle_cpu: u64,
     /// The highest usage that was measured. `peak` is above it by a margin.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
@@ -201,10 +234,6 @@ pub struct PredictedUsage {
     /// Headroom that the node keeps free in addition, for sudden demand of production.
     #[serde(default)]
     pub kept: Resources,
-}
-
-fn is_zero(amount: &u64) -> bool {
-    *amount == 0
 }
 
 impl Allocations {

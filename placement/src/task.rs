@@ -90,6 +90,7 @@ pub enum Cause {
     Preempted,
     #[serde(rename = "disk")]
     Disk,
+    /// A strict singleton was killed at the end of its lease.
     #[serde(rename = "node_lost")]
     NodeLost,
     /// The shim ended without an exit record.
@@ -129,7 +130,8 @@ impl fmt::Display for Exit {
             Cause::OomHost => ": the machine was out of memory",
             Cause::Reclaimed => ": evicted",
             Cause::Preempted => ": preempted",
-            Cause::Exited | Cause::Disk | Cause::NodeLost | Cause::ShimLost => "",
+            Cause::NodeLost => ": its lease has ended",
+            Cause::Exited | Cause::Disk | Cause::ShimLost => "",
         })
     }
 }
@@ -185,6 +187,12 @@ pub struct TaskSpec {
     pub gate: Option<Gate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alloc: Option<Box<InAlloc>>,
+    /// The length of the lease of a strict singleton.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
+    /// The node stops the task when no placer has answered for so long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_after_ms: Option<u64>,
 }
 
 fn usual() -> bool {
@@ -201,10 +209,6 @@ fn usual_watch() -> u64 {
 
 fn is_usual_watch(ms: &u64) -> bool {
     *ms == DEFAULT_WATCH_MS
-}
-
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 fn usual_settle() -> u64 {
@@ -283,7 +287,7 @@ pub struct Report {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<GateReport>,
     /// How often it failed by itself in this generation and version. Evictions and failures from outside do not count.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The successor that was started beside this copy, or how the last one failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -383,7 +387,7 @@ pub struct Successor {
     /// `Starting` or `Running`; `Stopping` when it was cancelled or has failed; `Failed` when it is gone.
     pub state: State,
     /// How many successors of this version and `restart_at` have failed by themselves, one after the other.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The reason for the state, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -13,7 +13,8 @@ use crate::{
     capacity::FreeCapacity,
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Band, Kind},
-    node::{Allocations, NodeInfo},
+    ledger::{Holder, IndexName},
+    node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
     preemption::Victim,
     resources::Resources,
     task::Report,
@@ -50,6 +51,8 @@ pub struct View {
     pub rebalancing: BTreeSet<JobKey>,
     /// Set while many nodes were lost at once (PROTOCOL 107).
     pub brake: Option<Brake>,
+    /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
+    pub leases: BTreeMap<IndexName, Holder>,
 }
 
 /// Limits how fast lost tasks are replaced.
@@ -214,6 +217,11 @@ impl NodeView {
         self.sent_updates.remove(&key);
         self.needs_restart.remove(&key);
         self.tasks.remove(&key)
+    }
+
+    /// Why the node has found itself slow. None: it is not.
+    pub fn slowness(&self) -> Option<&NodeFinding> {
+        self.info.as_ref()?.findings.iter().find(|finding| finding.kind == SLOW_NODE)
     }
 
     /// Whether the deadline of its drain has passed.

@@ -1,7 +1,8 @@
 //! The state machine of the placer: compares the ledger with the nodes' reports, and returns commands to nodes and entries for
 //! the ledger. The rules are in docs/protocol.md.
 //!
-//! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone
+//! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone,
+//!   `strict` the leases of strict singletons
 //! - `rows`, `jobs`, `census` and `rollout_status` answer users; `leaderless` does so while no placer is active
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
@@ -22,6 +23,7 @@ mod rows;
 mod schedules;
 mod services;
 mod session;
+mod strict;
 mod timeouts;
 mod update_status;
 
@@ -47,6 +49,7 @@ pub use leaderless::self_report;
 pub use preview::{JobPreview, preview_job};
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
+pub use timeouts::MIN_SUSPICION_MS;
 pub use update_status::UpdateStatus;
 
 use crate::services::ServiceList;
@@ -80,6 +83,8 @@ pub enum PlacerEvent {
     MemberAlive(NodeId),
     /// Membership has declared the node dead.
     MemberDead(NodeId),
+    /// The machine of a dead member does not answer either. So it is not just the agent that restarts or is slow.
+    MachineSilent(NodeId),
     /// This node is no longer the placer: there is another one, or it has lost its quorum.
     Deposed,
     /// The time of the last `SetTimer` has come.
@@ -166,6 +171,7 @@ struct Active {
     wake: Option<u64>,
     losses: brake::Losses,
     returns: rebalance::Returns,
+    singletons: strict::Singletons,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -187,6 +193,10 @@ struct Link {
     heard_ms: u64,
     /// Monotonic time at which membership declared it dead.
     dead_ms: Option<u64>,
+    /// `MachineSilent` has followed that verdict.
+    machine_silent: bool,
+    /// Like `heard_ms`, but the end of a session does not count.
+    traffic_ms: u64,
     /// Monotonic time of the oldest offer without an answer.
     offered_ms: Option<u64>,
     /// Digests of the node's list of services, until they are compared.
@@ -217,6 +227,11 @@ impl PlacerCore {
     /// Desired and reported state. None: this node is not the placer.
     pub fn view(&self) -> Option<(&Intent, &View)> {
         self.active.as_ref().map(|a| (&a.intent, &a.view))
+    }
+
+    /// The ledger that the view belongs to. None: this node is not the placer.
+    pub fn ledger(&self) -> Option<Arc<Ledger>> {
+        self.active.as_ref().map(|a| a.ledger.clone())
     }
 
     /// The newest plan, which says why tasks are pending.
@@ -251,11 +266,13 @@ impl PlacerCore {
         }
         if let Some(active) = &mut self.active {
             (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
-            let effect = if active.expire(now, &mut actions) { Effect::Replan } else { effect };
+            let is_due = active.expire(now, &mut actions) | active.update_leases(now, &mut actions);
+            let effect = if is_due { Effect::Replan } else { effect };
             if effect == Effect::Replan {
                 active.replan(now, &mut actions);
                 active.services_may_have_changed();
             }
+            active.grant_leases(now, &mut actions);
             active.propose_timed(now, &mut actions);
             active.mark_rebalancing(now, &mut actions);
             active.share_services(now, &mut actions);
@@ -292,6 +309,7 @@ impl Active {
             move_reasons: BTreeMap::new(),
             wake: None,
             losses: brake::Losses::default(),
+            singletons: strict::Singletons::default(),
             returns: rebalance::Returns::new(&ledger, now),
             ledger: Arc::default(),
         };
@@ -315,6 +333,11 @@ impl Active {
             }
             PlacerEvent::MemberAlive(node) => self.set_member_dead(node, None),
             PlacerEvent::MemberDead(node) => self.set_member_dead(node, Some(now.mono_ms)),
+            PlacerEvent::MachineSilent(node) => {
+                self.watched.insert(node);
+                self.links.entry(node).and_modify(|link| link.machine_silent = link.dead_ms.is_some());
+                return Effect::Nothing;
+            }
             PlacerEvent::TimerFired => {
                 self.wake = None;
                 return Effect::Nothing;
@@ -388,7 +411,11 @@ impl Active {
                 continue;
             }
             self.node_changed(*id);
-            self.links.entry(*id).or_insert_with(|| Link { heard_ms: now.mono_ms, ..Link::default() });
+            self.links.entry(*id).or_insert_with(|| Link {
+                heard_ms: now.mono_ms,
+                traffic_ms: now.mono_ms,
+                ..Link::default()
+            });
             let node = self.view.nodes.entry(*id).or_insert_with(|| {
                 // A member that was admitted later has never answered an older placer (PROTOCOL 8).
                 let new = member.admitted > self.activation.index;
@@ -415,6 +442,7 @@ impl Active {
         self.node_changed(node);
         if let Some(link) = self.links.get_mut(&node) {
             link.dead_ms = dead_ms.map(|now| link.dead_ms.unwrap_or(now));
+            link.machine_silent &= dead_ms.is_some();
         }
     }
 }

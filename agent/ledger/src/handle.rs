@@ -14,19 +14,21 @@ use host::{clock, supervision};
 use openraft::Raft;
 use placement::{
     ids::NodeId,
-    ledger::{Answer, Entry, Ledger},
+    ledger::{Answer, CellGeneration, Entry, Ledger},
     voters::{Unresponsive, VoterSet, VoterStep},
 };
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::{
-    Batch, CopyError, DiskError, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError, SendRpc,
-    TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, handle_rpc,
+    Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
+    SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, generation, handle_rpc,
     network::RaftTransport,
-    no_transport, raft_config,
+    no_transport,
+    quorum_clock::QuorumClock,
+    raft_config,
     responses::{ResponseTracker, track_responses},
     rpc::is_empty,
-    supervisor::{QuorumClock, RaftSupervisor, Request},
+    supervisor::{Halt, RaftSupervisor, Request},
     voter_set,
 };
 
@@ -44,7 +46,7 @@ pub enum Role {
     Leader { term: u64, start: u64 },
     /// Another node leads, or none yet.
     Follower { leader: Option<NodeId> },
-    /// The disk failed. Proposals are rejected with the reason until it works again.
+    /// The disk failed or hangs. Proposals are rejected with the reason until it works again.
     Broken,
 }
 
@@ -80,8 +82,10 @@ pub enum ProposeError {
 /// [`LedgerHandle::shutdown`] waits for that.
 #[derive(Clone)]
 pub struct LedgerHandle {
-    node: NodeId,
+    file: LedgerFile,
     requests: mpsc::Sender<Request>,
+    halts: mpsc::Sender<Halt>,
+    generation: watch::Receiver<CellGeneration>,
     view: Arc<LedgerView>,
     role: watch::Receiver<Role>,
     quorum_clock: Arc<QuorumClock>,
@@ -91,6 +95,8 @@ pub struct LedgerHandle {
     admitted: Arc<AtomicBool>,
     /// Held during a change of voters.
     changing_voters: Arc<Semaphore>,
+    /// Held while a call is noted, and from the check of the silence until the core has the order to campaign.
+    campaigning: Arc<tokio::sync::Mutex<()>>,
     stop: Arc<watch::Sender<bool>>,
 }
 
@@ -137,15 +143,25 @@ impl LedgerHandle {
         let responses = ResponseTracker::default();
         let tracked = track_responses(ask, responses.clone(), || clock::now().mono_ms);
         let transport = RaftTransport(unless_isolated(tracked, quorum_clock.clone()));
-        let supervisor =
-            RaftSupervisor::start(file, node, config, view.clone(), quorum_clock.clone(), role, transport)
-                .await?;
-        let core = supervisor.core();
-        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, stopped)));
+        let supervisor = RaftSupervisor::start(
+            file.clone(),
+            node,
+            config,
+            view.clone(),
+            quorum_clock.clone(),
+            role,
+            transport,
+        )
+        .await?;
+        let (core, generation) = (supervisor.core(), supervisor.generation());
+        let (halts, halted) = mpsc::channel(1);
+        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
         let (stop, changing_voters) = (Arc::new(stop), Arc::new(Semaphore::new(1)));
         Ok(LedgerHandle {
-            node,
+            file,
             requests,
+            halts,
+            generation,
             view,
             role: roles,
             quorum_clock,
@@ -153,6 +169,7 @@ impl LedgerHandle {
             core,
             admitted: Arc::default(),
             changing_voters,
+            campaigning: Arc::default(),
             stop,
         })
     }
@@ -175,6 +192,9 @@ impl LedgerHandle {
     pub async fn propose(&self, entry: &Entry) -> Result<Answer, ProposeError> {
         if let Err(refusal) = self.state().supports(entry) {
             return Ok(Answer::Refused(refusal));
+        }
+        if let Some(stall) = self.file.stall() {
+            return Err(stall.into());
         }
         let mut answers = self.send(encode(entry)?, false).await?;
         answers.pop().ok_or_else(|| ProposeError::Core { why: "the state machine gave no answer".into() })
@@ -212,9 +232,9 @@ impl LedgerHandle {
         self.view.members().voter_ids().collect()
     }
 
-    /// Whether this node is a learner, as applied here: it gets the log, but has no vote.
-    pub fn is_learner(&self) -> bool {
-        self.view.members().membership().learner_ids().any(|id| id == self.node)
+    /// The learners, as applied here: they get the log, but have no vote. A learner does not hear that it was removed.
+    pub fn learners(&self) -> BTreeSet<NodeId> {
+        self.view.members().membership().learner_ids().collect()
     }
 
     /// Voters and learners, for [`placement::voters::next_step`]. `None` unless this node leads, a majority has
@@ -279,9 +299,17 @@ impl LedgerHandle {
     /// Handles a call that another voter sent by its [`SendRpc`]. The caller must have authenticated the
     /// sender.
     pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
-        self.quorum_clock.record_call();
+        if let Some(stall) = self.file.stall() {
+            // The core would queue the calls without a limit.
+            return Err(RaftCallError::Core { why: stall.to_string() });
+        }
         let core = self.core.borrow().clone();
         let core = core.ok_or(RaftCallError::Closed)?;
+        // Read after the core: if the generation has changed in between, that core has stopped.
+        let call = generation::unmarked(call, self.generation())?;
+        let campaigning = self.campaigning.lock().await;
+        self.quorum_clock.record_call();
+        drop(campaigning);
         if !is_empty(&core) {
             // Should the ledger get lost from now on, the node has to be admitted again.
             self.admitted.store(false, Ordering::Release);
@@ -294,6 +322,48 @@ impl LedgerHandle {
     pub fn allow_candidacy(&self, on: bool) {
         if let Some(core) = self.core.borrow().as_ref() {
             core.runtime_config().elect(on);
+        }
+    }
+
+    /// The cell generation of this node's log. Only voters of the same one get answers.
+    pub fn generation(&self) -> CellGeneration {
+        *self.generation.borrow()
+    }
+
+    /// The sets of voters of which the log needs a majority each (two during a change), and the log index that names them.
+    pub fn quorums(&self) -> (Vec<BTreeSet<NodeId>>, u64) {
+        let members =
+            self.core.borrow().as_ref().map(|core| core.metrics().borrow().membership_config.clone());
+        let members = members.unwrap_or_default();
+        (members.membership().get_joint_config().clone(), members.log_id().map_or(0, |at| at.index))
+    }
+
+    /// Stops the Raft core, so that the caller can replace the log by that of another cell generation. Open proposals fail. Callers
+    /// are served one at a time.
+    pub async fn halt(&self) -> Result<Halted, ProposeError> {
+        if *self.role.borrow() == Role::Broken {
+            return Err(ProposeError::Core { why: "its disk cannot be written to".into() });
+        }
+        let (caller, halted) = oneshot::channel();
+        self.halts.send(caller).await.map_err(|_| ProposeError::Closed)?;
+        halted.await.map_err(|_| ProposeError::Closed)?
+    }
+
+    /// Milliseconds since another voter last called this node. None: none has since its start.
+    pub fn millis_since_call(&self) -> Option<u64> {
+        self.quorum_clock.since_call_ms()
+    }
+
+    /// Calls an election now, without Raft's random timeout (PROTOCOL 134). Does nothing within the leader's lease: a candidate
+    /// votes for itself.
+    pub async fn campaign(&self) {
+        let _alone = self.campaigning.lock().await;
+        let core = self.core.borrow().clone();
+        if let Some(core) = core
+            && self.millis_since_call().is_some_and(|silent| silent > core.config().election_timeout_max)
+        {
+            // It fails only if the core has stopped.
+            let _ = core.trigger().elect().await;
         }
     }
 

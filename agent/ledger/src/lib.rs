@@ -7,17 +7,21 @@
 //! - `record` is the format on disk, `rpc` the format between voters, `network` sends it.
 //! - `voter_change` changes who votes, `responses` notes which voters answer.
 //! - `copy` is the ledger on a node that does not vote.
+//! - `generation` replaces the log when the cell is recovered.
 //!
 //! Nothing here decides anything about jobs or nodes.
 
 mod batch;
+mod commit_count;
 mod copy;
 mod disk;
 mod file;
+mod generation;
 mod handle;
 mod log;
 mod log_limit;
 mod network;
+mod quorum_clock;
 pub mod record;
 mod responses;
 mod rpc;
@@ -36,6 +40,7 @@ pub use batch::{Batch, assume_level, known_level, read_entry};
 pub use copy::{CopyError, LedgerCopy};
 pub use disk::{Disk, DiskChange, DiskError, MetaKey};
 pub use file::LedgerFile;
+pub use generation::Halted;
 pub use handle::{LedgerHandle, ProposeError, Role};
 pub use log::RaftLog;
 pub use network::RaftTransport;
@@ -82,8 +87,8 @@ pub const SNAPSHOT_INTERVAL_ENTRIES: u64 = 5_000;
 const MAX_ENTRIES_BEHIND_SNAPSHOT: u64 = 1_000;
 
 /// Timing for a LAN. A voter rejects candidates for 500 ms after the leader's last message, then waits 300 to
-/// 500 ms more. So a new leader is elected 0.8 to 1.2 s after the old one stopped. A sole voter needs no
-/// election timeout.
+/// 500 ms more. So a new leader is elected 0.8 to 1.2 s after the old one stopped, unless a voter calls
+/// [`LedgerHandle::campaign`]. A sole voter needs no election timeout.
 pub fn raft_config() -> openraft::Config {
     openraft::Config {
         cluster_name: "covey".into(),

@@ -1,21 +1,18 @@
 //! Runs the Raft core: collects proposals into batches, and restarts the core after a disk error, since
 //! openraft stops permanently at the first failed write.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+mod halt;
 
-use host::clock;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
 use openraft::{
     Config, EmptyNode, LogIdOptionExt, Raft, RaftMetrics, ServerState,
     error::{ClientWriteError, Fatal, RaftError},
 };
-use placement::{ids::NodeId, ledger::Answer};
+use placement::{
+    ids::NodeId,
+    ledger::{Answer, CellGeneration},
+};
 use tokio::{
     select,
     sync::{mpsc, oneshot, watch},
@@ -23,9 +20,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+pub(super) use self::halt::Halt;
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, log_limit::limit_log,
-    network::RaftTransport,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, generation,
+    log_limit::limit_log, network::RaftTransport, quorum_clock::QuorumClock,
 };
 
 /// Limits of a batch. It always holds at least one request.
@@ -58,6 +56,8 @@ pub(super) struct RaftSupervisor {
     transport: RaftTransport,
     raft: Raft<TokioTypeConfig>,
     core: watch::Sender<Option<Raft<TokioTypeConfig>>>,
+    /// The cell generation of the log. It changes only while there is no core.
+    generation: watch::Sender<CellGeneration>,
     starts: u64,
     started: Instant,
     /// Publishes the role of the current core.
@@ -81,10 +81,10 @@ impl RaftSupervisor {
         transport: RaftTransport,
     ) -> Result<RaftSupervisor, ProposeError> {
         let config = Arc::new(config);
-        let raft = start_core(&file, node, config.clone(), &view, &transport).await?;
+        let (raft, generation) = start_core(&file, node, config.clone(), &view, &transport).await?;
         let core = watch::Sender::new(Some(raft.clone()));
         let role = Arc::new(role);
-        let role_task = publish_role(&raft, role.clone(), quorum_clock.clone(), 1);
+        let role_task = publish_role(&raft, &file, role.clone(), quorum_clock.clone(), 1);
         let started = Instant::now();
         Ok(RaftSupervisor {
             file,
@@ -96,6 +96,7 @@ impl RaftSupervisor {
             transport,
             raft,
             core,
+            generation: watch::Sender::new(generation),
             starts: 1,
             started,
             role_task,
@@ -107,9 +108,32 @@ impl RaftSupervisor {
         self.core.subscribe()
     }
 
+    /// The cell generation of the log.
+    pub(super) fn generation(&self) -> watch::Receiver<CellGeneration> {
+        self.generation.subscribe()
+    }
+
     /// Runs until stopped, or until the last handle is dropped.
-    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Request>, mut stop: watch::Receiver<bool>) {
-        while let End::Failed(error) = self.serve(&mut queue, &mut stop).await {
+    pub(super) async fn run(
+        mut self,
+        mut queue: mpsc::Receiver<Request>,
+        mut halts: mpsc::Receiver<Halt>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        loop {
+            let error = select! {
+                end = self.serve(&mut queue, &mut stop) => match end {
+                    End::Stopped => break,
+                    End::Failed(error) => error,
+                },
+                Some(caller) = halts.recv() => match self.halt(caller, &mut queue).await {
+                    Ok(()) => continue,
+                    Err(error) => {
+                        self.role.send_replace(Role::Broken);
+                        error
+                    }
+                },
+            };
             tracing::error!(%error, "the ledger is read-only: the Raft core stopped");
             if let End::Stopped = self.recover(error, &mut queue, &mut stop).await {
                 break;
@@ -230,7 +254,7 @@ impl RaftSupervisor {
         self.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
     }
 
-    async fn restart(&mut self) -> Result<(), ProposeError> {
+    async fn reopen(&mut self) -> Result<(), ProposeError> {
         let mut file = self.file.clone();
         let (file, opened) = spawn_blocking(move || {
             let opened = file.reopen();
@@ -239,13 +263,20 @@ impl RaftSupervisor {
         .await
         .map_err(|e| ProposeError::Core { why: e.to_string() })?;
         self.file = file;
-        opened?;
-        self.raft =
+        Ok(opened?)
+    }
+
+    async fn restart(&mut self) -> Result<(), ProposeError> {
+        self.reopen().await?;
+        let (raft, generation) =
             start_core(&self.file, self.node, self.config.clone(), &self.view, &self.transport).await?;
+        self.raft = raft;
+        self.generation.send_replace(generation);
         self.core.send_replace(Some(self.raft.clone()));
         self.starts += 1;
         self.started = Instant::now();
-        self.role_task = publish_role(&self.raft, self.role.clone(), self.quorum_clock.clone(), self.starts);
+        self.role_task =
+            publish_role(&self.raft, &self.file, self.role.clone(), self.quorum_clock.clone(), self.starts);
         Ok(())
     }
 
@@ -254,32 +285,44 @@ impl RaftSupervisor {
     }
 }
 
-/// Updates role and quorum clock from the core's metrics, until the core ends.
+/// Updates role and quorum clock from the core's metrics, until the core ends. A core that waits for its disk does not notice
+/// that another leader was elected, so it has no role meanwhile.
 fn publish_role(
     raft: &Raft<TokioTypeConfig>,
+    file: &LedgerFile,
     role: Arc<watch::Sender<Role>>,
     quorum_clock: Arc<QuorumClock>,
     start: u64,
 ) -> JoinHandle<()> {
-    let mut metrics = raft.metrics();
-    let publish = move |metrics: &Metrics| {
+    let (mut metrics, mut stalled) = (raft.metrics(), file.stalled());
+    let shown = role.clone();
+    let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
-        quorum_clock.update(metrics.millis_since_quorum_ack.unwrap_or(0), sole_voter(metrics), leads);
+        quorum_clock.update(metrics.millis_since_quorum_ack, sole_voter(metrics), leads);
         let new = match metrics.state {
+            _ if stalled => Role::Broken,
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },
             _ => Role::Follower { leader: metrics.current_leader },
         };
-        role.send_if_modified(|known| std::mem::replace(known, new) != new);
+        shown.send_if_modified(|known| std::mem::replace(known, new) != new);
     };
     // Immediately, so that the role is known when the ledger is open.
-    publish(&metrics.borrow_and_update());
+    publish(&metrics.borrow_and_update(), false);
     tokio::spawn(async move {
-        while metrics.changed().await.is_ok() {
-            let metrics = metrics.borrow_and_update();
-            if metrics.running_state.is_err() {
-                return;
+        loop {
+            select! {
+                changed = metrics.changed() => {
+                    let metrics = metrics.borrow_and_update();
+                    if changed.is_err() || metrics.running_state.is_err() {
+                        return;
+                    }
+                    publish(&metrics, *stalled.borrow());
+                }
+                // After the stall the role waits for new metrics: the old ones do not tell how old they are.
+                Ok(()) = stalled.changed() => if *stalled.borrow() {
+                    role.send_replace(Role::Broken);
+                },
             }
-            publish(&metrics);
         }
     })
 }
@@ -290,14 +333,19 @@ async fn start_core(
     config: Arc<Config>,
     view: &Arc<LedgerView>,
     transport: &RaftTransport,
-) -> Result<Raft<TokioTypeConfig>, ProposeError> {
+) -> Result<(Raft<TokioTypeConfig>, CellGeneration), ProposeError> {
     let (disk, shown) = (file.clone(), view.clone());
-    let machine = spawn_blocking(move || StateMachine::open(disk, shown))
-        .await
-        .map_err(|e| ProposeError::Core { why: e.to_string() })??;
-    let raft = Raft::new(node, config, transport.clone(), machine.log(), machine)
-        .await
-        .map_err(|e| reason(file, &e))?;
+    let open = move || {
+        let entered = generation::entered(&disk)?;
+        let generation = entered.as_ref().map(|ledger| ledger.cell_generation()).unwrap_or_default();
+        entered.into_iter().for_each(|ledger| shown.enter(ledger));
+        StateMachine::open(disk, shown).map(|machine| (machine, generation))
+    };
+    let (machine, generation) =
+        spawn_blocking(open).await.map_err(|e| ProposeError::Core { why: e.to_string() })??;
+    let transport = RaftTransport(generation::marked(transport.0.clone(), generation));
+    let raft =
+        Raft::new(node, config, transport, machine.log(), machine).await.map_err(|e| reason(file, &e))?;
     caught_up(&raft, node).await.map_err(|e| reason(file, &e))?;
     if file.has_large_log() {
         // After the timeout it continues in the background.
@@ -306,7 +354,7 @@ async fn start_core(
     if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
-    Ok(raft)
+    Ok((raft, generation))
 }
 
 /// Writes a snapshot and purges the log before it. Earlier versions accepted request ids of any length, and
@@ -362,48 +410,5 @@ fn answer(waiting: Waiting, committed: Result<Vec<Answer>, ProposeError>) {
         let part = answers.as_mut().map(|answers| answers.by_ref().take(count).collect());
         // The proposer may be gone.
         let _ = reply.send(part.map_err(|e| e.clone()));
-    }
-}
-
-/// When a majority of voters last answered this leader.
-#[derive(Debug, Default)]
-pub(super) struct QuorumClock {
-    acked_ms: AtomicU64,
-    alone: AtomicBool,
-    leads: AtomicBool,
-    /// When another voter last called this node.
-    called_ms: AtomicU64,
-}
-
-/// A leader whose messages arrive, but which receives none, would stay leader forever: Raft does not detect
-/// one-way loss. After this time it stops sending, so that the others elect a new leader.
-const ISOLATED_TIMEOUT_MS: u64 = 1_000;
-
-impl QuorumClock {
-    fn update(&self, millis_ago: u64, alone: bool, leads: bool) {
-        self.leads.store(leads, Ordering::Relaxed);
-        self.acked_ms.store(clock::now().mono_ms.saturating_sub(millis_ago), Ordering::Relaxed);
-        self.alone.store(alone, Ordering::Relaxed);
-    }
-
-    /// Another voter called: the network works in that direction.
-    pub(super) fn record_call(&self) {
-        self.called_ms.store(clock::now().mono_ms, Ordering::Relaxed);
-    }
-
-    /// Whether this node leads, and has received neither a call nor a majority's answers for too long.
-    pub(super) fn is_isolated(&self) -> bool {
-        let called = clock::now().mono_ms.saturating_sub(self.called_ms.load(Ordering::Relaxed));
-        self.leads.load(Ordering::Relaxed)
-            && self.age_ms() >= ISOLATED_TIMEOUT_MS
-            && called >= ISOLATED_TIMEOUT_MS
-    }
-
-    /// Milliseconds since a majority last answered.
-    pub(super) fn age_ms(&self) -> u64 {
-        if self.alone.load(Ordering::Relaxed) {
-            return 0;
-        }
-        clock::now().mono_ms.saturating_sub(self.acked_ms.load(Ordering::Relaxed))
     }
 }

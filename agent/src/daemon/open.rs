@@ -71,7 +71,8 @@ pub(super) struct Opened {
 
 pub(super) async fn open(config: &Config) -> Result<Opened, AgentError> {
     let dir = DataDir::open(&config.data)?;
-    let is_new = !["identity.json", "ledger.redb", "agent.redb"].iter().any(|name| dir.join(name).exists());
+    let is_new =
+        ![crate::dir::IDENTITY, "ledger.redb", "agent.redb"].iter().any(|name| dir.join(name).exists());
     let opened = open_in(config, dir).await;
     if opened.is_err() && is_new && config.join.is_empty() {
         // Otherwise the next start would continue the cell that this one began to create, even if it should join
@@ -276,8 +277,8 @@ async fn create_cell(
     if ledger.state().cell.is_some() {
         return Ok(());
     }
-    if identity.admitted.is_some() {
-        // The node has joined a cell. A copy of that cell's ledger arrives later.
+    if identity.admitted.is_some() || member_events::kept(dir).len() >= 2 {
+        // The node has joined a cell, or its cell has grown so that others vote too. A copy of that cell's ledger arrives later.
         return Ok(());
     }
     if promise != Activation::default() {

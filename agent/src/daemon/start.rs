@@ -19,7 +19,7 @@ use crate::{
     audit, certificates,
     config::Config,
     devices,
-    dir::reserve,
+    dir::{SURPLUS, reserve},
     discovery::{self, Discovery},
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
     gates, history_file, images, measure, memory, orphans, recording, removed,
@@ -70,6 +70,7 @@ impl Agent {
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
         start_cell(supervisor, &services);
+        start_recovery(supervisor, &services, dir.path());
         start_storage(supervisor, &services, config);
         start_evictors(supervisor, &services, tasks, config);
 
@@ -98,9 +99,7 @@ impl Agent {
         if is_removed {
             removed::begin(identity, &node, &journal);
         }
-        for warning in &warnings {
-            journal.warn(warning.clone());
-        }
+        warnings.iter().for_each(|warning| journal.warn(warning.clone()));
         let report = Ready { node: info, cell: cell_name, socket: config.socket.clone(), warnings };
         let (containers, ledger) = (containers.clone(), cell.ledger.clone());
         let discovery = discovery.abort_handle();
@@ -122,6 +121,12 @@ impl Agent {
     }
 }
 
+/// Starts the parts that follow a recovery, or make one. `dir`: the data directory.
+fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::path::Path) {
+    supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
+    supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
+}
+
 /// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.
 fn start_cell(supervisor: &Supervisor, services: &Services) {
     let Services { node, placer, cell, journal, identity, .. } = services;
@@ -130,6 +135,7 @@ fn start_cell(supervisor: &Supervisor, services: &Services) {
     supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
     supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
     supervisor.spawn("elections", voters::stand(cell()));
+    supervisor.spawn("early elections", super::early_election::run(cell()));
     supervisor.spawn("authority", voters::let_go(cell(), identity()));
     supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));
     let (held, node, log) = (identity(), node.clone(), journal.clone());

@@ -1,13 +1,16 @@
 //! Passes each stream from another node or a client to the part that answers it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use gossip::transport::{Event, Refused, Stream, StreamKind};
 use placement::ids::NodeId;
 use tokio::sync::mpsc;
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    recovery::RecoveryRequest,
+};
 
-use super::{ledger_copy, member_events, raft_transport, session_stream::SessionStream};
+use super::{late_commands, ledger_copy, member_events, raft_transport, session_stream::SessionStream};
 use crate::{
     cell::Acting,
     images, join, recording, removed,
@@ -77,20 +80,18 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
 
 /// Serves the session that another node opens as the placer.
 async fn placed(from: NodeId, stream: Stream, services: &Services) {
-    let acting: Mutex<Option<Acting>> = Mutex::default();
     let tell = |end| match end {
         AgentEnd::Hello { hello, .. } if hello.placer != from => {
             tracing::warn!("node {from} calls itself the placer {}: its session is refused", hello.placer);
         }
         AgentEnd::Hello { hello, fresh, out } => {
-            let shown = Acting { node: hello.placer, activation: hello.activation };
-            *acting.lock().unwrap_or_else(PoisonError::into_inner) = Some(shown);
+            // Before the promise is written: a node whose disk hangs still forwards requests.
+            services.cell.heard(Acting { node: hello.placer, activation: hello.activation });
             services.node.session(AgentEnd::Hello { hello, fresh, out });
         }
-        AgentEnd::Opened(_) => {
-            if let Some(acting) = *acting.lock().unwrap_or_else(PoisonError::into_inner) {
-                services.cell.heard(acting);
-            }
+        AgentEnd::Order(message) if message.needs_entry > 0 => {
+            let (node, applied) = (services.node.clone(), services.cell.ledger.applied_index());
+            late_commands::deliver(message, applied, move |message| node.session(AgentEnd::Order(message)));
         }
         other => services.node.session(other),
     };
@@ -106,8 +107,16 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         Err(error) => return tracing::debug!("a request of node {from}: {error}"),
     };
     match request {
-        PeerRequest::PullLedger { after, wait_ms, level } => {
-            ledger_copy::answer(stream, &services.cell, after, wait_ms, level).await
+        PeerRequest::PullLedger { after, wait_ms, level, generation } => {
+            services.recovery.saw(&services.cell, from, generation);
+            ledger_copy::answer(stream, &services.cell, (generation, after), wait_ms, level).await
+        }
+        PeerRequest::Recovery(RecoveryRequest::Ledger) => {
+            ledger_copy::answer_whole(stream, &services.cell).await
+        }
+        PeerRequest::Recovery(request) => {
+            let answer = server::recover::answer(services, from, request).await;
+            tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
         }
         PeerRequest::Image(request) => {
             images::handle_request(request, stream, &services.storage.images).await

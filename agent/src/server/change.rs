@@ -21,7 +21,9 @@ use wire::{
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-use super::{Services, access, cell, forward::ForwardError, image, invalid, member, quota, remark::remark};
+use super::{
+    Services, access, cell, forward::ForwardError, image, invalid, member, quota, recover, remark::remark,
+};
 use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -42,6 +44,15 @@ pub(super) async fn decide(
     leads(services).await?;
     let action = Action::of_change(call, &stamp.principal.0);
     access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+    execute(services, stamp, call, images).await
+}
+
+async fn execute(
+    services: &Services,
+    stamp: &RequestStamp,
+    call: &ChangeCall,
+    images: Option<&BTreeMap<String, String>>,
+) -> Result<Value, ForwardError> {
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
             let (owner, read, keep_images) = (owner.as_ref(), *read, *keep_images);
@@ -86,9 +97,8 @@ pub(super) async fn decide(
             cell::set(services, stamp, *lost_after_ms, *host_network, *node_loss).await
         }
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
-            let (hash, name) = (hash.clone(), name.clone());
-            let wanted = cell::Wanted { hash, role: *role, name, uses: *uses, ttl_ms: *ttl_ms };
-            cell::token(services, stamp, wanted).await
+            let (hash, name, role, uses, ttl_ms) = (hash.clone(), name.clone(), *role, *uses, *ttl_ms);
+            cell::token(services, stamp, cell::Wanted { hash, role, name, uses, ttl_ms }).await
         }
         ChangeCall::Grant { principal, give, take } => {
             cell::grant(services, stamp, principal, give, take).await
@@ -104,6 +114,9 @@ pub(super) async fn decide(
         }
         ChangeCall::RemoveToken { id } => quota::remove_token(services, stamp, id).await,
         ChangeCall::Label { node, labels } => member::label(services, stamp, node, labels.clone()).await,
+        ChangeCall::Resolve { verb, names, all } => {
+            recover::resolve(services, stamp, *verb, (names, *all)).await
+        }
         ChangeCall::NodeRemove { node, leaves, force } => {
             member::remove(services, stamp, node, (*leaves, *force)).await
         }

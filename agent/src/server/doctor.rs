@@ -41,6 +41,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of nodes that each node pings. In a larger cell, each node pings the nodes that follow it
 /// in the order of ids, so that every node is pinged equally often.
 pub(super) const MAX_PINGED_NODES: usize = 32;
+/// Maximum number of jobs with held tasks that are named.
+const MAX_HELD_JOBS: usize = 1_000;
 
 /// The findings of all nodes, as a `Doctor` document.
 pub(super) async fn doctor(services: &Services) -> Value {
@@ -63,6 +65,8 @@ pub(super) async fn doctor(services: &Services) -> Value {
         roster: ledger.roster.iter().map(|(id, member)| (*id, member.name.clone())).collect(),
         voters: cell.ledger.voters(),
         drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
+        unheard: ledger.unheard(),
+        held: ledger.recoveries.held.clone(),
         ..CellFacts::default()
     };
     if removed {
@@ -82,6 +86,8 @@ pub(super) async fn doctor(services: &Services) -> Value {
     }
     facts.clock_conflicts =
         facts.unresponsive.keys().copied().filter(|node| cell.peers.has_clock_conflict(*node)).collect();
+    let other_cell = |node: &NodeId| cell.peers.transport().has_met_other_cell(*node);
+    facts.other_cells = facts.unresponsive.keys().copied().filter(other_cell).collect();
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
     json!(document(&facts))
@@ -124,6 +130,7 @@ pub(super) async fn examine_with(
     });
     let silent = silent.await.flatten();
     let brake = services.placer.read(|core| core.brake()).await.flatten();
+    let held_jobs = super::recover::held_jobs(services).await.into_keys().take(MAX_HELD_JOBS).collect();
     let orphans = orphans::list(services.containers.tree.clone()).await;
     let mut peers: Vec<Reachability> = Vec::new();
     while let Some(reached) = reaching.join_next().await {
@@ -132,6 +139,7 @@ pub(super) async fn examine_with(
     peers.sort_by_key(|reach| reach.node);
     let oom_killed = services.node.read(|core| core.oom_killed()).await.unwrap_or_default();
     let min_free_disk = services.node.read(|core| core.min_free_disk()).await.flatten();
+    let slow = services.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = services.containers.bundles.parent().and_then(certificate_validity);
     let problem = services.containers.dns.problem();
     let discovery = spawn_blocking(move || health::diagnose(problem, firewalls)).await.ok();
@@ -148,10 +156,12 @@ pub(super) async fn examine_with(
         duplicate: cell.has_duplicate_node(),
         disk: disk(services),
         min_free_disk,
+        slow,
         certificate_begins_ms: certificate.map(|(from, _)| from),
         certificate_ends_ms: certificate.map(|(_, until)| until),
         not_reporting: silent.unwrap_or_default(),
         brake,
+        held_jobs,
         warnings: services.journal.warnings(),
         oom_killed,
         peers,
@@ -198,7 +208,7 @@ fn disk(services: &Services) -> Option<DiskState> {
 
 /// The validity of the certificate on disk, which is the newest one, in milliseconds since 1970.
 fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
-    let identity: Identity = read_json(&data.join("identity.json"), "an identity").ok()??;
+    let identity: Identity = read_json(&data.join(crate::dir::IDENTITY), "an identity").ok()??;
     let (from, until) = identity.credentials().ok()?.validity().ok()?;
     Some((millis(from)?, millis(until)?))
 }

@@ -52,7 +52,7 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                 let mut limit = limit.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                 limit.attempt(from.ip().to_canonical(), begun.elapsed())
             };
-            let shaken = handshake(&transport.shared.cell, incoming, attempt).await;
+            let shaken = handshake(&transport.cell(), incoming, attempt).await;
             drop(permit);
             match shaken {
                 Ok((connection, Some(CertificateIdentity::Node(subject))))
@@ -134,7 +134,7 @@ fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
 pub(super) async fn member(transport: Transport, node: NodeId, connection: Connection) {
     connection.set_receive_window(VarInt::from_u32(MEMBER_WINDOW_BYTES));
     serve(&transport, node, &connection).await;
-    transport.shared.clock_conflicts.note(node, connection.close_reason().as_ref());
+    transport.shared.conflicts.note(node, connection.close_reason().as_ref());
     if let Some(proof) = connection.close_reason().as_ref().and_then(removed::proof) {
         transport.send_event(Event::Removed { proof }).await;
     }
@@ -149,6 +149,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
             biased;
             () = &mut removed => return transport.turn_away(node, connection),
             datagram = connection.read_datagram() => match datagram {
+                // A probe, or a keep-alive. QUIC has acknowledged it.
                 Ok(bytes) if bytes.is_empty() => {}
                 Ok(bytes) => transport.send_event(Event::Datagram { from: node, bytes }).await,
                 Err(_) => return,

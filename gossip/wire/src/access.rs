@@ -16,7 +16,7 @@ pub enum Need {
     Change,
     /// The role admin.
     Admin,
-    /// A client on the node: the agent reads a file for it.
+    /// A client on the node: the agent reads a file for it, or acts without the cell.
     Local,
 }
 
@@ -118,10 +118,12 @@ verbs! {
     NodeRm: "node rm", Admin, AtEnd;
     NodePrune: "node prune", Admin, AtEnd;
     Leave: "leave", Admin, AtStart;
+    Recover: "recover", Admin, AtEnd;
     ImageRm: "image rm", Admin, AtEnd;
     ImagePrune: "image prune", Admin, AtEnd;
     ImageLogin: "image login", Admin, AtEnd;
     ImageLogout: "image logout", Admin, AtEnd;
+    StopHere: "stop --here", Local, AtEnd;
     ImageLoad: "image load", Local, AtEnd;
     FileImage: "run file://", Local, AtEnd;
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use placement::{
     ids::{Principal, RequestId},
     job::document::{self, MAX_DOCUMENT_BYTES},
-    ledger::MAX_ORIGIN_BYTES,
+    ledger::{MAX_ORIGIN_BYTES, grants::MAX_RIGHTS},
 };
 use serde_json::Value;
 
@@ -15,9 +15,15 @@ use super::{
     AttachCall, Call, ChangeCall, EventsCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob,
     Secret, WhatIfCall,
     audit::AuditFilter,
+    recovery::RecoverCall,
     series::{SeriesCall, UsageSinceCall},
 };
 
+/// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
+/// Linux command line.
+pub const MAX_JSON_BYTES: usize = 2 << 20;
+/// Maximum memory of one parsed request, in bytes. Many small values use far more memory than their text.
+pub const MAX_PARSED_BYTES: usize = 16 << 20;
 /// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
 const MAX_NAME: usize = 63;
 /// The longest path of Linux.
@@ -42,8 +48,6 @@ const MAX_RUN: usize = 200;
 const MAX_HASH: usize = 64;
 /// A right, which may end in a path.
 const MAX_RIGHT: usize = MAX_PATH;
-/// Number of rights granted or revoked in one request.
-const MAX_RIGHTS: usize = 200;
 /// Number of jobs in one request.
 const MAX_JOBS: usize = 1000;
 /// Number of arguments of a configuration.
@@ -113,6 +117,7 @@ impl Call {
             Call::Read(ReadCall::Job { job } | ReadCall::JobOverview { job, index: _ })
             | Call::Read(ReadCall::Task { job, index: _ })
             | Call::Read(ReadCall::Why { job, index: _ })
+            | Call::StopHere { job, index: _ }
             | Call::Change(ChangeCall::Stop { job, index: _ })
             | Call::Change(ChangeCall::Delete { job })
             | Call::Change(ChangeCall::Trigger { job })
@@ -237,6 +242,15 @@ impl Call {
             Call::Change(ChangeCall::NodeRemove { node, leaves: _, force: _ })
             | Call::Change(ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ }) => {
                 text("node", node, MAX_NAME)
+            }
+            Call::Recover(RecoverCall { off: names, dry_run: _, new_authority: _ })
+            | Call::Change(ChangeCall::Resolve { names, verb: _, all: _ }) => {
+                items("names", names.len(), MAX_NODES)?;
+                names.iter().try_for_each(|name| text("names", name, MAX_LABEL))
+            }
+            Call::Trust { address, fingerprint } => {
+                text("address", address, MAX_REGISTRY)?;
+                text("fingerprint", fingerprint, MAX_HASH)
             }
             Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
         }

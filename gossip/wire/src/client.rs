@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
-    ids::{NodeId, Principal, RequestId, Uid, Version},
+    ids::{Principal, RequestId, Uid, Version},
     job::Band,
-    ledger::{NewBounds, Origin, Refusal, Role, UpdateVerb},
+    ledger::{NewBounds, Origin, Role, UpdateVerb},
     resources::Resources,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{AttachCall, audit::AuditFilter, usage::UsageBy};
+use crate::{AttachCall, LogPosition, Secret, audit::AuditFilter, usage::UsageBy};
 
 /// A client's first frame on a stream. The node answers with `Reply` frames.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -136,10 +136,23 @@ pub enum Call {
     Snapshot,
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
+    /// The node that takes the request recovers the cell: a `documents::recovery::Recovered`.
+    Recover(crate::recovery::RecoverCall),
+    /// That node trusts the new authority of its cell: a `documents::recovery::Trusted`.
+    Trust {
+        address: String,
+        fingerprint: String,
+    },
     /// Stops orphaned containers on a node's host. None: on that of the node that takes the request. Answered by a
     /// `documents::node::Pruned`.
     NodePrune {
         node: Option<String>,
+    },
+    /// The node that takes the request stops its copies of a job, or of one index, without the placer. `Progress` frames, then a
+    /// `documents::change::StoppedHere`.
+    StopHere {
+        job: JobName,
+        index: Option<u32>,
     },
     /// The node that takes the request leaves the cell: it is drained, gives up its vote and is removed, and its agent
     /// exits. Tasks that found no other node until the deadline are stopped. `Progress` frames, then a
@@ -325,6 +338,13 @@ pub enum ChangeCall {
         node: String,
         labels: BTreeMap<String, Option<String>>,
     },
+    /// Decides on nodes or held changes after a recovery. Answered by a `documents::recovery::Resolved`.
+    Resolve {
+        verb: crate::recovery::Resolution,
+        names: Vec<String>,
+        #[serde(default)]
+        all: bool,
+    },
     /// Removes a dead node from the cell for good. Answered by a `documents::node::Removed`.
     NodeRemove {
         node: String,
@@ -349,32 +369,11 @@ pub enum ChangeCall {
     },
 }
 
-/// A secret. Its debug output hides the value, since that gets into logs.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Secret(pub String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("…")
-    }
-}
-
 /// A job's name as users write it: `NAME` for their own jobs, `OWNER/NAME` for any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobName {
     pub owner: Option<String>,
     pub name: String,
-}
-
-/// A position in a task's log: the next byte of each stream of one run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct LogPosition {
-    pub run: String,
-    #[serde(default)]
-    pub stdout: u64,
-    #[serde(default)]
-    pub stderr: u64,
 }
 
 /// One of several jobs. The fields are those of `ChangeCall::Run`.
@@ -395,49 +394,4 @@ pub struct ReadVersion {
     /// The number of changes that users have made. 0: not known.
     #[serde(default)]
     pub revision: u64,
-}
-
-/// A node's answer: any number of `Item`, `Progress` and `Log`, then `End`, `Error` or `NotPlacer`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reply {
-    /// A JSON document for the user.
-    Item(Value),
-    Progress {
-        what: String,
-        done: u64,
-        total: u64,
-    },
-    Log {
-        /// The run that wrote it. Offsets count within a run.
-        #[serde(default)]
-        run: String,
-        stream: LogStream,
-        /// Offset of the first byte.
-        offset: u64,
-        text: String,
-        /// The original bytes if they are not UTF-8. `text` is then only a rendering.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        bytes: Vec<u8>,
-        /// Number of bytes before `offset` that were deleted because the log reached its maximum size.
-        #[serde(default)]
-        lost: u64,
-        /// When it was written, or a few seconds later, in milliseconds since 1970.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        time_ms: Option<u64>,
-    },
-    End,
-    Error(Refusal),
-    /// Sent only to a node that forwarded the request: this node is not the placer, and nothing was done. `placer` is
-    /// the placer as far as it knows.
-    NotPlacer {
-        placer: Option<NodeId>,
-    },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum LogStream {
-    Stdout,
-    Stderr,
 }

@@ -19,6 +19,8 @@ mod keys;
 pub mod peer_request;
 pub mod problems;
 pub mod profile;
+pub mod recovery;
+mod reply;
 pub mod selector;
 pub mod series;
 pub mod service;
@@ -30,17 +32,15 @@ mod whatif;
 
 pub use self::{
     attach::{AttachCall, TerminalSize},
-    bounds::{TooLong, parsed_bytes},
-    client::{
-        Call, ChangeCall, JobName, LogPosition, LogStream, ReadCall, ReadVersion, Reply, Request, RunJob,
-        Secret,
-    },
+    bounds::{MAX_JSON_BYTES, MAX_PARSED_BYTES, TooLong, parsed_bytes},
+    client::{Call, ChangeCall, JobName, ReadCall, ReadVersion, Request, RunJob},
     event::{EventRecord, EventsCall, MAX_LISTED_EVENTS},
     job_schema::job_schema,
-    keys::{AuthorityKey, BadPublicKey, PublicKey, hex, unhex},
+    keys::{AuthorityKey, BadPublicKey, PublicKey, Secret, hex, unhex},
+    reply::{LogPosition, LogStream, Reply},
     session::{
-        AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,
-        UpdateRefusal, Welcome,
+        AgentReport, Delta, FromAgent, Hello, LeaseRequest, Offer, OfferRefusal, PlacerCommand, SessionId,
+        ToAgent, UpdateRefusal, Welcome,
     },
     whatif::{JobVerb, WhatIfCall},
 };

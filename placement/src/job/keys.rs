@@ -156,12 +156,27 @@ pub static JOB: Keys = Keys {
         key(
             "rebalance",
             Form::Flag,
-            "`false`: its tasks are not moved to restore the spread after a node has returned. Default `true`.",
+            "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
+        ),
+        key(
+            "singleton",
+            Form::Choice(&["strict"]),
+            "Of services: an index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
+        ),
+        key(
+            "lease",
+            Form::Time,
+            "Of strict singletons: a task is killed within this time when no placer answers its node. Default `10s`.",
+        ),
+        key(
+            "stop_after",
+            Form::Time,
+            "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
         ),
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
-    planned: &["strict"],
+    planned: &[],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
 pub static TASK: Keys = Keys {
@@ -176,7 +191,11 @@ pub static TASK: Keys = Keys {
             TEXTS,
             "The program and its arguments. `${NAME}` stands for a variable of the task. Default: the image's command.",
         ),
-        key("env", Form::Map(&Form::Text), "Environment variables."),
+        key(
+            "env",
+            Form::Map(&Form::Text),
+            "Environment variables. covey adds `COVEY_CELL`, `_OWNER`, `_JOB`, `_INDEX`, `_GENERATION`, `_NODE` and `_GRACE_MS`.",
+        ),
         key("cpu", Form::Amount, "Limit in cores: `0.25` or `\"250m\"`. Default 0.1."),
         key("memory", Form::Amount, "Limit: `\"512MiB\"`. Default 128 MiB."),
         key("disk", Form::Amount, "Limit of written files and logs. Default: none."),

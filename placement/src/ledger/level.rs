@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Ledger, Refusal, RequestStamp, UpdateStep,
+    Answer, Command, Entry, Expect, LEASE_LEVEL, Ledger, Refusal, RequestStamp, UpdateStep,
     apply::{CHANGED, UNCHANGED},
+    recovery::RECOVERY_LEVEL,
 };
 use crate::job::{expand, timing};
 
@@ -26,9 +27,11 @@ use crate::job::{expand, timing};
 ///
 /// 4: quota counts the earlier limits of services until `UpdateStep::Replaced`; a job forgets failures and restarts beyond its count;
 /// a rollback goes to the version that the last update has replaced.
-pub const LEVEL: u32 = 4;
+///
+/// 5: recoveries, strict singletons and `stop_after`.
+pub const LEVEL: u32 = 5;
 
-/// From this level on, the placer says when the tasks of earlier versions are replaced.
+/// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
 
 /// The level of covey 0.1.0.
@@ -51,6 +54,11 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Leases(_) => LEASE_LEVEL,
+            Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
+                LEASE_LEVEL
+            }
             Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
             Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
@@ -59,6 +67,8 @@ impl Command {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
+            Command::Recovery(_) => RECOVERY_LEVEL,
+            Command::Set { node_loss, .. } if node_loss.recover_after_ms.is_some() => RECOVERY_LEVEL,
             Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,
@@ -88,6 +98,11 @@ impl Command {
             Command::Submit { .. } => 1,
         }
     }
+}
+
+/// Whether a job has keys that voters of level 4 refuse.
+fn has_lease_keys(document: &Value) -> bool {
+    ["singleton", "lease", "stop_after"].iter().any(|key| document.get(*key).is_some())
 }
 
 /// Whether a job has keys or values that voters of level 2 refuse.

@@ -193,6 +193,8 @@ fn may(
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)
+        | Command::Recovery(_)
+        | Command::Leases(_)
         | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,

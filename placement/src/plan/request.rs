@@ -10,7 +10,7 @@ use alloc::{
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
     job::{Job, Kind},
-    ledger::ALLOC_LEVEL,
+    ledger::{ALLOC_LEVEL, LEASE_LEVEL},
     obstacle::{Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{RowSet, Table},
@@ -33,6 +33,13 @@ pub(super) struct Request<'a> {
     scope: Option<RowSet>,
     /// What its class does not know.
     obstacles: Vec<Obstacle>,
+}
+
+/// The ledger level of the first nodes that can run the job's tasks, and what older ones lack.
+fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
+    let strict = job.lease_ms.map(|_| (LEASE_LEVEL, "strict singletons"));
+    let stops = job.stop_after_ms.map(|_| (LEASE_LEVEL, "`stop_after`"));
+    strict.or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
 }
 
 impl<'a> Request<'a> {
@@ -65,25 +72,7 @@ impl<'a> Request<'a> {
         };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
-        if let Some(id) = wanted.node_of(index) {
-            request.scope = Some(RowSet::of(table, table.row_of(id)));
-        } else if !task.container.volumes.is_empty() {
-            let holders =
-                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
-            let volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
-            if let Some(row) = volumes.node {
-                request.scope = Some(RowSet::of(table, [row]));
-                request.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
-            }
-            request.data_loss = volumes.data_loss;
-            if volumes.node.is_none()
-                && request.data_loss.is_none()
-                && cell.view.older_jobs.contains(&wanted.key.base())
-            {
-                let gone = cell.directory.gone.iter().filter_map(|id| cell.view.nodes.get(id));
-                request.data_loss = VolumeAffinity::possible_loss(gone, task);
-            }
-        }
+        request.limit_scope(now, table);
         if let Some(row) = failed_on {
             request.scope.get_or_insert_with(|| RowSet::all(table)).remove(table.place(row));
         }
@@ -94,10 +83,10 @@ impl<'a> Request<'a> {
             let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
         }
-        if job.kind == Kind::Alloc {
+        if let Some((level, feature)) = needed_level(job) {
             let info = |row: usize| cell.view.nodes.get(&table.rows[row].id)?.info.as_ref();
-            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < ALLOC_LEVEL);
-            request.exclude(table, RowSet::matching(table, is_old), Infeasible::NoAllocs);
+            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < level);
+            request.exclude(table, RowSet::matching(table, is_old), Infeasible::OldVersion { feature });
         }
         for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
             if let Some(refusal) =
@@ -115,8 +104,34 @@ impl<'a> Request<'a> {
                 None => {}
             }
         }
+        if job.is_latency_sensitive(index) {
+            let slow = cell.directory.slow.iter().filter_map(|id| table.row_of(*id));
+            slow.for_each(|row| request.search.avoid(table, row));
+        }
         request.exclude_full(now, table);
         Ok(request)
+    }
+
+    /// A task of a system job has one node, and so has a task whose volumes exist.
+    fn limit_scope(&mut self, now: &JobProgress<'_>, table: &Table) {
+        let (cell, wanted, index, task) = (now.cell, now.wanted, self.index, self.job.template(self.index));
+        let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
+        if let Some(id) = wanted.node_of(index) {
+            self.scope = Some(RowSet::of(table, table.row_of(id)));
+        } else if !task.container.volumes.is_empty() {
+            let holders =
+                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
+            let mut volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
+            if volumes.is_unknown() && cell.view.older_jobs.contains(&wanted.key.base()) {
+                let gone = cell.directory.gone.iter().copied().filter_map(located);
+                volumes = VolumeAffinity::among_unknown(gone, self.job.kind, task).unwrap_or_default();
+            }
+            if let Some(row) = volumes.node {
+                self.scope = Some(RowSet::of(table, [row]));
+                self.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
+            }
+            self.data_loss = volumes.data_loss;
+        }
     }
 
     fn exclude_full(&mut self, now: &JobProgress<'_>, table: &Table) {

@@ -23,14 +23,12 @@ use crate::{
     ids::{Generation, NodeId, TaskKey},
     intent::{DesiredJob, Intent, Verdict},
     job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
-    ledger::{Update, UpdateState, UpdateStep},
+    ledger::{UPDATE_LEVEL, Update, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
     task::{GateVerdict, Report, State},
     view::{NodeStatus, NodeView, View},
 };
 
-/// The ledger level from which jobs have updates.
-const UPDATE_LEVEL: u32 = 2;
 /// An update is given up when so many nodes were lost soon after a task of the new version had started on them. One may be chance.
 const MAX_LOST_NODES: u32 = 2;
 
@@ -167,7 +165,10 @@ fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
     let locations = cell.directory.locations(&other.key);
     settled
         && !(is_empty && other.is_system())
-        && other.indexes().all(|index| look(cell, other, locations, index).is_ready)
+        && other.indexes().all(|index| {
+            look(cell, other, locations, index).is_ready
+                && cell.newest(locations, other.task(index)).is_some_and(|copy| copy.serves())
+        })
 }
 
 fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u32) -> Seen<'a> {

@@ -3,9 +3,12 @@
 pub(crate) mod allocs;
 pub(crate) mod batch;
 pub(crate) mod crash;
+pub(crate) mod false_deaths;
 pub(crate) mod kills;
 pub(crate) mod placer;
 pub(crate) mod reclaimed;
+pub(crate) mod recover;
+pub(crate) mod strict;
 pub(crate) mod submissions;
 pub(crate) mod submit;
 pub(crate) mod system;
@@ -186,6 +189,9 @@ fn scratch() -> Result<TempDir> {
 pub(crate) fn swarm() -> Option<Swarm> {
     Swarm::up(HOSTS).map_err(|why| println!("  docker swarm: not measured here ({why})")).ok()
 }
+
+/// Swarm takes a minute to recover from a power loss, so it takes part only in so many rounds of those.
+pub(crate) const SWARM_CRASHES: usize = 2;
 
 /// The series for Swarm's samples; if Swarm is not available, a known result from elsewhere.
 pub(crate) fn swarm_series(swarm: Option<&Swarm>, known: Duration) -> Series {

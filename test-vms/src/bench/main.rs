@@ -94,8 +94,20 @@ const BENCHES: &[Bench] = &[
     }),
     ("cell-up", "create five hosts and form a cell", 5, cell::up::run),
     ("cell-submit", "submit to all tasks healthy, five hosts, image present", 10, cell::submit::run),
-    ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 5, cell::crash::run),
-    ("cell-placer", "power loss of the placer, to the next job accepted", 5, cell::placer::run),
+    ("cell-crash", "power loss of one host of five, to its tasks running elsewhere", 20, cell::crash::run),
+    ("cell-placer", "power loss of the placer, to the next job accepted", 20, cell::placer::run),
+    (
+        "recover",
+        "power loss of all voters but one, to all tasks running after one command",
+        5,
+        cell::recover::run,
+    ),
+    (
+        "false-deaths",
+        "N minutes of 20 hosts with overcommitted CPUs and packet loss",
+        10,
+        cell::false_deaths::run,
+    ),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
     (
         "submissions",
@@ -123,6 +135,7 @@ const BENCHES: &[Bench] = &[
         cell::batch::pipeline,
     ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
+    ("strict", "N random faults on the hosts of strict singletons", 100, cell::strict::run),
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
     ("allocs", "an alloc with two tasks, moved N times by drains", 50, cell::allocs::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
@@ -132,7 +145,7 @@ const BENCHES: &[Bench] = &[
     (
         "death-50",
         "failure of one of 50 members, to its detection by all others",
-        10,
+        20,
         membership::failure_detection,
     ),
     ("page-render", "the page: size, first paint, and one render of 2,000 nodes", 15, |count| {
@@ -141,7 +154,12 @@ const BENCHES: &[Bench] = &[
     ("agents", "sessions of N agents with one placer: steady, fail-over, a tenth lost", 10_000, |count| {
         Ok(agents::run(count)?)
     }),
-    ("swim", "network traffic of membership for each node", 1, membership::traffic),
+    (
+        "swim",
+        "membership alone: traffic of each node, and deaths among 2,000 in virtual time",
+        1,
+        membership::traffic,
+    ),
     ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {
         Ok(placement::run(count)?)
     }),

@@ -2,22 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use placement::{obstacle::format_amount, resources::DISK};
-use wire::diagnosis::NodeDiagnosis;
+use placement::{node::SLOW_NODE, obstacle::format_amount, resources::DISK};
+use wire::diagnosis::{NodeDiagnosis, SlowPart};
 
 use super::{CellFacts, Finding, Severity, approximate_duration, finding, list};
+use crate::eviction::disk_pressure::DiskSpace;
 
 /// A copy of the ledger that lacks more entries than this does not follow.
 pub(super) const MAX_LEDGER_LAG: u64 = 100;
-/// A disk will soon be full if less than both is free: bytes, and the size divided by this.
-const MIN_FREE_BYTES: u64 = 512 << 20;
-const MIN_FREE_DIVISOR: u64 = 20;
 /// A certificate is renewed at half of its seven days. If it expires this soon, renewals have failed for days.
 const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
+
+fn slow(name: &str, part: SlowPart) -> Finding {
+    let (what, hint) = match part {
+        SlowPart::Cpu => {
+            ("CPU", "look for programs outside of covey that use its CPU, and for a limit of its cgroup")
+        }
+        SlowPart::Disk => ("disk", "look for programs that keep its disk busy, and for errors of the disk"),
+    };
+    finding(
+        SLOW_NODE,
+        vec![name.to_owned()],
+        format!(
+            "{name} is slow: for five minutes, waits for its {what} made tasks at least 2.5 times slower"
+        ),
+        "latency-sensitive tasks move to other nodes, and avoid it until 30 minutes after the last such wait",
+        hint,
+    )
+}
 
 /// Findings about one node.
 pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Finding>) {
     let name = || vec![node.name.clone()];
+    found.extend(node.slow.map(|part| slow(&node.name, part)));
     if node.removed {
         found.push(finding(
             "removed",
@@ -42,7 +59,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
             name(),
             format!("{} cannot write its ledger", node.name),
             "it does not vote until it can; nothing that was acknowledged is lost",
-            "check its agent's log; free disk space or mount the disk writable: the node then continues by itself",
+            "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself",
         ));
     }
     if node.duplicate {
@@ -56,7 +73,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
     }
     if let Some(disk) = node.disk
         && (node.min_free_disk.is_some()
-            || disk.free_bytes < MIN_FREE_BYTES && disk.free_bytes < disk.size_bytes / MIN_FREE_DIVISOR)
+            || DiskSpace { free: disk.free_bytes, size: disk.size_bytes }.is_short())
     {
         let free = format_amount(DISK, disk.free_bytes);
         found.push(finding(

@@ -26,10 +26,12 @@ fn well() -> CellFacts {
         duplicate: false,
         disk: Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(true) }),
         min_free_disk: None,
+        slow: None,
         certificate_begins_ms: Some(NOW - 2 * 24 * 3_600_000),
         certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
         not_reporting: Vec::new(),
         brake: None,
+        held_jobs: Vec::new(),
         warnings: Vec::new(),
         oom_killed: Vec::new(),
         peers: ids
@@ -59,6 +61,7 @@ fn well() -> CellFacts {
         examined: ids.map(|id| (id, node(id))).into(),
         unresponsive: BTreeMap::new(),
         clock_conflicts: BTreeSet::new(),
+        ..CellFacts::default()
     }
 }
 
@@ -122,6 +125,14 @@ fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
     early.clock_conflicts = [NodeId(1), NodeId(2)].into();
     assert_eq!(early.kinds(), [of("clock", &["n3"])]);
     assert!(diagnose(&early)[0].hint.contains("timedatectl"));
+}
+
+#[test]
+fn another_cell_at_the_address_of_a_node_is_named() {
+    let mut facts = well();
+    facts.loses(3);
+    facts.other_cells = [NodeId(3)].into();
+    assert_eq!(facts.kinds()[0], of("other_cell", &["n3"]));
 }
 
 #[test]
@@ -381,4 +392,14 @@ fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
         );
     }
     assert_eq!((Vec::from_iter(pinged), check.peers(&[]).len()), (neighbours, 0));
+}
+
+#[test]
+fn a_slow_node_reports_the_finding_that_placement_reads() {
+    let mut facts = well();
+    facts.node(1).slow = Some(wire::diagnosis::SlowPart::Disk);
+    let found =
+        SelfCheck::default().judge(facts.node(1).clone(), BTreeMap::new(), &BTreeMap::new(), NOW).unwrap();
+    assert_eq!(found[0].kind, placement::node::SLOW_NODE);
+    assert!(found[0].text.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
 }

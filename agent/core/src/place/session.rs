@@ -8,7 +8,7 @@ use placement::{
     time::Now,
     view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView, OpenUpdate},
 };
-use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId, UpdateRefusal};
+use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId, ToAgent, UpdateRefusal};
 
 use super::{Active, Effect, PlacerAction};
 use crate::refusal::{offer_refusal, update_refusal};
@@ -31,7 +31,7 @@ impl Active {
             return Effect::Nothing;
         };
         let before = link.session.replace(session);
-        (link.next, link.heard_ms) = (0, now.mono_ms);
+        (link.next, link.heard_ms, link.traffic_ms) = (0, now.mono_ms, now.mono_ms);
         (link.service_digests, link.has_services) = (None, false);
         if let Some(before) = before.filter(|before| *before != session) {
             actions.push(PlacerAction::CloseSession { node: id, session: before });
@@ -69,7 +69,7 @@ impl Active {
         actions: &mut Vec<PlacerAction>,
     ) -> Effect {
         self.node_changed(id);
-        let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
+        let Some(link) = self.links.get_mut(&id).filter(|_| self.view.nodes.contains_key(&id)) else {
             return Effect::Nothing;
         };
         if link.session != Some(from.session) {
@@ -86,12 +86,32 @@ impl Active {
             actions.push(PlacerAction::CloseSession { node: id, session: from.session });
             return self.on_session_closed(id, from.session, now);
         }
-        (link.next, link.heard_ms) = (link.next + 1, now.mono_ms);
+        (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
 
-        let effect = match from.report {
+        let effect = self.apply_report(id, from.session, from.report, now, actions);
+        if effect == Effect::Replan {
+            self.update_last_reports(id);
+            self.update_moving(id);
+        }
+        from.profiles.into_iter().for_each(|profile| self.import_profile(profile, now));
+        effect
+    }
+
+    fn apply_report(
+        &mut self,
+        id: NodeId,
+        session: SessionId,
+        report: AgentReport,
+        now: Now,
+        actions: &mut Vec<PlacerAction>,
+    ) -> Effect {
+        let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
+            return Effect::Nothing;
+        };
+        let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
-                node.info = Some(info);
+                node.info = Some(info.believed(now.wall_ms));
                 (node.allocations, node.usage) = (allocations, usage);
                 apply_full_report(node, tasks, now);
                 let first = self.sent_stops.range((id, TaskKey { uid: Uid::default(), index: 0 })..);
@@ -125,6 +145,15 @@ impl Active {
                 apply_delta(node, change, now);
                 Effect::Replan
             }
+            AgentReport::AskLease(request) => {
+                self.singletons.ask((id, node), session, request);
+                Effect::Nothing
+            }
+            AgentReport::Ping => {
+                let message = ToAgent::new(session, PlacerCommand::Heartbeat);
+                actions.push(PlacerAction::Send { node: id, message });
+                Effect::Nothing
+            }
             AgentReport::UpdateRefused { key, generation, version, why, delta: change } => {
                 apply_delta(node, change, now);
                 on_update_refused(node, key, (generation, version), why, now);
@@ -134,11 +163,6 @@ impl Active {
         if node.offers.is_empty() {
             link.offered_ms = None;
         }
-        if effect == Effect::Replan {
-            self.update_last_reports(id);
-            self.update_moving(id);
-        }
-        from.profiles.into_iter().for_each(|profile| self.import_profile(profile, now));
         effect
     }
 
@@ -196,7 +220,7 @@ fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
 fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
     let mut effect = Effect::Shown;
     if let Some(info) = delta.node {
-        node.info = Some(info);
+        node.info = Some(info.believed(now.wall_ms));
         effect = Effect::Replan;
     }
     if node.allocations != delta.allocations {

@@ -13,6 +13,8 @@ use super::{Active, Link, PlacerAction, PlacerConfig};
 
 /// A proposed completion that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_RETRY_INTERVAL_MS: u64 = 5_000;
+/// Membership declares a member dead after it has been suspected for at least this long.
+pub const MIN_SUSPICION_MS: u64 = 800;
 
 impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
@@ -101,7 +103,11 @@ impl Active {
         let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config));
         let gathered = self.gathers_until().filter(|_| self.view.gathering);
         let nodes = nodes.chain(gathered);
-        let others = self.refusals().chain(self.services_due()).chain(self.timers.wake_ms);
+        let others = self
+            .refusals()
+            .chain(self.services_due())
+            .chain(self.timers.wake_ms)
+            .chain(self.singletons.due());
         // The deadlines of updates are wall time, since they are in the ledger.
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
         let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);
@@ -125,8 +131,12 @@ impl Link {
             (None, NodeStatus::Gone) => None,
             // A live session has precedence over membership (PROTOCOL 13).
             (None, _) => {
-                let verdict =
-                    self.dead_ms.map(|at| at.max(self.heard_ms).saturating_add(config.lost_after_ms));
+                // PROTOCOL 133.
+                let since = |dead_ms: u64| match self.machine_silent {
+                    true => dead_ms.saturating_sub(MIN_SUSPICION_MS).max(self.traffic_ms),
+                    false => dead_ms.max(self.heard_ms),
+                };
+                let verdict = self.dead_ms.map(|at| since(at).saturating_add(config.lost_after_ms));
                 Some(silent(self.heard_ms).min(verdict.unwrap_or(u64::MAX)))
             }
             (Some(_), NodeStatus::Live) => {

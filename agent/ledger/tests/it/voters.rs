@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 #[derive(Clone, Default)]
-struct Nodes(Arc<Mutex<BTreeMap<NodeId, LedgerHandle>>>);
+pub(crate) struct Nodes(Arc<Mutex<BTreeMap<NodeId, LedgerHandle>>>);
 
 impl Nodes {
     fn ask(&self) -> SendRpc {
@@ -31,7 +31,7 @@ impl Nodes {
         })
     }
 
-    async fn start(&self, dir: &TempDir, id: u64) -> LedgerHandle {
+    pub(crate) async fn start(&self, dir: &TempDir, id: u64) -> LedgerHandle {
         let path = dir.path().join(format!("{id}.redb"));
         let ledger = LedgerHandle::open_with_peers(&path, NodeId(id), self.ask()).await.unwrap();
         // As the daemon does when a leader sends it the cell's authority.
@@ -45,11 +45,11 @@ fn entry(command: Command) -> Entry {
     Entry::new(None, 0, command)
 }
 
-fn admit(id: u64) -> Entry {
+pub(crate) fn admit(id: u64) -> Entry {
     entry(Command::Admit { node: NodeId(id), name: format!("n{id}") })
 }
 
-fn found() -> Entry {
+pub(crate) fn found() -> Entry {
     entry(Command::CreateCell { cell: CellId("ab".repeat(32)), name: "home".into(), generation: 1 })
 }
 
@@ -255,4 +255,31 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
         ledgers.insert(id, nodes.start(&dir, id).await);
     }
     tokio::time::timeout(Duration::from_secs(60), follow(&ledgers, &[1, 2, 3], 3)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let mut ledgers = BTreeMap::from([(1, nodes.start(&dir, 1).await)]);
+    ledgers[&1].initialize(vec![found(), admit(1)]).await.unwrap();
+    for id in [2, 3] {
+        ledgers.insert(id, nodes.start(&dir, id).await);
+    }
+    let leader = follow(&ledgers, &[1, 2, 3], 3).await;
+    // Only `campaign` calls elections from now on.
+    ledgers.values().for_each(|ledger| ledger.allow_candidacy(false));
+    ledgers.remove(&leader).unwrap().shutdown().await;
+    let elected = async {
+        for ledger in ledgers.values().cycle() {
+            ledger.campaign().await;
+            let mut role = ledger.role();
+            if tokio::time::timeout(Duration::from_millis(700), role.wait_for(|role| role.is_leader()))
+                .await
+                .is_ok()
+            {
+                return;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), elected).await.unwrap();
 }

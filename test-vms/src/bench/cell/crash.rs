@@ -8,10 +8,12 @@ use serde_json::Value;
 use test_vms::Error;
 use test_vms::lab::Result;
 
-use super::{Cell, HOSTS, POLL_INTERVAL, TIMEOUT, swarm, swarm_series};
-use crate::report::{Series, show};
+use super::{Cell, HOSTS, POLL_INTERVAL, SWARM_CRASHES, TIMEOUT, swarm, swarm_series};
+use crate::report::{Series, show_with_worst};
 
-const GOAL: Duration = Duration::from_secs(4);
+/// Median and worst; the same if the host was the placer.
+const GOALS: [[Duration; 2]; 2] =
+    [[Duration::from_secs(2), Duration::from_secs(3)], [Duration::from_secs(3), Duration::from_secs(4)]];
 const SWARM_RESULT: Duration = Duration::from_millis(12_100);
 const TASKS: usize = 50;
 
@@ -34,7 +36,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             cell.wait_whole()?;
             cell.stop("h1", "web")?;
 
-            if let Some(swarm) = &mut swarm {
+            if let Some(swarm) = swarm.as_mut().filter(|_| round < SWARM_CRASHES) {
                 swarm.run("h1", "web", TASKS)?;
                 let leader = swarm.leader()?;
                 let victim = pick(&leader, &swarm.others(&leader));
@@ -48,7 +50,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         "  (from the power loss until all {TASKS} tasks run on other hosts; polled every {} ms)",
         POLL_INTERVAL.as_millis()
     );
-    Ok(all.iter().fold(true, |met, series| met & show(series, GOAL)))
+    Ok(all.iter().zip(GOALS).fold(true, |met, (series, goals)| met & show_with_worst(series, goals)))
 }
 
 fn once(cell: &Cell, victim: &str, placer: &str) -> Result<Duration> {

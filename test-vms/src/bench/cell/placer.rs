@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use test_vms::Error;
 use test_vms::lab::Result;
 
-use super::{Cell, TIMEOUT, swarm, swarm_series, timed};
-use crate::report::{Series, show};
+use super::{Cell, SWARM_CRASHES, TIMEOUT, swarm, swarm_series, timed};
+use crate::report::{Series, show_with_worst};
 
-const GOAL: Duration = Duration::from_millis(2500);
+/// Median and worst.
+const GOALS: [Duration; 2] = [Duration::from_millis(700), Duration::from_millis(1500)];
 const SWARM_RESULT: Duration = Duration::from_secs(22);
 
 pub(crate) fn run(count: usize) -> Result<bool> {
@@ -39,7 +40,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         cell.boot(&placer, None)?;
         cell.wait_whole()?;
 
-        if let Some(swarm) = &mut swarm {
+        if let Some(swarm) = swarm.as_mut().filter(|_| round < SWARM_CRASHES) {
             let leader = swarm.leader()?;
             let others = swarm.others(&leader);
             let through = others[round % others.len()];
@@ -48,5 +49,5 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         }
     }
     println!("  ({refused} requests were refused before; 0 means that no retry was needed)");
-    Ok(show(&[series, docker], GOAL))
+    Ok(show_with_worst(&[series, docker], GOALS))
 }

@@ -1,0 +1,65 @@
+use crate::fixture::{Cell, Task};
+
+fn token(task: &Task) -> u64 {
+    let environment = std::fs::read_to_string(format!("/proc/{}/environ", task.pid)).unwrap();
+    environment
+        .split('\0')
+        .find_map(|entry| entry.strip_prefix("COVEY_FENCING_TOKEN="))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+/// Without its agent a node loses the singleton with a short lease, and keeps the one with a long lease.
+#[test]
+fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
+    let cell = Cell::new("strict", 3);
+    // The placer is lost too, which is the harder case.
+    let host = cell.placer("h1");
+    let others = cell.others(&[&host]);
+    let long = cell.start_on(&host, "long", "singleton = \"strict\"\nlease = \"10m\"");
+    let first = cell.start_on(&host, "short", "singleton = \"strict\"\nlease = \"4s\"");
+    let first_token = token(&first);
+
+    cell.kill_agent(&host).unwrap();
+    cell.wait("the singleton starts elsewhere", || {
+        let is_elsewhere = others.iter().any(|other| !cell.containers(other).is_empty());
+        if is_elsewhere { Ok(()) } else { Err("no container".into()) }
+    });
+    assert_eq!(cell.containers(&host), [long.pid], "the shim has killed the first copy");
+    let second = cell.wait_running(&others[0], "short", 1, &others).remove(&0).unwrap();
+    let second_token = token(&second);
+    assert!(first_token < second_token && second_token < 1 << 53, "{first_token}, then {second_token}");
+    let why = cell.covey(&others[0], &["why", "long"]).unwrap();
+    assert!(why.contains(&format!("may still run on {host}")), "{why}");
+
+    cell.start_agent(&host).unwrap();
+    assert_eq!(cell.wait_running(&others[0], "long", 1, std::slice::from_ref(&host))[&0], long);
+
+    // An exit leads to a new copy, not to a restart in place.
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(second.pid as i32), nix::sys::signal::SIGKILL).unwrap();
+    let is_new = |task: &Task| task.state == "running" && task.pid != second.pid;
+    let third = &cell.wait_tasks(&others[0], "short", "a new copy", |tasks| tasks.iter().any(is_new))[&0];
+    assert!(third.generation > second.generation && third.restarts == 0, "{third:?}");
+    assert!(token(third) > second_token);
+}
+
+/// The voters that a recovery has not heard may be a majority behind a network failure.
+#[test]
+fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
+    let cell = Cell::new("strict-recovery", 3);
+    let first_token = token(&cell.start_on("h1", "db", "singleton = \"strict\"\nlease = \"2s\""));
+    cell.run("h3", &cell.web_job("web", 3));
+    ["h1", "h2"].into_iter().for_each(|host| cell.crash(host).unwrap());
+    cell.wait("h3 recovers the cell", || {
+        cell.covey("h3", &["recover", "--yes"]).map_err(|why| why.to_string())
+    });
+    let survivor = ["h3".to_owned()];
+    cell.wait_running("h3", "web", 3, &survivor);
+    cell.covey("h3", &["recover", "--off", "h1"]).unwrap();
+    let why = cell.covey("h3", &["why", "db"]).unwrap();
+    assert!(why.contains("recover --off") && cell.containers("h3").len() == 3, "{why}");
+
+    cell.covey("h3", &["recover", "--off", "h2"]).unwrap();
+    assert!(token(&cell.wait_running("h3", "db", 1, &survivor)[&0]) > first_token);
+}
