@@ -7,7 +7,8 @@ use placement::ids::NodeId;
 use super::{commit_count::CommitCount, file::STALL_TIMEOUT};
 
 /// What to do with a file that cannot be used.
-const REPLACE: &str = "move it away and start the agent again: the other voters then send their ledger";
+const REPLACE: &str = "move it away and start the agent again: the other voters then send their ledger. If the other nodes have no \
+                       vote, run `covey recover` on one of them first";
 
 /// Small values that are stored beside the log, one of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,7 +87,7 @@ pub enum DiskError {
     InUse { path: PathBuf },
 
     #[error(
-        "{} is not a ledger of covey ({why}); {REPLACE}. If this node is the only voter, put the file back from a backup",
+        "{} is not a ledger of covey ({why}); {REPLACE}. If the cell has no other node, put the file back from a backup",
         path.display()
     )]
     NotALedger { path: PathBuf, why: String },
@@ -105,13 +106,13 @@ pub enum DiskError {
 
     #[error(
         "the ledger {} is damaged, or newer than this build: {what} cannot be read: {why}; install the newest version \
-         that ran here; if that does not help, {REPLACE}. If this node is the only voter, put the file back from a \
+         that ran here; if that does not help, {REPLACE}. If the cell has no other node, put the file back from a \
          backup", path.display()
     )]
     Damaged { path: PathBuf, what: String, why: String },
 
     #[error(
-        "the ledger {} is damaged: it has lost its last write; {REPLACE}. If this node is the only voter, delete {} instead, to \
+        "the ledger {} is damaged: it has lost its last write; {REPLACE}. If the cell has no other node, delete {} instead, to \
          go on without the last change", path.display(), CommitCount::path(path).display()
     )]
     LastCommitLost { path: PathBuf },
