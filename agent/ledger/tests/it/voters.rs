@@ -101,11 +101,7 @@ async fn insist(ledgers: &BTreeMap<u64, LedgerHandle>, entry: &Entry) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ledger_grows_to_three_voters_and_shrinks_to_one() {
     let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
-    let mut ledgers = BTreeMap::from([(1, nodes.start(&dir, 1).await)]);
-    ledgers[&1].initialize(vec![found(), admit(1)]).await.unwrap();
-    for id in [2, 3] {
-        ledgers.insert(id, nodes.start(&dir, id).await);
-    }
+    let mut ledgers = start_three(&nodes, &dir).await;
     let leader = follow(&ledgers, &[1, 2, 3], 3).await;
     assert_eq!(ledgers[&leader].voters(), set(1..=3));
     insist(&ledgers, &admit(2)).await;
@@ -260,11 +256,7 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
     let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
-    let mut ledgers = BTreeMap::from([(1, nodes.start(&dir, 1).await)]);
-    ledgers[&1].initialize(vec![found(), admit(1)]).await.unwrap();
-    for id in [2, 3] {
-        ledgers.insert(id, nodes.start(&dir, id).await);
-    }
+    let mut ledgers = start_three(&nodes, &dir).await;
     let leader = follow(&ledgers, &[1, 2, 3], 3).await;
     // Only `campaign` calls elections from now on.
     ledgers.values().for_each(|ledger| ledger.allow_candidacy(false));
@@ -282,4 +274,14 @@ async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
         }
     };
     tokio::time::timeout(Duration::from_secs(60), elected).await.unwrap();
+}
+
+/// Three ledgers, of which the first has created the cell.
+async fn start_three(nodes: &Nodes, dir: &TempDir) -> BTreeMap<u64, LedgerHandle> {
+    let mut ledgers = BTreeMap::from([(1, nodes.start(dir, 1).await)]);
+    ledgers[&1].initialize(vec![found(), admit(1)]).await.unwrap();
+    for id in [2, 3] {
+        ledgers.insert(id, nodes.start(dir, id).await);
+    }
+    ledgers
 }
