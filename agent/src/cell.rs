@@ -32,6 +32,9 @@ const MAX_CATCH_UP: Duration = Duration::from_secs(1);
 /// How long to wait for the entry that has admitted a node. A voter that was off gets it with its next pull.
 const MAX_ROSTER_DELAY: Duration = Duration::from_secs(5);
 
+/// Time for the placer of a recovered cell to reach a node that returns, and for the node to give way (PROTOCOL 117).
+const NEWER_GENERATION_WAIT_MS: u64 = 6_000;
+
 /// The node that acts as placer, and its activation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acting {
@@ -47,11 +50,17 @@ pub struct Cell {
     acting: Arc<watch::Sender<Option<Acting>>>,
     /// Monotonic time in milliseconds until which the last duplicate node counts as running.
     duplicate_until: Arc<AtomicU64>,
+    /// Monotonic time in milliseconds until which a newer cell generation may still show itself.
+    unsure_until: Arc<AtomicU64>,
 }
 
 impl Cell {
     pub fn new(peers: Peers, ledger: LedgerHandle) -> Cell {
-        Cell { peers, ledger, acting: Arc::new(watch::Sender::new(None)), duplicate_until: Arc::default() }
+        let acting = Arc::new(watch::Sender::new(None));
+        let cell =
+            Cell { peers, ledger, acting, duplicate_until: Arc::default(), unsure_until: Arc::default() };
+        cell.await_newer_generation();
+        cell
     }
 
     pub fn me(&self) -> NodeId {
@@ -100,8 +109,28 @@ impl Cell {
         self.is_admitted(node)
     }
 
+    /// Records that this node may be about to give way: its agent has just started, or it has met a newer cell generation.
+    pub fn await_newer_generation(&self) {
+        self.unsure_until.store(clock::now().mono_ms + NEWER_GENERATION_WAIT_MS, Ordering::Relaxed);
+    }
+
+    /// Whether a member that does not obey this node may have recovered the cell (PROTOCOL 117).
+    pub fn may_have_recovered(&self, member: NodeId) -> bool {
+        clock::now().mono_ms < self.unsure_until.load(Ordering::Relaxed)
+            || self.peers.transport().has_other_authority(member) && !self.has_new_authority()
+    }
+
+    /// Whether this node trusts an authority that a recovery has made.
+    pub fn has_new_authority(&self) -> bool {
+        self.state().cell.as_ref().is_some_and(|cell| cell.id != self.peers.transport().cell())
+    }
+
     /// Records the active placer: another node that has opened a session, or this node.
     pub fn heard(&self, acting: Acting) {
+        if acting.node != self.me() && acting.activation.cell == self.ledger.generation().number {
+            // That placer does the waiting.
+            self.unsure_until.store(0, Ordering::Relaxed);
+        }
         self.acting.send_if_modified(|known| {
             let newer = known.is_none_or(|old| old.activation < acting.activation);
             if newer {

@@ -132,7 +132,8 @@ impl Peers {
     pub async fn open(&self, node: NodeId, lane: StreamKind) -> Result<Stream, AskError> {
         let here = self.members.borrow().get(&node).copied();
         let last = || self.last().get(&node).map(|addr| Peer::new(node, *addr, 0));
-        let peer = here.or_else(last).ok_or(AskError::Unknown(node))?;
+        let connected = || self.transport.connected_address(node).map(|addr| Peer::new(node, addr, 0));
+        let peer = here.or_else(last).or_else(connected).ok_or(AskError::Unknown(node))?;
         Ok(self.transport.open(peer, lane).await?)
     }
 

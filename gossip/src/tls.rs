@@ -4,6 +4,7 @@
 mod authority;
 mod key;
 mod principal;
+mod recovery;
 mod removal;
 mod subject;
 mod verify;
@@ -25,6 +26,7 @@ use wire::BadPublicKey;
 pub use authority::{Authority, NODE_CERTIFICATE_LIFETIME, PRINCIPAL_CERTIFICATE_LIFETIME};
 pub use key::{Binding, Key, Verify};
 pub use principal::ClientCredentials;
+pub use recovery::is_recovered;
 pub(crate) use subject::key_hash;
 pub use subject::{BadSubject, CertificateIdentity, Subject};
 pub use verify::PinnedAuthority;

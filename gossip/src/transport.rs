@@ -202,7 +202,8 @@ impl Transport {
         Ok(())
     }
 
-    fn cell(&self) -> CellId {
+    /// The fingerprint of the authority that this node trusts.
+    pub fn cell(&self) -> CellId {
         self.shared.cell.borrow().clone()
     }
 
@@ -252,6 +253,11 @@ impl Transport {
     /// Closes the connection to a dead node, so that pending requests fail at once.
     pub fn disconnect(&self, node: NodeId) {
         self.shared.links.forget(node);
+    }
+
+    /// The address of the last connection with a node, in either direction.
+    pub fn connected_address(&self, node: NodeId) -> Option<SocketAddr> {
+        self.shared.links.address(node)
     }
 
     /// The number of open connections, in both directions.

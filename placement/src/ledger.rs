@@ -55,7 +55,7 @@ pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
-pub use recovery::{CellGeneration, Recoveries, RecoveryStep};
+pub use recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep};
 pub use roster::Member;
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};

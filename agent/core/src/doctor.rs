@@ -62,6 +62,10 @@ pub struct CellFacts {
     pub clock_conflicts: BTreeSet<NodeId>,
     /// Of these, the nodes at whose address a node of another cell answers.
     pub other_cells: BTreeSet<NodeId>,
+    /// Of these, the nodes that answer with a certificate of another authority.
+    pub other_authorities: BTreeSet<NodeId>,
+    /// If a recovery has made the authority of this node: the command that makes another node trust it.
+    pub trust_command: Option<String>,
 }
 
 /// One result, for operators.

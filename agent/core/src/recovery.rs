@@ -50,10 +50,15 @@ pub fn recovered_by(other: &str) -> Refusal {
 /// Whether the node has to make a new authority. `allowed`: the operator has asked for one.
 ///
 /// # Errors
-/// `conflict`: it lacks the authority, and another node has it or a new one is not allowed.
+/// `conflict`: it lacks the authority, and another node has it or a new one is not allowed. `invalid`: it needs no new one.
 pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bool) -> Result<bool, Refusal> {
     let holders: Vec<NodeId> =
         survey.iter().filter(|(_, node)| node.has_authority).map(|(id, _)| *id).collect();
+    if holders.contains(&me) && allowed {
+        let message =
+            format_args!("{} has the key of the cell's authority, so none is made", name(ledger, me));
+        return Err(Refusal::new("invalid", message, Some("leave out --new-authority")));
+    }
     if holders.contains(&me) || holders.is_empty() && allowed {
         return Ok(holders.is_empty());
     }
@@ -168,7 +173,8 @@ mod tests {
     #[test]
     fn a_node_without_the_authority_names_who_has_it() {
         let needs = |me, nodes, allowed| needs_authority(NodeId(me), &survey(nodes), &ledger(5), allowed);
-        assert_eq!((needs(1, &[1], true), needs(4, &[4, 5], true)), (Ok(false), Ok(true)));
+        assert_eq!((needs(1, &[1], false), needs(4, &[4, 5], true)), (Ok(false), Ok(true)));
+        assert_eq!(needs(1, &[1], true).unwrap_err().hint.unwrap(), "leave out --new-authority");
         assert_eq!(needs(4, &[2, 4], true).unwrap_err().hint.unwrap(), "run `covey recover` on n2");
         assert!(needs(4, &[4], false).unwrap_err().hint.unwrap().contains("--new-authority"));
     }

@@ -111,6 +111,7 @@ async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, pha
                 wait_ms: INTERVAL.as_millis() as u64,
                 level: LEVEL,
                 generation: Default::default(),
+                changed_ms: None,
             };
             let answer = timeout(2 * INTERVAL, async { peers.begin(from, &question).await?.next().await });
             let (count, voters) = match answer.await {

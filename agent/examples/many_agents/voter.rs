@@ -146,7 +146,7 @@ async fn answer(kind: StreamKind, mut stream: Stream, cell: Cell, own: Node) {
                     .await;
         }
         _ => {
-            if let Ok(Some(PeerRequest::PullLedger { after, wait_ms, level, generation })) =
+            if let Ok(Some(PeerRequest::PullLedger { after, wait_ms, level, generation, .. })) =
                 stream.read().await
             {
                 ledger_copy::answer(stream, &cell, (generation, after), wait_ms, level).await;

@@ -116,18 +116,19 @@ impl LedgerCopy {
         if first > has + 1 {
             return Err(CopyError::Gap { first, has });
         }
-        let mut new = Vec::new();
+        let (mut new, mut clocks) = (Vec::new(), Vec::new());
         for (index, text) in (first..).zip(entries) {
             if index > has {
                 let text = serde_json::to_string(text)?;
                 Arc::make_mut(&mut ledger).apply(index, &read_entry(&text)?);
                 new.push((index, text));
+                clocks.push(ledger.clock_ms);
             }
         }
         let whole = (self.stored_index != has).then_some(&*ledger);
         self.store(whole, &new)?;
-        for (index, text) in new {
-            self.view.add_recent(index, &text);
+        for ((index, text), clock_ms) in new.into_iter().zip(clocks) {
+            self.view.add_recent(index, &text, clock_ms);
         }
         self.view.set_copy(ledger);
         Ok(())

@@ -86,7 +86,7 @@ pub struct LedgerHandle {
     requests: mpsc::Sender<Request>,
     halts: mpsc::Sender<Halt>,
     generation: watch::Receiver<CellGeneration>,
-    view: Arc<LedgerView>,
+    pub(super) view: Arc<LedgerView>,
     role: watch::Receiver<Role>,
     quorum_clock: Arc<QuorumClock>,
     responses: ResponseTracker,
@@ -190,7 +190,7 @@ impl LedgerHandle {
     /// Commits one entry and returns the state machine's answer. Then it is on the disks of a majority of
     /// voters. If the future is dropped, the entry may still be committed.
     pub async fn propose(&self, entry: &Entry) -> Result<Answer, ProposeError> {
-        if let Err(refusal) = self.state().supports(entry) {
+        if let Err(refusal) = self.check_complete().and_then(|()| self.state().supports(entry)) {
             return Ok(Answer::Refused(refusal));
         }
         if let Some(stall) = self.file.stall() {

@@ -7,6 +7,7 @@
 //! - `record` is the format on disk, `rpc` the format between voters, `network` sends it.
 //! - `voter_change` changes who votes, `responses` notes which voters answer.
 //! - `copy` is the ledger on a node that does not vote.
+//! - `newer_copy` stops a sole voter that has lost entries.
 //! - `generation` replaces the log when the cell is recovered.
 //!
 //! Nothing here decides anything about jobs or nodes.
@@ -21,6 +22,7 @@ mod handle;
 mod log;
 mod log_limit;
 mod network;
+mod newer_copy;
 mod quorum_clock;
 pub mod record;
 mod responses;
@@ -45,6 +47,7 @@ pub use handle::{LedgerHandle, ProposeError, Role};
 pub use log::RaftLog;
 pub use network::RaftTransport;
 pub use network::{RpcFuture, SendRpc, VoterUnreachable, no_transport};
+pub use newer_copy::NewerCopy;
 pub use responses::{ResponseTracker, track_responses};
 pub use rpc::{MAX_RPC_BYTES, RaftCall, RaftCallError, RaftReply, handle_rpc};
 pub use state::{LedgerUpdate, LedgerView, MAX_UPDATE_ENTRIES, StateMachine};

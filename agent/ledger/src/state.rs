@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::{
-    Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
+    Batch, Disk, DiskChange, DiskError, LedgerTypeConfig, NewerCopy,
     log::{RaftLog, decode, failed},
     log_limit::LogBytes,
     record::{FORMAT, Snapshot, written_by},
@@ -43,13 +43,14 @@ pub struct LedgerView {
     pub(super) log_bytes: Arc<LogBytes>,
     /// Held while the copy grows, and while it is replaced by one of another cell generation.
     pub(super) copying: Mutex<()>,
+    pub(super) newer_copy: Mutex<Option<NewerCopy>>,
 }
 
 /// The last applied entries, without a gap. Kept as JSON text: parsed, they would take ten times as much
-/// memory.
+/// memory. Each has its index, and the ledger's clock after it.
 #[derive(Debug, Default)]
 struct Recent {
-    entries: VecDeque<(u64, Arc<str>)>,
+    entries: VecDeque<(u64, Arc<str>, u64)>,
     size: usize,
 }
 
@@ -72,6 +73,7 @@ impl Default for LedgerView {
             recent: Mutex::default(),
             log_bytes: Arc::default(),
             copying: Mutex::default(),
+            newer_copy: Mutex::default(),
         }
     }
 }
@@ -143,14 +145,14 @@ impl LedgerView {
             return LedgerUpdate::Entries(Vec::new());
         }
         let recent = self.recent();
-        let from = recent.entries.partition_point(|(index, _)| *index <= after);
+        let from = recent.entries.partition_point(|(index, ..)| *index <= after);
         match recent.entries.get(from) {
-            Some((first, _)) if *first == after + 1 => {
+            Some((first, ..)) if *first == after + 1 => {
                 let texts: Vec<_> = recent
                     .entries
                     .range(from..)
                     .take(MAX_UPDATE_ENTRIES)
-                    .map(|(_, text)| text.clone())
+                    .map(|(_, text, _)| text.clone())
                     .collect();
                 drop(recent);
                 // These texts were parsed before, when they were applied.
@@ -162,18 +164,24 @@ impl LedgerView {
         }
     }
 
-    pub(super) fn add_recent(&self, index: u64, text: &str) {
+    /// The ledger's clock after an entry, if that is still in memory.
+    pub(super) fn clock_after(&self, index: u64) -> Option<u64> {
+        let entries = &self.recent().entries;
+        entries.binary_search_by_key(&index, |(index, ..)| *index).ok().map(|at| entries[at].2)
+    }
+
+    pub(super) fn add_recent(&self, index: u64, text: &str, clock_ms: u64) {
         let mut recent = self.recent();
         match recent.entries.back() {
-            Some((last, _)) if index <= *last => return,
-            Some((last, _)) if index > last + 1 => *recent = Recent::default(),
+            Some((last, ..)) if index <= *last => return,
+            Some((last, ..)) if index > last + 1 => *recent = Recent::default(),
             _ => {}
         }
-        recent.entries.push_back((index, text.into()));
+        recent.entries.push_back((index, text.into(), clock_ms));
         recent.size += text.len();
         while recent.entries.len() > MAX_RECENT_ENTRIES || recent.size > MAX_RECENT_BYTES {
             let oldest = recent.entries.pop_front();
-            recent.size -= oldest.map_or(0, |(_, text)| text.len());
+            recent.size -= oldest.map_or(0, |(_, text, _)| text.len());
         }
     }
 
@@ -270,14 +278,8 @@ impl<D: Disk> StateMachine<D> {
                 answers.push(match &entry.payload {
                     EntryPayload::Blank => Vec::new(),
                     EntryPayload::Normal(batch) => {
-                        let before = ledger.applied;
                         view.log_bytes.entries.fetch_add(batch.size(), Relaxed);
-                        let answers =
-                            apply(Arc::make_mut(ledger), batch).map_err(|e| unknown(entry.log_id, e))?;
-                        for (index, text) in (before + 1..).zip(batch.texts()) {
-                            view.add_recent(index, text);
-                        }
-                        answers
+                        apply(Arc::make_mut(ledger), batch, view).map_err(|e| unknown(entry.log_id, e))?
                     }
                     EntryPayload::Membership(changed) => {
                         *members = StoredMembership::new(Some(entry.log_id), changed.clone());
@@ -306,10 +308,15 @@ impl<D: Disk> StateMachine<D> {
 
 /// Applies a batch. The ledger counts its entries itself: Raft's index counts batches, and openraft's own
 /// entries.
-fn apply(ledger: &mut Ledger, batch: &Batch) -> Result<Vec<Answer>, serde_json::Error> {
+fn apply(ledger: &mut Ledger, batch: &Batch, view: &LedgerView) -> Result<Vec<Answer>, serde_json::Error> {
     // The whole batch is applied, or nothing of it.
     let entries = batch.entries().collect::<Result<Vec<_>, _>>()?;
-    Ok(entries.iter().map(|entry| ledger.apply(ledger.applied + 1, entry)).collect())
+    let mut answers = Vec::with_capacity(entries.len());
+    for (entry, text) in entries.iter().zip(batch.texts()) {
+        answers.push(ledger.apply(ledger.applied + 1, entry));
+        view.add_recent(ledger.applied, text, ledger.clock_ms);
+    }
+    Ok(answers)
 }
 
 impl<C: LedgerTypeConfig, D: Disk> RaftStateMachine<C> for StateMachine<D> {

@@ -35,8 +35,9 @@ pub enum AgentError {
     #[error("{}", ledger_error(.0))]
     Ledger(#[from] ProposeError),
     #[error(
-        "the ledger of this node is gone: {0} is empty or new, and yet tasks were placed here. Put the file back from a \
-         copy; or start with a new directory, after ending what still runs here"
+        "the ledger of this node is gone: {0} is empty or new, and yet tasks were placed here. If the cell has another node, \
+         run `covey recover` there, and join again with a new directory. Else put the file back from a backup, or start \
+         with a new directory. Before you use a new directory, end what still runs here"
     )]
     LedgerGone(PathBuf),
     #[error(transparent)]

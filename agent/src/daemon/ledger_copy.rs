@@ -10,7 +10,7 @@ use gossip::transport::Stream;
 use ledger::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
 use placement::{
     ids::NodeId,
-    ledger::{CellGeneration, Refusal, level::EntryLevel},
+    ledger::{CellGeneration, Ledger, Refusal, level::EntryLevel},
 };
 use serde::Deserialize;
 use tokio::{
@@ -109,12 +109,13 @@ async fn pull(
 ) -> (LedgerCopy, Result<(), PullError>) {
     let generation = copy.begin_pull();
     let pulled = async {
-        let after = cell.ledger.state().applied;
+        let Ledger { applied: after, clock_ms, .. } = *cell.state();
         let question = PeerRequest::PullLedger {
             after,
             wait_ms: wait.as_millis() as u64,
             level: known_level(),
             generation,
+            changed_ms: Some(clock_ms),
         };
         match cell.peers.begin(from, &question).await?.next_joined(wait + MAX_WAIT / 2).await? {
             PeerResponse::Entries { first, entries, voters } => {
@@ -205,10 +206,7 @@ fn entry_level(entry: &serde_json::Value) -> u32 {
     EntryLevel::deserialize(entry).map_or(1, |entry| entry.level)
 }
 
-async fn whole(
-    stream: &mut Stream,
-    ledger: &placement::ledger::Ledger,
-) -> Result<(), gossip::frame::FrameError> {
+async fn whole(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip::frame::FrameError> {
     let text = serde_json::to_string(ledger).map_err(gossip::frame::FrameError::Malformed)?;
     let mut rest = text.as_str();
     loop {

@@ -277,8 +277,8 @@ async fn create_cell(
     if ledger.state().cell.is_some() {
         return Ok(());
     }
-    if identity.admitted.is_some() || member_events::kept(dir).len() >= 2 {
-        // The node has joined a cell, or its cell has grown so that others vote too. A copy of that cell's ledger arrives later.
+    if identity.admitted.is_some() || !member_events::kept(dir).is_empty() {
+        // The cell has other nodes. A copy of its ledger arrives later: from a voter, or after `covey recover`.
         return Ok(());
     }
     if promise != Activation::default() {

@@ -213,7 +213,7 @@ impl PlacerLoop {
     fn observe_leader(&self) -> LeaderObservation {
         let ledger = &self.cell.ledger;
         let leads = match *ledger.role().borrow() {
-            Role::Leader { term, start } => Some((term, start)),
+            Role::Leader { term, start } => ledger.newer_copy().is_none().then_some((term, start)),
             Role::Follower { .. } | Role::Broken => None,
         };
         let state = ledger.state();
@@ -386,6 +386,11 @@ impl PlacerLoop {
 
     /// Proposes an entry. If that fails, the core proposes it again.
     fn propose(&self, command: Command) {
+        if matches!(&command, Command::Leases(changes) if !changes.granted.is_empty())
+            && self.may_be_outdated()
+        {
+            return;
+        }
         let event = self.failed_update(&command);
         let entry = Entry::new(None, clock::now().wall_ms, command);
         let (ledger, journal) = (self.cell.ledger.clone(), self.journal.clone());
@@ -398,6 +403,12 @@ impl PlacerLoop {
                 }
             }
         });
+    }
+
+    /// Whether the cell may have been recovered without this node (PROTOCOL 117). A member with a session has not done it.
+    fn may_be_outdated(&self) -> bool {
+        let obeys = |node: &NodeId| self.sessions.get(node).is_some_and(|link| link.open.is_some());
+        self.roster.keys().any(|node| !obeys(node) && self.cell.may_have_recovered(*node))
     }
 
     /// The event for an entry that gives up an update.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use gossip::transport::{Event, Refused, Stream, StreamKind};
-use placement::ids::NodeId;
+use ledger::NewerCopy;
+use placement::{ids::NodeId, ledger::Refusal};
 use tokio::sync::mpsc;
 use wire::{
     peer_request::{PeerRequest, PeerResponse},
@@ -58,6 +59,9 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
 
 async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Services>) {
     let cell = &services.cell;
+    if !cell.is_admitted(from) {
+        services.recovery.met_stranger(from);
+    }
     if !cell.await_member(from).await {
         return tracing::debug!(
             "node {from} has a certificate, but is not in the roster: its stream is dropped"
@@ -107,8 +111,13 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         Err(error) => return tracing::debug!("a request of node {from}: {error}"),
     };
     match request {
-        PeerRequest::PullLedger { after, wait_ms, level, generation } => {
+        PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
             services.recovery.saw(&services.cell, from, generation);
+            let copy =
+                changed_ms.map(|changed_ms| NewerCopy { node: from, generation, applied: after, changed_ms });
+            if let Err(refusal) = check_copy(services, copy) {
+                return tell(stream, PeerResponse::Refused(refusal)).await;
+            }
             ledger_copy::answer(stream, &services.cell, (generation, after), wait_ms, level).await
         }
         PeerRequest::Recovery(RecoveryRequest::Ledger) => {
@@ -137,6 +146,17 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
             }
         }
     }
+}
+
+/// A ledger that has lost entries must not continue or replace a copy that has them (PROTOCOL 143).
+fn check_copy(services: &Services, copy: Option<NewerCopy>) -> Result<(), Refusal> {
+    let is_news = copy.is_some_and(|copy| services.cell.ledger.compare_copy(copy));
+    services.cell.ledger.check_complete().inspect_err(|refusal| {
+        if is_news {
+            tracing::error!("{refusal}");
+            services.journal.node("ledger_behind", refusal.to_string());
+        }
+    })
 }
 
 /// Sends an answer that consists of one message.

@@ -88,6 +88,9 @@ pub(super) async fn doctor(services: &Services) -> Value {
         facts.unresponsive.keys().copied().filter(|node| cell.peers.has_clock_conflict(*node)).collect();
     let other_cell = |node: &NodeId| cell.peers.transport().has_met_other_cell(*node);
     facts.other_cells = facts.unresponsive.keys().copied().filter(other_cell).collect();
+    let other_authority = |node: &NodeId| cell.peers.transport().has_other_authority(*node);
+    facts.other_authorities = facts.unresponsive.keys().copied().filter(other_authority).collect();
+    facts.trust_command = cell.has_new_authority().then(|| super::recover::trust_command(services));
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
     json!(document(&facts))
@@ -153,6 +156,7 @@ pub(super) async fn examine_with(
         voter: cell.ledger.voters().contains(&me),
         is_placer: silent.is_some(),
         ledger_failed: *cell.ledger.role().borrow() == Role::Broken,
+        newer_copy: cell.ledger.newer_copy().map(|copy| copy.node),
         duplicate: cell.has_duplicate_node(),
         disk: disk(services),
         min_free_disk,
@@ -252,7 +256,7 @@ fn finding(found: core::Finding) -> Finding {
     Finding { severity: severity.into(), kind: kind.to_owned(), nodes, text, means, hint }
 }
 
-/// All members of the cell.
+/// All members of the cell, by name.
 fn nodes(facts: &CellFacts) -> Vec<ExaminedNode> {
     let (newest, voting, clocks) =
         (facts.newest_ledger_index(), facts.all_voters(), facts.clock_offsets_ms());
@@ -284,5 +288,7 @@ fn nodes(facts: &CellFacts) -> Vec<ExaminedNode> {
             certificate_ends: node.and_then(|node| node.certificate_ends_ms).map(clock::rfc3339),
         }
     };
-    facts.roster.iter().map(node).collect()
+    let mut nodes: Vec<ExaminedNode> = facts.roster.iter().map(node).collect();
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    nodes
 }

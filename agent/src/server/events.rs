@@ -171,7 +171,7 @@ async fn explain_moves(
         let found = EventFilter { call, ..filter.clone() }.gather(services).await?;
         let is_gone = found.answer.events.iter().any(|event| event.about.as_ref() == Some(&from));
         let event = &mut events[at];
-        event.text += &format!("; moved from {from}{}", if is_gone { ", which is gone" } else { "" });
+        event.text += &format!("; moved from {from}{}", if is_gone { ", which was gone" } else { "" });
         event
             .detail
             .extend([("from".to_string(), from.into()), ("to".to_string(), event.node.clone().into())]);

@@ -268,6 +268,7 @@ pub(super) async fn newest(
         wait_ms: 0,
         level: known_level(),
         generation: ledger.cell_generation(),
+        changed_ms: None,
     };
     let pulled = async {
         let mut answers = services.cell.peers.begin(newest.node.id, &question).await.ok()?;

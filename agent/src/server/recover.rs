@@ -1,12 +1,13 @@
 //! `covey recover`: this node continues the ledger under a new cell generation, as its only voter (docs/recovery.md).
 //!
-//! `survey` asks the other nodes, `give_way` is their side, `resolve` is the placer's side afterwards, `authority` replaces the cell's
+//! `survey` asks the other nodes, `give_way` is their side, `strangers` finds a recovered cell of unknown nodes, `resolve` is the placer's side afterwards, `authority` replaces the cell's
 //! authority, and `automatic` recovers without an operator.
 
 mod authority;
 pub(crate) mod automatic;
 pub(crate) mod give_way;
 mod resolve;
+mod strangers;
 mod survey;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -14,6 +15,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use agent_core::recovery::{
     Survey, check_needed, names, needs_authority, newest_copy, next_number, recovered_by,
 };
+use gossip::tls::Key;
 use host::clock;
 use placement::{
     ids::NodeId,
@@ -24,7 +26,7 @@ use wire::{documents::recovery::Recovered, recovery::RecoverCall};
 
 pub(crate) use self::survey::{State, answer};
 pub(super) use self::{
-    authority::trust,
+    authority::{trust, trust_command},
     resolve::{held_jobs, resolve},
 };
 use super::{Services, member};
@@ -39,6 +41,7 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 /// The cell needs no recovery, another node is making one, or this node cannot make it. The ledger is unchanged then.
 pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -> Result<Recovered, Refusal> {
     let (cell, me) = (&services.cell, services.cell.me());
+    cell.ledger.check_complete()?;
     let survey = survey::survey(services).await?;
     check_needed(me, &survey, &cell.state())?;
     let source = newest_copy(me, &survey);
@@ -77,15 +80,16 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let (newest, committed) =
         if age(&copy) > age(&halted.newest) { (&copy, &copy) } else { (&halted.newest, &halted.committed) };
     (document.applied, document.last_change) = (newest.applied, clock::rfc3339(newest.clock_ms));
-    let ledger = Arc::new(newest.recovered(committed, (number, me), &off, clock::now().wall_ms));
+    let mut ledger = newest.recovered(committed, (number, me), &off, clock::now().wall_ms);
+    let key = Key::from_pem(&services.identity.identity().key).map_err(failed)?;
+    let proof = key.prove_recovery(&ledger, number).map_err(failed)?;
+    Arc::make_mut(&mut ledger.recoveries).proofs.push(proof);
     if new_authority {
         document.command = Some(authority::replace(services)?);
     }
-    halted.lead(ledger).await.map_err(failed)?;
+    halted.lead(Arc::new(ledger)).await.map_err(failed)?;
     let Recovered { copy_of, last_change, .. } = &document;
-    let text = format!(
-        "{by} recovered the cell as generation {number}, from the ledger of {copy_of} as of {last_change}"
-    );
+    let text = format!("{by} recovered the cell from the ledger of {copy_of} as of {last_change}");
     tracing::warn!("{text}");
     services.journal.add(of_cell("recovered", text));
     // They reach this node only once they trust the new authority.
@@ -111,14 +115,14 @@ async fn follow_first(services: &Services, source: NodeId, survey: &Survey) -> R
 /// The nodes that the operator has declared off. None of them may have answered.
 fn nodes_off(ledger: &Ledger, survey: &Survey, off: &[String]) -> Result<BTreeSet<NodeId>, Refusal> {
     let node = |name: &String| match member::find(ledger, name)? {
-        node if survey.contains_key(&node) => Err(Refusal::new(
-            "invalid",
-            format_args!("{name} is not off: it answers"),
-            Some("leave it out of --off"),
-        )),
+        node if survey.contains_key(&node) => Err(not_off(name)),
         node => Ok(node),
     };
     off.iter().map(node).collect()
+}
+
+fn not_off(name: &str) -> Refusal {
+    Refusal::new("invalid", format_args!("{name} is not off: it answers"), Some("leave it out of --off"))
 }
 
 /// The ledger once this node is the placer and the nodes have returned, or after the timeout.

@@ -15,7 +15,7 @@ const MAX_LISTED_NODES: usize = 10;
 /// What a recovery has done, or would do.
 pub(crate) fn recovered(done: &Recovered) -> String {
     let mut all = match done.generation {
-        Some(number) => format!("recovered the cell {} as generation {number}\n", text(&done.cell)),
+        Some(_) => format!("recovered the cell {}\n", text(&done.cell)),
         None => format!("the cell {} has no majority, and can be recovered\n", text(&done.cell)),
     };
     let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<10} {value}\n"));

@@ -93,7 +93,19 @@ impl ServerCertVerifier for Servers {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, &[], now, self.algorithms.all)?;
+        let is_wanted_node = || {
+            let node = subject::public_key(end_entity).map(|key| subject::node_of(&key));
+            node.is_ok_and(|node| Subject::server_name(node, &self.cell) == server_name.to_str())
+        };
+        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, &[], now, self.algorithms.all) {
+            // It has an alert of its own, by which `Transport::has_other_authority` knows it.
+            Err(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) if is_wanted_node() => {
+                return Err(CertificateError::ApplicationVerificationFailure.into());
+            }
+            verified => verified?,
+        }
         let subject = Subject::read(end_entity, &self.cell).map_err(refused)?;
         subject.answers_to(&server_name.to_str(), &self.cell).map_err(refused)?;
         Ok(ServerCertVerified::assertion())

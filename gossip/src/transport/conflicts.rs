@@ -13,12 +13,15 @@ use super::Transport;
 /// TLS alert `certificate_expired`, which is also sent for certificates that are not valid yet.
 const CERTIFICATE_EXPIRED: u8 = 45;
 /// TLS alerts `unknown_ca`, and `decrypt_error`, which is sent if the other authority has the same name.
-const OTHER_AUTHORITY: [u8; 2] = [48, 51];
+const OTHER_CELL: [u8; 2] = [48, 51];
+/// TLS alert `access_denied`: the certificate has the key of the node, and is of another authority.
+const OTHER_AUTHORITY: u8 = 49;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Conflict {
     Clock,
     OtherCell,
+    OtherAuthority,
 }
 
 #[derive(Default)]
@@ -35,7 +38,9 @@ impl Conflicts {
         let is = |alert| code == Some(TransportErrorCode::crypto(alert));
         if is(CERTIFICATE_EXPIRED) {
             self.nodes().insert(node, Conflict::Clock);
-        } else if OTHER_AUTHORITY.into_iter().any(is) {
+        } else if is(OTHER_AUTHORITY) {
+            self.nodes().insert(node, Conflict::OtherAuthority);
+        } else if OTHER_CELL.into_iter().any(is) {
             self.nodes().insert(node, Conflict::OtherCell);
         } else {
             self.nodes().remove(&node);
@@ -57,5 +62,11 @@ impl Transport {
     /// Whether the last connection to the address of `node` was answered with a certificate of another cell.
     pub fn has_met_other_cell(&self, node: NodeId) -> bool {
         self.shared.conflicts.nodes().get(&node) == Some(&Conflict::OtherCell)
+    }
+
+    /// Whether `node` has answered the last connection with a certificate of another authority, as after `covey recover
+    /// --new-authority`. The handshake has ended before the node has proved that it has the key.
+    pub fn has_other_authority(&self, node: NodeId) -> bool {
+        self.shared.conflicts.nodes().get(&node) == Some(&Conflict::OtherAuthority)
     }
 }

@@ -68,6 +68,11 @@ impl Links {
         link.map(|link| link.connection.clone())
     }
 
+    pub(super) fn address(&self, node: NodeId) -> Option<SocketAddr> {
+        let addr = self.table().links.get(&node)?.connection.remote_address();
+        Some(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
+    }
+
     /// Uses `connection` from now on. If both sides have just connected to each other, both keep the connection that
     /// the smaller id opened. The other one ends by its idle timeout, since it may be in use.
     pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {

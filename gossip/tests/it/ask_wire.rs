@@ -75,7 +75,13 @@ fn questions() -> Vec<PeerRequest> {
     let job = JobKey { owner: "ann".into(), name: "db".into() };
     let of = VolumeSelector { job, index: 2, name: Some("data".into()) };
     vec![
-        PeerRequest::PullLedger { after: 7, wait_ms: 500, level: 1, generation: Default::default() },
+        PeerRequest::PullLedger {
+            after: 7,
+            wait_ms: 500,
+            level: 1,
+            generation: Default::default(),
+            changed_ms: None,
+        },
         PeerRequest::Snapshot,
         PeerRequest::Runs { task: TASK, job: None },
         PeerRequest::Runs { task: TASK, job: Some(of.job.clone()) },

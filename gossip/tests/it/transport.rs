@@ -101,7 +101,11 @@ async fn another_cell_is_refused() {
     let error = a.transport.open(b.peer(), StreamKind::Request).await.unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
     assert!(matches!(b.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
-    assert!(a.transport.has_met_other_cell(b.id), "{error}");
+    assert!(a.transport.has_other_authority(b.id) && !a.transport.has_met_other_cell(b.id), "{error}");
+    // A machine that was installed again has another key.
+    let former = Peer { addr: b.peer().addr, ..Node::new(&ours.node("n5")).peer() };
+    a.transport.open(former, StreamKind::Request).await.unwrap_err();
+    assert!(a.transport.has_met_other_cell(former.id) && !a.transport.has_other_authority(former.id));
     // Another node uses the address of a former member.
     let c = Node::new(&ours.node("n3"));
     let elsewhere = Peer { addr: c.peer().addr, ..a.peer() };

@@ -30,6 +30,9 @@ pub struct NodeDiagnosis {
     /// Its ledger cannot be written to.
     #[serde(default)]
     pub ledger_failed: bool,
+    /// It is the only voter, and the copy of that node has entries that its ledger has lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newer_copy: Option<NodeId>,
     /// Another process uses its id.
     #[serde(default)]
     pub duplicate: bool,

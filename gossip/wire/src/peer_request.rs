@@ -70,6 +70,9 @@ pub enum PeerRequest {
         /// The cell generation of the copy. A node with another one refuses.
         #[serde(default, skip_serializing_if = "CellGeneration::is_first")]
         generation: CellGeneration,
+        /// The copy's time of its last change, in milliseconds since 1970. It shows whether both have the same entry `after`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        changed_ms: Option<u64>,
     },
     Recovery(RecoveryRequest),
     /// The node's own state, shown to users while no placer answers. Answered by `Snapshot`.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use placement::{
     ids::NodeId,
-    ledger::{CellGeneration, Completion, Held},
+    ledger::{CellGeneration, Completion, Held, RecoveryProof},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -90,4 +90,7 @@ pub struct Standing {
     pub learners: BTreeSet<NodeId>,
     /// It has the key of the cell's authority.
     pub has_authority: bool,
+    /// Of the recoveries that have led to its generation. For a node that does not know this one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub proofs: Vec<RecoveryProof>,
 }

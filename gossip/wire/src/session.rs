@@ -117,7 +117,7 @@ pub struct Offer {
     /// A remark about this start for the job's owner. A sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remark: Option<String>,
-    /// From where the index moves, and why: `from n1, which is gone`. The second word is the node's name.
+    /// From where the index moves, and why: `from n1, which was gone`. The second word is the node's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved: Option<String>,
     /// Start it beside the copy of this generation, which ends once the new one is ready. None: start it alone.

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Refusal, Settings, TokenRecord,
-    apply::Context,
+    apply::Context, recovery::Recovery, summary::MAX_ENDED_JOBS,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, Uid},
@@ -121,7 +121,6 @@ impl Held {
     pub fn verb(&self) -> &'static str {
         match (&self.item, self.change) {
             (Item::Job(_, job), HeldChange::Changed) if job.stopped => "stopped",
-            (Item::Job(..), HeldChange::Removed) => "stopped",
             (Item::Node(..), HeldChange::Created) => "added",
             (_, HeldChange::Created) => "created",
             (_, HeldChange::Changed) => "changed",
@@ -164,7 +163,23 @@ impl Ledger {
     /// What this ledger of `node` has got since it separated from the ledger `recovered`, and that one lacks.
     pub fn surplus(&self, node: NodeId, recovered: &Ledger) -> Surplus {
         let fork = self.recoveries.fork(&recovered.recoveries).filter(|fork| self.applied > fork.index);
-        let Some(fork) = fork else { return Surplus::default() };
+        fork.map(|fork| self.surplus_since(fork, node, recovered)).unwrap_or_default()
+    }
+
+    /// The same for a ledger that has lost entries up to the time `lost_ms`, and went on without them (PROTOCOL 143). Its index says
+    /// nothing, and what it lacks or has in an older state is no change.
+    pub fn surplus_after_loss(&self, node: NodeId, recovered: &Ledger, lost_ms: u64) -> Surplus {
+        let Some(fork) = self.recoveries.fork(&recovered.recoveries) else { return Surplus::default() };
+        let mut surplus = self.surplus_since(fork, node, recovered);
+        surplus.held.retain(|held| match &held.item {
+            _ if held.change == HeldChange::Removed => false,
+            Item::Job(_, job) => job.changed_ms > lost_ms,
+            _ => true,
+        });
+        surplus
+    }
+
+    fn surplus_since(&self, fork: &Recovery, node: NodeId, recovered: &Ledger) -> Surplus {
         // A ledger that ends within the entries that may not have been committed has not seen all that they created.
         let base =
             fork.committed.as_ref().filter(|_| self.applied < fork.last_index).unwrap_or(&fork.digests);
@@ -191,7 +206,7 @@ impl Ledger {
             theirs.into_iter().filter(|(name, _)| base.contains(&digest(name))).map(|(_, item)| item);
         changes.extend(
             removed
-                .filter(|item| !item.has_ended(now_ms))
+                .filter(|item| !self.may_have_expired(item))
                 .map(|item| (item.shortened(), HeldChange::Removed)),
         );
         let new = changes.into_iter().map(|(item, change)| Arc::new(Held { item, change, node, as_of }));
@@ -200,6 +215,12 @@ impl Ledger {
             held: held.filter(|held| recovered.is_news(held)).collect(),
             succeeded: self.successes(recovered),
         }
+    }
+
+    /// Whether this ledger may lack the item although nobody has removed it.
+    fn may_have_expired(&self, item: &Item) -> bool {
+        let is_full = |owner: &str| self.index().owner(owner).ended.iter().nth(MAX_ENDED_JOBS - 1).is_some();
+        item.has_ended(self.clock_ms) && !matches!(item, Item::Job(key, _) if !is_full(&key.owner))
     }
 
     fn successes(&self, recovered: &Ledger) -> Vec<Completion> {
@@ -265,6 +286,14 @@ impl Ledger {
 
     pub(super) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Refusal> {
         let Some(held) = self.recoveries.held.get(name).filter(|_| adopt) else { return Ok(()) };
+        let hint = format!("`covey recover drop {name}` drops it");
+        let refuse = |why| Err(Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), &hint));
+        // Only a ledger that has lost entries uses an index twice.
+        if let Item::Job(key, job) = &held.item
+            && self.job_by_uid(job.uid).is_some_and(|(other, _)| other != key)
+        {
+            return refuse("another job has its uid, so its file has to be run again");
+        }
         let Item::Node(id, member) = &held.item else { return Ok(()) };
         let is_namesake =
             |(other, known): (&NodeId, &Member)| other != id && known.name.eq_ignore_ascii_case(&member.name);
@@ -275,8 +304,7 @@ impl Ledger {
             _ if self.roster.iter().any(is_namesake) => "another node has this name",
             _ => return Ok(()),
         };
-        let hint = format!("`covey recover drop {name}` drops it");
-        Err(Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), &hint))
+        refuse(why)
     }
 
     /// Adopts or drops a change, if it is held.
@@ -301,7 +329,7 @@ impl Ledger {
     /// What is gone already needs no removal, so refusals are ignored.
     fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) {
         match item {
-            Item::Job(key, _) => drop(self.stop(at, key, None)),
+            Item::Job(key, _) => drop((self.stop(at, key, None), self.delete(key))),
             Item::Node(id, _) => drop(self.remove(*id, None)),
             Item::User(user, _) => drop(self.remove_user(user, None)),
             Item::Quota(owner, _) => drop(self.quotas.remove(owner)),

@@ -47,6 +47,14 @@ impl Default for CellGeneration {
     }
 }
 
+/// A node's signature of the number of the cell generation that it has begun (PROTOCOL 116). Both parts are in hex.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryProof {
+    pub number: u64,
+    pub public_key: String,
+    pub signature: String,
+}
+
 /// What the ledger knows about the recoveries of its cell.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -60,6 +68,9 @@ pub struct Recoveries {
     pub(super) decided: BTreeSet<u64>,
     /// Jobs that this ledger has known, although they were created after the index of a recovery.
     pub(super) known_jobs: BTreeSet<Uid>,
+    /// One for each recovery, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub proofs: Vec<RecoveryProof>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -27,7 +27,7 @@ const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
 pub(super) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
 /// Most ended jobs of an owner that are complete, and most with the summaries. One answer must be able to list all jobs.
 const MAX_COMPLETE_JOBS: usize = 1_000;
-const MAX_ENDED_JOBS: usize = 5_000;
+pub(super) const MAX_ENDED_JOBS: usize = 5_000;
 
 /// What is left of an ended job. Its record has no versions, a document without tasks, and only the first index that failed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

@@ -53,7 +53,10 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
         everywhere(waits_for(cell, wanted).unwrap_or(Infeasible::After { job }))
     } else if let Some(obstacle) = strict::obstacle(cell, wanted, index) {
         now.down.add(index, DownCause::Ordered);
-        Some(Pending::because(obstacle))
+        Some(match cell.knows_copies(wanted) {
+            true => Pending::because(obstacle),
+            false => Pending { unknown: true, ..unheard(Infeasible::MayRunThere) },
+        })
     } else if wanted.is_untried(index) && !wanted.is_system() && !cell.view.moving.contains_key(&key) {
         // Its node was lost, maybe because of the new version.
         now.down.add(index, DownCause::Ordered);

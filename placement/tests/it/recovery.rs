@@ -71,7 +71,7 @@ fn only_what_the_other_side_has_changed_is_held() {
     let mut new = after(&recovered(&cell(), 2, 1), "scale ann/web 9; submit ann/new; label 2 rack=r");
     assert_eq!(report(&mut new, &cell()), [""; 0], "it has nothing beyond the copy");
     let held =
-        ["ann/db stopped", "ann/late created", "cell:settings changed", "node:n3 removed", "node:n4 added"];
+        ["ann/db removed", "ann/late created", "cell:settings changed", "node:n3 removed", "node:n4 added"];
     assert_eq!(report(&mut new, &old), held);
     assert_eq!(report(&mut new, &old), held, "a second voter has the same");
     assert!(!new.jobs.contains_key(&key("late")) && new.unheard().contains(&NodeId(4)));
@@ -84,9 +84,36 @@ fn only_what_the_other_side_has_changed_is_held() {
 
     decide(&mut new, true);
     let job = |name| new.jobs.get(&key(name)).unwrap();
-    assert_eq!((uid(&new, "late"), job("db").stopped, job("web").count()), (uid(&old, "late"), true, 9));
+    assert_eq!(
+        (uid(&new, "late"), new.jobs.get(&key("db")), job("web").count()),
+        (uid(&old, "late"), None, 9)
+    );
     assert_ne!(job("late").service_address, job("new").service_address);
     assert_eq!((new.settings.lost_after_ms, intent(&new).unheard), (5000, [NodeId(2), NodeId(4)].into()));
+}
+
+#[test]
+fn the_removal_of_a_job_that_had_ended_is_held() {
+    let copy = after(&cell(), "stop ann/db");
+    let mut new = recovered(&copy, 2, 1);
+    assert_eq!(report(&mut new, &after(&copy, "delete ann/db")), ["ann/db removed"]);
+    decide(&mut new, true);
+    assert!(!new.jobs.contains_key(&key("db")));
+}
+
+#[test]
+fn a_ledger_that_has_lost_entries_reports_only_what_it_got_afterwards() {
+    let copy = after(&cell(), "submit ann/lost; scale ann/web 9");
+    let mut old = after(&cell(), "submit ann/late");
+    Arc::make_mut(old.jobs.get_mut(&key("late")).unwrap()).changed_ms = u64::MAX;
+    let mut new = recovered(&copy, 2, 1);
+    for held in old.surplus_after_loss(NodeId(2), &new, u64::MAX - 1).held {
+        step(&mut new, RecoveryStep::Hold(held));
+    }
+    let names: BTreeSet<String> = new.recoveries.held.keys().cloned().collect();
+    assert_eq!(names, ["ann/late".to_owned()].into());
+    let answer = step(&mut new, RecoveryStep::Decide { names, adopt: true, jobs: BTreeSet::new() });
+    assert!(matches!(&answer, Answer::Refused(no) if no.message.contains("has its uid")), "{answer:?}");
 }
 
 #[test]

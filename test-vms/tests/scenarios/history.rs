@@ -42,7 +42,7 @@ fn the_history_outlives_a_job_and_a_node() {
     cell.wait_running(&second, "web", 3, &last);
     let causes = [
         format!("root restarted index {index}"),
-        format!("moved from {lost}, which is gone"),
+        format!("moved from {lost}, which was gone"),
         format!("root drains its node {second}"),
         format!("moved from {second}, which is being drained"),
     ];

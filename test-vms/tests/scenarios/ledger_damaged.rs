@@ -32,3 +32,42 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
     cell.crash("h2").unwrap();
     cell.covey("h1", &["scale", "web", "2"]).unwrap();
 }
+
+/// Of two nodes one votes. It first loses its last changes, then its whole ledger.
+#[test]
+fn the_second_node_recovers_what_the_only_voter_has_lost() {
+    let cell = Cell::new("ledger-behind", 2);
+    let data = cell.dir("h1").join("data").display().to_string();
+    let restart = |host: &str, script: String| {
+        cell.kill_agent(host).unwrap();
+        cell.run_script(host, &script);
+        cell.start_agent(host).and_then(|()| cell.wait_agent_answers(host)).unwrap();
+    };
+    let doctor = |host: &str| cell.run_script(host, "covey doctor || true");
+    restart("h1", format!("cp {data}/ledger.redb {data}/backup"));
+    cell.start_on("h2", "late", "");
+    restart("h1", format!("mv {data}/backup {data}/ledger.redb; rm {data}/ledger.commits"));
+    cell.wait("doctor names the loss", || {
+        let found = doctor("h1");
+        if found.contains("run `covey recover` on h2") { Ok(()) } else { Err(found) }
+    });
+    for args in [["recover", "--yes"], ["run", &cell.web_job("next", 1)]] {
+        let refused = cell.refused("h1", &args);
+        assert!(refused.contains("run `covey recover` on h2"), "{refused}");
+    }
+    cell.covey("h2", &["recover", "--yes"]).unwrap();
+    cell.wait_running("h1", "late", 1, &cell.hosts().unwrap());
+    assert!(!doctor("h1").contains("covey recover adopt"), "{}", doctor("h1"));
+
+    // Each in turn is the only voter.
+    restart("h2", format!("rm {}/data/ledger.redb", cell.dir("h2").display()));
+    cell.wait("h1 recovers the cell", || {
+        cell.covey("h1", &["recover", "--yes"]).map_err(|why| why.to_string())
+    });
+    restart("h1", format!("rm {data}/ledger.redb"));
+    cell.wait("h2 recovers the cell", || {
+        cell.covey("h2", &["recover", "--yes"]).map_err(|why| why.to_string())
+    });
+    cell.run("h1", &cell.web_job("next", 1));
+    cell.wait_running("h1", "late", 1, &cell.hosts().unwrap());
+}

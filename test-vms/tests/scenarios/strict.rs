@@ -1,4 +1,4 @@
-use crate::fixture::{Cell, Task};
+use crate::fixture::{Cell, Task, names};
 
 fn token(task: &Task) -> u64 {
     let environment = std::fs::read_to_string(format!("/proc/{}/environ", task.pid)).unwrap();
@@ -51,6 +51,8 @@ fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
     let first_token = token(&cell.start_on("h1", "db", "singleton = \"strict\"\nlease = \"2s\""));
     cell.run("h3", &cell.web_job("web", 3));
     ["h1", "h2"].into_iter().for_each(|host| cell.crash(host).unwrap());
+    let seen = cell.json("h3", &["tasks", "db"]).unwrap();
+    assert_eq!(seen["items"][0]["state"], "unknown", "without a placer nobody knows whether it runs: {seen}");
     cell.wait("h3 recovers the cell", || {
         cell.covey("h3", &["recover", "--yes"]).map_err(|why| why.to_string())
     });
@@ -62,4 +64,29 @@ fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
 
     cell.covey("h3", &["recover", "--off", "h2"]).unwrap();
     assert!(token(&cell.wait_running("h3", "db", 1, &survivor)[&0]) > first_token);
+}
+
+/// The old voters are a majority again, and know none of the nodes that are alive.
+#[test]
+fn old_voters_give_way_to_nodes_that_joined_after_the_recovery() {
+    let cell = Cell::new("strict-strangers", 3);
+    cell.start_on("h1", "db", "singleton = \"strict\"\nlease = \"1s\"");
+    let (old, new) = (names(&["h1", "h2"]), names(&["h4", "h5"]));
+    old.iter().for_each(|host| cell.crash(host).unwrap());
+    cell.wait("h3 recovers the cell", || {
+        cell.covey("h3", &["recover", "--yes", "--off", "h1,h2"]).map_err(|why| why.to_string())
+    });
+    new.iter().for_each(|host| cell.add(host).unwrap());
+    cell.wait_settled("h3", &names(&["h3", "h4", "h5"]));
+    cell.crash("h3").unwrap();
+    cell.wait_running("h4", "db", 1, &new);
+    let refused = cell.refused("h4", &["recover", "--off", "h5"]);
+    assert!(refused.contains("h5 is not off"), "{refused}");
+
+    old.iter().for_each(|host| cell.boot(host, None).unwrap());
+    cell.wait_settled("h1", &[old, new].concat());
+    let events = cell.json("h1", &["events", "--job", "db"]).unwrap();
+    let leased = events["items"].as_array().unwrap().iter().filter(|event| event["kind"] == "leased");
+    let tokens: Vec<u64> = leased.map(|event| event["detail"]["token"].as_u64().unwrap()).collect();
+    assert!(tokens.len() >= 2 && tokens.is_sorted(), "the old voters have started a copy: {tokens:?}");
 }

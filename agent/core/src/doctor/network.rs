@@ -47,6 +47,8 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
             .collect();
         found.push(if facts.clock_conflicts.contains(node) {
             clock_conflict(&name, moves)
+        } else if facts.other_authorities.contains(node) {
+            super::recovery::other_authority(facts, name)
         } else if facts.other_cells.contains(node) {
             finding(
                 "other_cell",

@@ -2,7 +2,32 @@
 
 use super::{CellFacts, Finding, Severity, finding, list};
 
+/// For a member that answers with a certificate of another authority.
+pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
+    let (text, means, hint) = match &facts.trust_command {
+        Some(command) => (
+            format!("{name} does not trust the cell's new authority"),
+            "it counts as lost, and may still run tasks",
+            format!("on {name}: {command}"),
+        ),
+        None => (
+            format!("{name} has a new authority: the cell was recovered with --new-authority"),
+            "this node is not part of the recovered cell; tasks may run twice, and no strict singleton starts here",
+            format!("run the `covey recover trust` command here that `covey doctor` shows on {name}"),
+        ),
+    };
+    finding("other_authority", vec![name], text, means, &hint)
+}
+
 pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
+    for (voter, copy) in facts.examined.values().filter_map(|node| Some((node, node.newer_copy?))) {
+        let copy = facts.name(copy);
+        let text =
+            format!("the ledger of {}, the only voter, has lost changes that {copy} still has", voter.name);
+        let means = "it was damaged or restored from a backup; the cell takes no changes and places no tasks";
+        let hint = format!("run `covey recover` on {copy}");
+        found.push(finding("ledger_behind", vec![voter.name.clone()], text, means, &hint));
+    }
     if !facts.unheard.is_empty() {
         let mut names = facts.names(facts.unheard.iter().copied());
         names.sort();

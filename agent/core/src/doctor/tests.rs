@@ -23,6 +23,7 @@ fn well() -> CellFacts {
         voter: true,
         is_placer: id.0 == 1,
         ledger_failed: false,
+        newer_copy: None,
         duplicate: false,
         disk: Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(true) }),
         min_free_disk: None,
@@ -133,6 +134,17 @@ fn another_cell_at_the_address_of_a_node_is_named() {
     facts.loses(3);
     facts.other_cells = [NodeId(3)].into();
     assert_eq!(facts.kinds()[0], of("other_cell", &["n3"]));
+}
+
+#[test]
+fn both_sides_of_a_new_authority_are_told_to_trust_it() {
+    let mut facts = well();
+    facts.loses(3);
+    facts.other_authorities = [NodeId(3)].into();
+    assert_eq!(facts.kinds()[0], of("other_authority", &["n3"]));
+    assert!(diagnose(&facts)[0].hint.contains("`covey recover trust` command here"));
+    facts.trust_command = Some("covey recover trust A F".into());
+    assert_eq!(diagnose(&facts)[0].hint, "on n3: covey recover trust A F");
 }
 
 #[test]

@@ -8,6 +8,11 @@ use super::{CellFacts, Finding, Severity, finding, list, voter_loss};
 
 /// Voters that do not answer, a missing majority or placer, and too few voters.
 pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
+    // These have findings of their own, with another remedy.
+    let awaits_trust = !facts.other_authorities.is_empty() && facts.trust_command.is_none();
+    if awaits_trust || facts.examined.values().any(|node| node.newer_copy.is_some()) {
+        return;
+    }
     let voters = facts.all_voters();
     let (here, away): (Vec<NodeId>, Vec<NodeId>) =
         voters.iter().copied().partition(|node| facts.examined.contains_key(node));

@@ -143,7 +143,7 @@ impl Active {
         let name = &node.name;
         let ended = || report.reason.clone().or_else(|| report.exit.as_ref().map(ToString::to_string));
         Some(match (node.status, planned.or_else(ended)) {
-            (NodeStatus::Gone, _) => format!("from {name}, which is gone"),
+            (NodeStatus::Gone, _) => format!("from {name}, which was gone"),
             _ if node.draining => format!("from {name}, which is being drained"),
             (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches("stopping: ")),
             (_, None) => format!("from {name}"),

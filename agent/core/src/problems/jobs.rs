@@ -180,7 +180,10 @@ impl<'a> Job<'a> {
         let why = row.reason.or(row.exit.map(|exit| exit.to_string()));
         found.problem.cause.extend(why.map(|why| format!(": {why}")));
         self.explain_failure(&mut found, task);
-        found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
+        // Else its node has ended it, as at the end of a lease, and the next placer starts it again.
+        if record.finished.contains_key(&task.index) {
+            found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
+        }
         Some(Found { severity: Broken, ..found })
     }
 

@@ -142,6 +142,26 @@ fn problems_of_jobs_are_sorted_and_have_the_command_that_helps() {
 }
 
 #[test]
+fn without_a_placer_a_job_that_waits_is_still_named() {
+    let mut cell = Cell::new(3);
+    cell.submit("ssd", 1, "1", json!({"require": ["disk=ssd"]}));
+    cell.without_placer(1);
+    let problem = cell.only_problem();
+    assert!(problem.contains("not running on any node that answers: 1 task of ann/ssd =>"), "{problem}");
+}
+
+#[test]
+fn a_task_that_its_node_has_ended_without_a_placer_needs_no_restart() {
+    let mut cell = Cell::new(3);
+    cell.submit("db", 3, "2", json!({}));
+    cell.fail_unreported();
+    cell.without_placer(1);
+    let problems = cell.survey().problems(ALL).items;
+    assert!(problems.iter().any(|problem| problem.cause.contains("failed")), "{problems:?}");
+    assert!(!format!("{problems:?}").contains("covey restart"), "{problems:?}");
+}
+
+#[test]
 fn many_jobs_that_wait_for_one_resource_are_one_problem_and_lists_are_cut() {
     let mut cell = Cell::new(2);
     cell.submit("large", 10_000, "1", json!({"band": "batch"}));

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use ledger::{CopyError, LedgerHandle, RaftCallError};
+use ledger::{CopyError, LedgerHandle, NewerCopy, RaftCallError};
 use placement::{
     ids::NodeId,
-    ledger::{CellGeneration, Ledger},
+    ledger::{Answer, CellGeneration, Entry, Ledger},
     voters::VoterStep,
 };
 
@@ -66,4 +66,30 @@ async fn calls_of_another_generation_are_refused() {
     assert_eq!([is_refused("").await, is_refused(own).await], [false, true]);
     recover(&ledger, 2, 1).await;
     assert_eq!([is_refused("").await, is_refused(own).await, is_refused(other).await], [true, false, true]);
+}
+
+#[tokio::test]
+async fn a_sole_voter_takes_no_entries_once_a_copy_has_one_that_it_lost() {
+    let (nodes, dir) = (Nodes::default(), tempfile::tempdir().unwrap());
+    // The copy is ahead; or the voter has used the index of the lost entry again.
+    for (id, later) in [(1, 0), (2, 1), (3, 2)] {
+        let ledger = nodes.start(&dir, id).await;
+        let raise =
+            Entry::new(None, 1, placement::ledger::Command::RaiseLevel { level: ledger::known_level() });
+        ledger.initialize(vec![found(), admit(id), admit(9), raise]).await.unwrap();
+        ledger.propose(&Entry { at_ms: 1 << 40, ..admit(8) }).await.unwrap();
+        let Ledger { applied, clock_ms, .. } = *ledger.state();
+        let same =
+            NewerCopy { node: NodeId(9), generation: ledger.generation(), applied, changed_ms: clock_ms };
+        for n in 0..later {
+            ledger.propose(&Entry { at_ms: clock_ms + 2, ..admit(10 + n) }).await.unwrap();
+        }
+        assert!(!ledger.compare_copy(same) && ledger.check_complete().is_ok());
+        assert!(ledger.compare_copy(NewerCopy { applied: applied + 1, changed_ms: clock_ms + 1, ..same }));
+        let answer = ledger.propose(&admit(7)).await.unwrap();
+        let hint = Some("run `covey recover` on n9");
+        assert!(matches!(&answer, Answer::Refused(no) if no.hint.as_deref() == hint), "{answer:?}");
+        recover(&ledger, 2, id).await;
+        assert_eq!(ledger.newer_copy(), None);
+    }
 }

@@ -15,7 +15,12 @@ use crate::{
 pub(super) fn replace(services: &Services) -> Result<String, Refusal> {
     let credentials = services.identity.create_authority().map_err(failed)?;
     present(services, &credentials)?;
-    Ok(format!("covey recover trust {} {}", services.addr, credentials.cell.0))
+    Ok(trust_command(services))
+}
+
+/// The command that makes another node trust the authority of this one.
+pub(crate) fn trust_command(services: &Services) -> String {
+    format!("covey recover trust {} {}", services.addr, services.identity.identity().cell.0)
 }
 
 /// `covey recover trust`: gets a certificate from the node at `address`, which must show the authority with this fingerprint, and

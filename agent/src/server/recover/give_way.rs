@@ -20,7 +20,7 @@ use tokio::{
 };
 use wire::recovery::{RecoveryRequest, ReportPart};
 
-use super::{failed, survey};
+use super::{failed, strangers, survey};
 use crate::{
     cell::Cell,
     dir::{read_json, remove, write_json},
@@ -39,6 +39,13 @@ const MAX_COMPLETIONS: usize = 1_000;
 
 /// Runs as long as the agent. `path`: the file in which the [`Surplus`] stays until it is reported.
 pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
+    tokio::select! {
+        () = follow(&services, &path) => {}
+        never = strangers::watch(&services) => match never {},
+    }
+}
+
+async fn follow(services: &Services, path: &Path) {
     let cell = &services.cell;
     let (mut acting, mut newer) = (cell.acting(), services.recovery.newer.subscribe());
     acting.mark_changed();
@@ -62,7 +69,7 @@ pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
             }
         }
         if let Some((node, is_promised)) = other {
-            match give_way(&services, node, is_promised, &path).await {
+            match give_way(services, node, is_promised, path).await {
                 Ok(has_changed) => (other, must_report) = (None, must_report || has_changed),
                 Err(why) if why.code == "no_quorum" => {
                     tracing::debug!("the cell generation of another node: {why}")
@@ -74,7 +81,7 @@ pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
             }
         }
         if must_report {
-            let reported = report(&services, &path).await;
+            let reported = report(services, path).await;
             must_report = reported
                 .inspect_err(|why| tracing::debug!("not reported after the recovery yet: {why}"))
                 .is_err();
@@ -106,7 +113,9 @@ async fn give_way(
     if !gives_way(cell.ledger.generation(), standing.generation, is_promised) {
         return Ok(false);
     }
+    cell.await_newer_generation();
     let ledger = survey::fetch(cell, node).await?;
+    let newer_copy = cell.ledger.newer_copy();
     let halted = cell.ledger.halt().await.map_err(failed)?;
     let generation = ledger.cell_generation();
     if !gives_way(halted.newest.cell_generation(), generation, is_promised)
@@ -116,7 +125,11 @@ async fn give_way(
     }
     let (own, theirs, path) = (halted.newest.clone(), ledger.clone(), path.to_owned());
     let noted = spawn_blocking(move || {
-        let (new, mut all) = (own.surplus(me, &theirs), read(&path)?);
+        let new = match newer_copy {
+            Some(copy) => own.surplus_after_loss(me, &theirs, copy.changed_ms),
+            None => own.surplus(me, &theirs),
+        };
+        let mut all = read(&path)?;
         let count = new.held.len();
         all.held.extend(new.held);
         all.succeeded.extend(new.succeeded);
@@ -129,9 +142,7 @@ async fn give_way(
     let is_new = halted.newest.cell.is_none();
     halted.follow(ledger).await.map_err(failed)?;
     if !is_new {
-        let number = generation.number;
-        let text =
-            format!("follows generation {number} of the recovered cell; changes that it lacks: {count}");
+        let text = format!("follows the recovered cell; changes that the cell lacks: {count}");
         tracing::warn!("this node {text}");
         services.journal.node("gave_way", text);
     }

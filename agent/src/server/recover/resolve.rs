@@ -1,6 +1,9 @@
 //! The placer's part after a recovery: it takes the reports of nodes that have given way, and the decisions of operators.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use agent_core::recovery::names;
 use host::clock;
@@ -12,13 +15,18 @@ use placement::{
 use serde_json::{Value, json};
 use wire::{
     documents::recovery::Resolved,
+    peer_request::PeerRequest,
     recovery::{ReportPart, Resolution},
 };
 
 use crate::{
+    cell::Cell,
     journal::of_cell,
     server::{Services, change::propose, forward::ForwardError, member, no_quorum},
 };
+
+/// Timeout for a node that is said to be off.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Commits a part of a node's report.
 pub(super) async fn take_report(
@@ -86,6 +94,9 @@ pub(in crate::server) async fn resolve(
                 _ => member::find(&ledger, name),
             };
             let nodes = given.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
+            if !is_repeated && !ledger.recoveries.is_empty() {
+                check_off(&services.cell, &nodes).await?;
+            }
             (names(&ledger, nodes.iter().copied()), RecoveryStep::Off(nodes))
         }
         Resolution::Adopt | Resolution::Drop => {
@@ -121,6 +132,16 @@ pub(in crate::server) async fn resolve(
     }
     let ledger = services.cell.state();
     Ok(json!(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed }))
+}
+
+/// Membership may be late to notice a death, so the nodes that it sees alive are asked.
+async fn check_off(cell: &Cell, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+    for node in nodes.iter().copied().filter(|node| cell.peers.is_alive(*node)) {
+        if node == cell.me() || cell.peers.ask_within(node, &PeerRequest::Ping, PING_TIMEOUT).await.is_ok() {
+            return Err(super::not_off(&cell.name(node)));
+        }
+    }
+    Ok(())
 }
 
 fn check_held(ledger: &Ledger, name: &str, has_tasks: bool, adopt: bool) -> Result<(), Refusal> {

@@ -28,7 +28,7 @@ use super::resolve;
 use crate::{cell::Cell, peers::AskError, server::Services};
 
 /// Timeout for the answer of a node that membership sees alive.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for any other node. It is asked all the same: membership may be wrong.
 const DEAD_NODE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Timeout for each part of a ledger.
@@ -42,6 +42,8 @@ pub(crate) struct State {
     claim: Mutex<Option<Claim>>,
     /// A node that has shown a newer cell generation.
     pub(super) newer: watch::Sender<Option<NodeId>>,
+    /// The last node outside of the roster that has opened a stream.
+    pub(super) stranger: watch::Sender<Option<NodeId>>,
 }
 
 /// The last number that was claimed from this node.
@@ -58,6 +60,11 @@ impl State {
         if generation.number > cell.ledger.generation().number {
             self.newer.send_replace(Some(node));
         }
+    }
+
+    /// Notes a node with a certificate that is not in the roster. It may have joined after a recovery.
+    pub(crate) fn met_stranger(&self, node: NodeId) {
+        self.stranger.send_replace(Some(node));
     }
 
     fn claim(&self) -> MutexGuard<'_, Option<Claim>> {
@@ -111,7 +118,7 @@ pub(super) async fn standing(services: &Services) -> Standing {
     let promise = services.node.read(|core| core.promise()).await.unwrap_or_default();
     let (ledger, claim) = (cell.state(), *services.recovery.claim());
     let (generation, (quorums, quorums_index)) = (ledger.cell_generation(), cell.ledger.quorums());
-    Standing {
+    let standing = Standing {
         generation,
         applied: ledger.applied,
         changed_ms: ledger.clock_ms,
@@ -122,6 +129,14 @@ pub(super) async fn standing(services: &Services) -> Standing {
         quorums_index,
         learners: cell.ledger.learners(),
         has_authority: services.identity.authority().is_some(),
+        proofs: ledger.recoveries.proofs.clone(),
+    };
+    match cell.ledger.newer_copy() {
+        // Like a voter that has lost all of its ledger: it is no majority, no source, and no place to recover.
+        Some(_) => {
+            Standing { applied: 0, is_placer: false, quorums: Vec::new(), has_authority: false, ..standing }
+        }
+        None => standing,
     }
 }
 

@@ -117,6 +117,12 @@ impl Cell {
         node
     }
 
+    /// The nodes end all tasks, as at the end of a lease, and tell no placer.
+    pub(super) fn fail_unreported(&mut self) {
+        let tasks = self.nodes.iter_mut().flat_map(|(model, _)| model.tasks.values_mut());
+        tasks.for_each(|task| task.state = placement::task::State::Failed);
+    }
+
     pub(super) fn kill(&mut self, nodes: Range<u64>) {
         for node in nodes.map(NodeId) {
             self.alive.remove(&node);

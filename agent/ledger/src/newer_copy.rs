@@ -1,0 +1,65 @@
+//! The only voter has lost entries that a copy still has (PROTOCOL 143): its file was damaged, or restored from a backup. It then takes
+//! no more entries, until the cell is recovered from that copy.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use placement::{
+    ids::NodeId,
+    ledger::{CellGeneration, Refusal},
+};
+
+use super::LedgerHandle;
+
+/// Where the copy of another node ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewerCopy {
+    pub node: NodeId,
+    pub generation: CellGeneration,
+    /// The index of its last entry, and its clock in milliseconds since 1970.
+    pub applied: u64,
+    pub changed_ms: u64,
+}
+
+impl LedgerHandle {
+    /// Compares a copy with this ledger. Returns true if it is the first one that has an entry which this ledger has lost.
+    pub fn compare_copy(&self, copy: NewerCopy) -> bool {
+        // Only a sole voter that leads has applied all that was ever committed. A restart of the core changes the role.
+        let role = *self.role().borrow();
+        if !role.is_leader() || self.voters().len() != 1 || self.quorums().0.iter().any(|set| set.len() != 1)
+        {
+            return false;
+        }
+        let ledger = self.state();
+        // New entries take the indexes of the lost ones, but not their times.
+        let differs = copy.applied > ledger.applied
+            || self.view.clock_after(copy.applied).is_some_and(|clock_ms| clock_ms != copy.changed_ms);
+        let is_comparable = copy.generation == ledger.cell_generation() && role == *self.role().borrow();
+        let is_news = differs && is_comparable && self.newer_copy().is_none();
+        if is_news {
+            *self.found_copy() = Some(copy);
+        }
+        is_news
+    }
+
+    /// The copy that has entries which this ledger has lost. A restart of the agent forgets it.
+    pub fn newer_copy(&self) -> Option<NewerCopy> {
+        let found = *self.found_copy();
+        found.filter(|copy| copy.generation == self.generation())
+    }
+
+    /// Checks that no copy is known to have entries that this ledger has lost.
+    ///
+    /// # Errors
+    /// `conflict`, with the node on which to recover.
+    pub fn check_complete(&self) -> Result<(), Refusal> {
+        let Some(NewerCopy { node, .. }) = self.newer_copy() else { return Ok(()) };
+        let name =
+            self.state().roster.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone());
+        let message = format_args!("the ledger of the only voter has lost changes that {name} still has");
+        Err(Refusal::new("conflict", message, Some(&format!("run `covey recover` on {name}"))))
+    }
+
+    fn found_copy(&self) -> MutexGuard<'_, Option<NewerCopy>> {
+        self.view.newer_copy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,61 @@
+//! A node that was off may find only nodes that have joined after a recovery. It asks them for the proof of that (PROTOCOL 116).
+
+use std::{convert::Infallible, time::Duration};
+
+use gossip::tls::is_recovered;
+use host::ticks::next_tick;
+use placement::ids::NodeId;
+use tokio::{
+    task::JoinSet,
+    time::{sleep, sleep_until},
+};
+
+use super::survey;
+use crate::{cell::Cell, server::Services};
+
+/// The most strangers that are asked at once.
+const MAX_ASKED: usize = 8;
+/// Shortest time between two rounds.
+const PAUSE: Duration = Duration::from_millis(250);
+/// Interval at which they are asked while nothing changes.
+const ASK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Asks the nodes outside of the roster that open a stream, or that membership sees alive. It runs beside `give_way`, so that a stranger
+/// which does not answer delays nothing.
+pub(super) async fn watch(services: &Services) -> Infallible {
+    let cell = &services.cell;
+    let (mut members, mut caller) = (cell.peers.watch(), services.recovery.stranger.subscribe());
+    let mut last = cell.me();
+    loop {
+        let ledger = cell.state();
+        let is_stranger = |node: &NodeId| !ledger.roster.contains_key(node) && !ledger.removed.contains(node);
+        let mut nodes: Vec<NodeId> =
+            members.borrow_and_update().keys().copied().filter(is_stranger).collect();
+        // They take turns.
+        nodes.sort_by_key(|node| *node <= last);
+        nodes.truncate(MAX_ASKED);
+        last = nodes.last().copied().unwrap_or(last);
+        nodes.extend(caller.borrow_and_update().filter(is_stranger));
+        // A node without a ledger refuses nobody.
+        nodes.retain(|_| ledger.roster.contains_key(&cell.me()));
+        drop(ledger);
+        let mut asked: JoinSet<_> = nodes.into_iter().map(|node| with_proof(cell.clone(), node)).collect();
+        while let Some(answer) = asked.join_next().await {
+            if let Ok(Some(node)) = answer {
+                services.recovery.newer.send_replace(Some(node));
+            }
+        }
+        sleep(PAUSE).await;
+        tokio::select! {
+            Ok(()) = members.changed() => {}
+            Ok(()) = caller.changed() => {}
+            () = sleep_until(next_tick(ASK_INTERVAL)) => {}
+        }
+    }
+}
+
+/// The node, if it proves a newer generation.
+async fn with_proof(cell: Cell, node: NodeId) -> Option<NodeId> {
+    let standing = cell.standing(node, survey::ANSWER_TIMEOUT).await?;
+    is_recovered(&cell.state(), &standing.proofs).then_some(node)
+}

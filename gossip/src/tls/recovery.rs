@@ -1,0 +1,71 @@
+//! Proof that a cell was recovered: a signature of the node that has done it (PROTOCOL 116).
+//!
+//! A node that was off does not know the nodes that have joined since. Their certificates do not show that they are members, since each
+//! former voter can issue one. But it knows the node that has recovered the cell, and nobody else has that node's key.
+
+use placement::ledger::{Ledger, RecoveryProof};
+use wire::PublicKey;
+
+use super::{Key, TlsError, Verify};
+
+/// Begins with its purpose, so that no other signature of the node can be used as a proof.
+fn message(ledger: &Ledger, number: u64) -> Vec<u8> {
+    let cell = ledger.cell.as_ref().map_or("", |cell| cell.id.0.as_str());
+    format!("covey: this node has recovered the cell\0{cell}\0{number}").into_bytes()
+}
+
+impl Key {
+    /// Signs that this node begins the generation `number` of the ledger's cell.
+    pub fn prove_recovery(&self, ledger: &Ledger, number: u64) -> Result<RecoveryProof, TlsError> {
+        let signature = self.sign(&message(ledger, number))?;
+        Ok(RecoveryProof { number, public_key: self.public().to_string(), signature })
+    }
+}
+
+/// Whether one of the proofs shows that a member of this ledger has begun a newer generation.
+pub fn is_recovered(ledger: &Ledger, proofs: &[RecoveryProof]) -> bool {
+    // One signature at most is checked, however many a stranger sends.
+    let newer = proofs.iter().filter(|proof| proof.number > ledger.cell_generation().number);
+    newer
+        .filter_map(|proof| Some((proof, proof.public_key.parse::<PublicKey>().ok()?)))
+        .find(|(_, key)| ledger.roster.contains_key(&key.node()))
+        .is_some_and(|(proof, key)| key.has_signed(&message(ledger, proof.number), &proof.signature))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use placement::{
+        ids::CellId,
+        ledger::{Command, Entry},
+    };
+
+    use super::*;
+
+    fn ledger(id: &str, member: &Key) -> Ledger {
+        let mut ledger = Ledger::default();
+        let create = Command::CreateCell { cell: CellId(id.into()), name: "lab".into(), generation: 1 };
+        ledger.apply(1, &Entry::new(None, 0, create));
+        ledger.apply(2, &Entry::new(None, 0, Command::Admit { node: member.node(), name: "n1".into() }));
+        ledger
+    }
+
+    #[test]
+    fn only_a_member_proves_a_newer_generation() {
+        let (member, stranger) = (Key::generate().unwrap(), Key::generate().unwrap());
+        let old = ledger("a", &member);
+        let [real, foreign] = [&member, &stranger].map(|key| key.prove_recovery(&old, 2).unwrap());
+        let shows =
+            |ledger: &Ledger, proof: &RecoveryProof| is_recovered(ledger, std::slice::from_ref(proof));
+        assert!(shows(&old, &real) && is_recovered(&old, &[foreign.clone(), real.clone()]));
+        assert!(!shows(&old, &foreign) && !is_recovered(&old, &[]));
+        assert!(!shows(&old, &RecoveryProof { public_key: real.public_key.clone(), ..foreign }), "forged");
+        assert!(!shows(&old, &RecoveryProof { number: 9, ..real.clone() }), "for another number");
+        assert!(!shows(&ledger("b", &member), &real), "for another cell");
+        let new = old.recovered(&old, (2, member.node()), &Default::default(), 0);
+        assert!(!shows(&new, &real), "used against the recovered cell");
+        let mut without = old.clone();
+        without.roster.remove(&member.node());
+        assert!(!shows(&without, &real), "by a node that was removed");
+    }
+}
