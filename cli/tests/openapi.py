@@ -186,6 +186,7 @@ def refusals():
     call("POST", "/nodes/{node}/prune", node="none", status=404)
     call("DELETE", "/nodes/{node}", status=409)
     call("POST", "/leave", status=409)
+    call("POST", "/cell/recover", query={"dry_run": ""}, status=409)
     call("POST", "/recovery", {"verb": "drop", "names": [], "all": True})
 
 

@@ -24,7 +24,7 @@ pub(crate) const STATUSES: [(StatusCode, &[&str]); 11] = [
     (StatusCode::FORBIDDEN, &["denied"]),
     (StatusCode::NOT_FOUND, &["not_found"]),
     (StatusCode::METHOD_NOT_ALLOWED, &["wrong_method"]),
-    (StatusCode::CONFLICT, &["conflict", "removed"]),
+    (StatusCode::CONFLICT, &["conflict", "removed", wire::recovery::HAS_MAJORITY]),
     (StatusCode::PAYLOAD_TOO_LARGE, &["too_large"]),
     (StatusCode::UNPROCESSABLE_ENTITY, &["failed", "unsupported"]),
     (StatusCode::TOO_MANY_REQUESTS, &["over_quota", "busy"]),

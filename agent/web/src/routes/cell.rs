@@ -16,10 +16,12 @@ use wire::{
         doctor::Doctor,
         image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
         node::{Drained, Labelled, Left, Node, Pruned, Removed},
+        recovery::Recovered,
         usage::{Top, Usage},
         whatif::{More, WhatIf},
         why::Fit,
     },
+    recovery::RecoverCall,
     series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
     snapshot::SnapshotPart,
     usage::UsageBy,
@@ -130,6 +132,14 @@ pub(super) fn changes() -> Vec<Route> {
             /// Also a node that is alive.
             force: bool = false,
         ) -> Removed, |c| ChangeCall::NodeRemove { node: c.path("node")?, leaves: false, force }),
+        route!(POST "/v1/cell/recover", "Replaces a lost majority of voters by the node that answers", (
+            /// Nodes that are known to be off.
+            off: Option<Vec<String>>,
+            /// Makes a new certificate authority if no node that answers has the cell's.
+            new_authority: bool = false,
+        ) -> Recovered,
+            |c| Call::Recover(RecoverCall { dry_run: c.dry_run, off: off.unwrap_or_default(), new_authority }))
+        .dry_run::<Recovered>(),
         route!(POST "/v1/recovery", "After a recovery: declares nodes off, or adopts or drops held changes",
             (verb: wire::recovery::Resolution, names: Vec<String>, all: bool = false) -> wire::documents::recovery::Resolved,
             |_| ChangeCall::Resolve { verb, names, all }),
