@@ -147,8 +147,17 @@ impl Cell<'_> {
         }
         cause += "; running tasks continue, but the cell takes no changes and places no tasks";
         let mut found = Found::new(Broken, kind, subject.into(), cause);
-        self.add_silent(&mut found, silent);
         found.fix("covey doctor", "shows which voters to bring back, and why they do not answer");
+        // Only a placer can tell a task that waits from one that runs on a silent node.
+        if let Some((job, _)) = self.add_silent(&mut found, silent) {
+            let (key, tasks) = (&job.wanted.key, counted(found.problem.tasks as usize, "task"));
+            let jobs = match found.jobs.len() {
+                ..=1 => key.to_string(),
+                all => format!("{key} and {}", counted(all - 1, "more job")),
+            };
+            found.problem.cause += &format!("; not running on any node that answers: {tasks} of {jobs}");
+            found.fix("covey tasks", "lists them as unknown: they wait, or run on a silent node");
+        }
         found
     }
 
