@@ -206,8 +206,7 @@ impl Obstacle {
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes = Names(&self.nodes, self.more);
-        let many = self.nodes.len() > 1;
+        let (nodes, many) = (self.names(), self.nodes.len() > 1);
         let (is, has) = if many { ("are", "have") } else { ("is", "has") };
         match &self.reason {
             Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
@@ -215,18 +214,8 @@ impl fmt::Display for Obstacle {
             Infeasible::OldVersion { feature } => {
                 write!(f, "{nodes} {has} a version of covey without {feature}")
             }
-            Infeasible::Lease { lease_ms } => write!(
-                f,
-                "it is a strict singleton and may still run on {nodes}: it starts when its lease of {} has ended",
-                format_duration(*lease_ms)
-            ),
-            Infeasible::Unheard => write!(
-                f,
-                "it is a strict singleton and may run on {nodes}, which the recovery has not heard; if {} off: \
-                 `covey recover --off {}`",
-                if many { "they are" } else { "it is" },
-                self.nodes.join(",")
-            ),
+            Infeasible::Lease { lease_ms } => self.lease(f, *lease_ms),
+            Infeasible::Unheard => self.unheard(f),
             Infeasible::Brake { nodes, rate } => write!(
                 f,
                 "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
@@ -245,22 +234,13 @@ impl fmt::Display for Obstacle {
             Infeasible::InsufficientPorts { wanted, free } => {
                 write!(f, "ports: needs {wanted}, {free} free on {nodes}")
             }
-            Infeasible::NoMatchingNode { constraint, .. } if constraint.contains("!=") => {
-                write!(f, "no node satisfies {constraint}")
-            }
             Infeasible::NoMatchingNode { constraint, label, values } => {
-                write!(f, "no node has {constraint}")?;
-                match values.as_slice() {
-                    [] => Ok(()),
-                    values => write!(f, ", only {label}={}", values.join(&format!(", {label}="))),
-                }
+                no_match(f, constraint, label, values)
             }
-            Infeasible::UnmetConstraint { constraint, label, value: Some(value) } => {
-                write!(f, "it requires {constraint}, but {label} is {value} on {nodes}")
-            }
-            Infeasible::UnmetConstraint { constraint, label, value: None } => {
-                write!(f, "it requires {constraint}, but {nodes} {has} no label {label}")
-            }
+            Infeasible::UnmetConstraint { constraint, label, value } => match value {
+                Some(value) => write!(f, "it requires {constraint}, but {label} is {value} on {nodes}"),
+                None => write!(f, "it requires {constraint}, but {nodes} {has} no label {label}"),
+            },
             Infeasible::OtherValues { constraint } => {
                 write!(f, "it requires {constraint}, which is not true of {nodes}")
             }
@@ -294,19 +274,61 @@ impl fmt::Display for Obstacle {
             Infeasible::Volume { volume } => write!(f, "the data of its volume {volume} is on {nodes}"),
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
-            Infeasible::DrainWaitsForPlace { index } => write!(
-                f,
-                "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
-                 `covey drain {nodes} --deadline 10m` stops it anyway"
-            ),
-            Infeasible::DisruptionLimit { index, limit } => {
-                write!(f, "its copy on {nodes} is replaced after index {index} has settled: ")?;
-                match limit {
-                    1 => f.write_str("one at a time"),
-                    limit => write!(f, "{limit} at a time"),
-                }
-            }
+            Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),
+            Infeasible::DisruptionLimit { index, limit } => self.disruption_limit(f, *index, *limit),
         }
+    }
+}
+
+/// The longer explanations.
+impl Obstacle {
+    fn names(&self) -> Names<'_> {
+        Names(&self.nodes, self.more)
+    }
+
+    fn lease(&self, f: &mut fmt::Formatter<'_>, lease_ms: u64) -> fmt::Result {
+        let (nodes, lease) = (self.names(), format_duration(lease_ms));
+        write!(
+            f,
+            "it is a strict singleton and may still run on {nodes}: it starts when its lease of {lease} has ended"
+        )
+    }
+
+    fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "it is a strict singleton and may run on {}, which the recovery has not heard; if {} off: \
+             `covey recover --off {}`",
+            self.names(),
+            if self.nodes.len() > 1 { "they are" } else { "it is" },
+            self.nodes.join(",")
+        )
+    }
+
+    fn drain_waits(&self, f: &mut fmt::Formatter<'_>, index: u32) -> fmt::Result {
+        write!(
+            f,
+            "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
+             `covey drain {} --deadline 10m` stops it anyway",
+            self.names()
+        )
+    }
+
+    fn disruption_limit(&self, f: &mut fmt::Formatter<'_>, index: u32, limit: u32) -> fmt::Result {
+        write!(f, "its copy on {} is replaced after index {index} has settled: ", self.names())?;
+        match limit {
+            1 => f.write_str("one at a time"),
+            limit => write!(f, "{limit} at a time"),
+        }
+    }
+}
+
+/// `values`: those of `label` that the nodes have.
+fn no_match(f: &mut fmt::Formatter<'_>, constraint: &str, label: &str, values: &[String]) -> fmt::Result {
+    match values {
+        _ if constraint.contains("!=") => write!(f, "no node satisfies {constraint}"),
+        [] => write!(f, "no node has {constraint}"),
+        _ => write!(f, "no node has {constraint}, only {label}={}", values.join(&format!(", {label}="))),
     }
 }
 

@@ -92,43 +92,23 @@ impl Request {
 impl Call {
     fn check(&self) -> Checked {
         match self {
-            Call::Read(ReadCall::Nodes)
-            | Call::Read(ReadCall::Jobs)
-            | Call::Usage { by: _ }
+            Call::Read(call) => call.check(),
+            Call::Change(call) => call.check(),
+            Call::Attach(call) => call.check(),
+            Call::Usage { by: _ }
             | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
             | Call::Top
-            | Call::Read(ReadCall::Fit | ReadCall::Problems | ReadCall::Summary)
             | Call::ImageLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
             | Call::NewHttpKey(_)
             | Call::EndHttpKeys
             | Call::Snapshot
-            | Call::Read(ReadCall::Cell)
-            | Call::Change(ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _ })
-            | Call::Read(ReadCall::Principals)
-            | Call::Read(ReadCall::Quotas)
-            | Call::Read(ReadCall::Tokens)
             | Call::Leave { deadline_ms: _ } => Ok(()),
-            Call::Read(ReadCall::FindJobs(filter)) => {
-                each(&filter.search, |search| text("search", search, 2 * MAX_NAME + 1))
+            Call::StopHere { job, index: _ } | Call::Watch { job } => job.check(),
+            Call::Advise { job, risk: _, enough_ms: _ } | Call::Endpoints { job, follow: _ } => {
+                each(job, JobName::check)
             }
-            Call::Read(ReadCall::NodeOverview { node }) => text("node", node, MAX_NAME),
-            Call::Read(ReadCall::Job { job } | ReadCall::JobOverview { job, index: _ })
-            | Call::Read(ReadCall::Task { job, index: _ })
-            | Call::Read(ReadCall::Why { job, index: _ })
-            | Call::StopHere { job, index: _ }
-            | Call::Change(ChangeCall::Stop { job, index: _ })
-            | Call::Change(ChangeCall::Delete { job })
-            | Call::Change(ChangeCall::Trigger { job })
-            | Call::Change(ChangeCall::Restart { job, index: _ })
-            | Call::Change(ChangeCall::Scale { job, count: _, read: _ })
-            | Call::Change(ChangeCall::Update { job, verb: _ })
-            | Call::Read(ReadCall::History { job })
-            | Call::Watch { job } => job.check(),
-            Call::Read(ReadCall::Tasks { job })
-            | Call::Advise { job, risk: _, enough_ms: _ }
-            | Call::Endpoints { job, follow: _ } => each(job, JobName::check),
             Call::Audit { filter: AuditFilter { user, since_ms: _, until_ms: _, limit: _ }, follow: _ } => {
                 each(user, |user| text("user", user, MAX_NAME))
             }
@@ -137,61 +117,9 @@ impl Call {
                 each(job, JobName::check)?;
                 each(node, |node| text("node", node, MAX_NAME))
             }
-            Call::Change(ChangeCall::Run {
-                document,
-                owner,
-                create: _,
-                read: _,
-                keep_images: _,
-                keep_origin: _,
-                again: _,
-                force: _,
-            }) => {
-                each(owner, |owner| text("owner", owner, MAX_NAME))?;
-                job_document(document)
-            }
-            Call::Change(ChangeCall::RunAll { jobs, owner, again: _, force: _ }) => {
-                each(owner, |owner| text("owner", owner, MAX_NAME))?;
-                items("jobs", jobs.len(), MAX_JOBS)?;
-                jobs.iter().try_for_each(|RunJob { document, read: _, origin }| {
-                    job_document(document)?;
-                    each(origin, |origin| {
-                        over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
-                        items(
-                            "origin",
-                            origin.arguments.len().max(origin.selectors.len()),
-                            MAX_ORIGIN_ARGUMENTS,
-                        )
-                    })
-                })
-            }
-            Call::Read(ReadCall::Diff { documents, owner, keep_images: _ }) => {
-                job_documents(documents, owner)
-            }
-            Call::Read(ReadCall::WhatIf(call)) => call.check(),
             Call::Logs { job, index: _, follow: _, previous: _, tail: _, from, since_ms: _ } => {
                 job.check()?;
                 each(from, |LogPosition { run, stdout: _, stderr: _ }| text("from.run", run, MAX_RUN))
-            }
-            Call::Attach(AttachCall::Exec { job, index: _, command, env, user, workdir, terminal: _ }) => {
-                job.check()?;
-                items("command", command.len(), MAX_ARGUMENTS)?;
-                command.iter().try_for_each(|word| text("command", word, MAX_ARGUMENT))?;
-                items("env", env.len(), MAX_VARIABLES)?;
-                env.iter()
-                    .flat_map(<[&String; 2]>::from)
-                    .try_for_each(|part| text("env", part, MAX_ARGUMENT))?;
-                each(user, |user| text("user", user, MAX_USER))?;
-                each(workdir, |dir| text("workdir", dir, MAX_PATH))
-            }
-            Call::Attach(AttachCall::Forward { job, index: _, port, check: _ }) => {
-                job.check()?;
-                text("port", port, MAX_NAME)
-            }
-            Call::Attach(AttachCall::CopyOut { job, index: _, path, previous: _ })
-            | Call::Attach(AttachCall::CopyIn { job, index: _, path, all: _ }) => {
-                job.check()?;
-                text("path", path, MAX_PATH)
             }
             Call::ImageLoad { path, name } => {
                 text("path", path, MAX_PATH)?;
@@ -211,11 +139,77 @@ impl Call {
                 each(name, |name| text("name", name, MAX_NAME))?;
                 each(on, |node| text("on", node, MAX_NAME))
             }
-            Call::Change(ChangeCall::Token { hash, role: _, name, uses: _, ttl_ms: _ }) => {
+            Call::Recover(RecoverCall { off, dry_run: _, new_authority: _ }) => check_names(off),
+            Call::Trust { address, fingerprint } => {
+                text("address", address, MAX_REGISTRY)?;
+                text("fingerprint", fingerprint, MAX_HASH)
+            }
+            Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
+        }
+    }
+}
+
+impl ReadCall {
+    fn check(&self) -> Checked {
+        match self {
+            ReadCall::Nodes
+            | ReadCall::Jobs
+            | ReadCall::Fit
+            | ReadCall::Problems
+            | ReadCall::Summary
+            | ReadCall::Cell
+            | ReadCall::Principals
+            | ReadCall::Quotas
+            | ReadCall::Tokens => Ok(()),
+            ReadCall::FindJobs(filter) => {
+                each(&filter.search, |search| text("search", search, 2 * MAX_NAME + 1))
+            }
+            ReadCall::NodeOverview { node } => text("node", node, MAX_NAME),
+            ReadCall::Job { job }
+            | ReadCall::JobOverview { job, index: _ }
+            | ReadCall::Task { job, index: _ }
+            | ReadCall::Why { job, index: _ }
+            | ReadCall::History { job } => job.check(),
+            ReadCall::Tasks { job } => each(job, JobName::check),
+            ReadCall::Diff { documents, owner, keep_images: _ } => job_documents(documents, owner),
+            ReadCall::WhatIf(call) => call.check(),
+        }
+    }
+}
+
+impl ChangeCall {
+    fn check(&self) -> Checked {
+        match self {
+            ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _ } => Ok(()),
+            ChangeCall::Stop { job, index: _ }
+            | ChangeCall::Delete { job }
+            | ChangeCall::Trigger { job }
+            | ChangeCall::Restart { job, index: _ }
+            | ChangeCall::Scale { job, count: _, read: _ }
+            | ChangeCall::Update { job, verb: _ } => job.check(),
+            ChangeCall::Run {
+                document,
+                owner,
+                create: _,
+                read: _,
+                keep_images: _,
+                keep_origin: _,
+                again: _,
+                force: _,
+            } => {
+                each(owner, |owner| text("owner", owner, MAX_NAME))?;
+                job_document(document)
+            }
+            ChangeCall::RunAll { jobs, owner, again: _, force: _ } => {
+                each(owner, |owner| text("owner", owner, MAX_NAME))?;
+                items("jobs", jobs.len(), MAX_JOBS)?;
+                jobs.iter().try_for_each(RunJob::check)
+            }
+            ChangeCall::Token { hash, role: _, name, uses: _, ttl_ms: _ } => {
                 text("hash", hash, MAX_HASH)?;
                 each(name, |name| text("name", name, MAX_NAME))
             }
-            Call::Change(ChangeCall::Grant { principal: Principal(name), give, take }) => {
+            ChangeCall::Grant { principal: Principal(name), give, take } => {
                 text("principal", name, MAX_NAME)?;
                 for (field, rights) in [("give", give), ("take", take)] {
                     items(field, rights.len(), MAX_RIGHTS)?;
@@ -223,36 +217,63 @@ impl Call {
                 }
                 Ok(())
             }
-            Call::Change(ChangeCall::SetQuota { owner, band: _, limits, until_ms: _, force: _ }) => {
+            ChangeCall::SetQuota { owner, band: _, limits, until_ms: _, force: _ } => {
                 text("owner", owner, MAX_NAME)?;
                 items("limits", limits.0.len(), MAX_RIGHTS)?;
                 limits.0.keys().try_for_each(|name| text("limits", name, MAX_NAME))
             }
-            Call::Change(ChangeCall::RemoveUser { principal: Principal(name), login }) => {
+            ChangeCall::RemoveUser { principal: Principal(name), login } => {
                 text("principal", name, MAX_NAME)?;
                 each(login, |login| text("login", login, MAX_NAME))
             }
-            Call::Change(ChangeCall::RemoveQuota { owner: name, band: _ })
-            | Call::Change(ChangeCall::SetBounds { owner: name, bounds: _ })
-            | Call::Change(ChangeCall::RemoveToken { id: name }) => text("name", name, MAX_NAME),
-            Call::Change(ChangeCall::Label { node, labels }) => {
+            ChangeCall::RemoveQuota { owner: name, band: _ }
+            | ChangeCall::SetBounds { owner: name, bounds: _ }
+            | ChangeCall::RemoveToken { id: name } => text("name", name, MAX_NAME),
+            ChangeCall::Label { node, labels } => {
                 text("node", node, MAX_NAME)?;
                 check_labels(labels)
             }
-            Call::Change(ChangeCall::NodeRemove { node, leaves: _, force: _ })
-            | Call::Change(ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ }) => {
-                text("node", node, MAX_NAME)
+            ChangeCall::NodeRemove { node, leaves: _, force: _ }
+            | ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ } => text("node", node, MAX_NAME),
+            ChangeCall::Resolve { names, verb: _, all: _ } => check_names(names),
+        }
+    }
+}
+
+impl RunJob {
+    fn check(&self) -> Checked {
+        let RunJob { document, read: _, origin } = self;
+        job_document(document)?;
+        each(origin, |origin| {
+            over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
+            items("origin", origin.arguments.len().max(origin.selectors.len()), MAX_ORIGIN_ARGUMENTS)
+        })
+    }
+}
+
+impl AttachCall {
+    fn check(&self) -> Checked {
+        match self {
+            AttachCall::Exec { job, index: _, command, env, user, workdir, terminal: _ } => {
+                job.check()?;
+                items("command", command.len(), MAX_ARGUMENTS)?;
+                command.iter().try_for_each(|word| text("command", word, MAX_ARGUMENT))?;
+                items("env", env.len(), MAX_VARIABLES)?;
+                env.iter()
+                    .flat_map(<[&String; 2]>::from)
+                    .try_for_each(|part| text("env", part, MAX_ARGUMENT))?;
+                each(user, |user| text("user", user, MAX_USER))?;
+                each(workdir, |dir| text("workdir", dir, MAX_PATH))
             }
-            Call::Recover(RecoverCall { off: names, dry_run: _, new_authority: _ })
-            | Call::Change(ChangeCall::Resolve { names, verb: _, all: _ }) => {
-                items("names", names.len(), MAX_NODES)?;
-                names.iter().try_for_each(|name| text("names", name, MAX_LABEL))
+            AttachCall::Forward { job, index: _, port, check: _ } => {
+                job.check()?;
+                text("port", port, MAX_NAME)
             }
-            Call::Trust { address, fingerprint } => {
-                text("address", address, MAX_REGISTRY)?;
-                text("fingerprint", fingerprint, MAX_HASH)
+            AttachCall::CopyOut { job, index: _, path, previous: _ }
+            | AttachCall::CopyIn { job, index: _, path, all: _ } => {
+                job.check()?;
+                text("path", path, MAX_PATH)
             }
-            Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
         }
     }
 }
@@ -306,6 +327,12 @@ impl JobName {
         each(owner, |owner| text("job.owner", owner, MAX_NAME))?;
         text("job.name", name, MAX_NAME)
     }
+}
+
+/// The nodes or jobs that a recovery names.
+fn check_names(names: &[String]) -> Checked {
+    items("names", names.len(), MAX_NODES)?;
+    names.iter().try_for_each(|name| text("names", name, MAX_LABEL))
 }
 
 fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Checked {

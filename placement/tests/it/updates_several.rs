@@ -117,6 +117,23 @@ fn a_job_starts_after_one_whose_last_successor_has_failed() {
 }
 
 #[test]
+fn a_job_does_not_start_after_a_service_whose_port_is_not_open() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    world.entry(Command::RaiseLevel { level: 2 });
+    world.node(1).info.as_mut().unwrap().ledger_level = 2;
+    submit_all(&mut world, &[("db", json!({"task.ports": ["pg"]}))]).unwrap();
+    world.settle();
+    watch(&mut world);
+    world.settle();
+    submit_all(&mut world, &[("web", json!({"after": ["db"]}))]).unwrap();
+    for (listens, version) in [(false, 0), (true, 1)] {
+        world.node(1).tasks.values_mut().next().unwrap().ready = listens;
+        world.settle();
+        assert_eq!(newest(&world, "web"), version);
+    }
+}
+
+#[test]
 fn several_jobs_are_accepted_together_or_not_at_all() {
     let mut world = World::new(&[("n1", 4, 4)]);
     world.entry(Command::RaiseLevel { level: 2 });

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 99;
+const SCRIPTS: usize = 100;
 
 #[test]
 fn scripts() {
@@ -271,7 +271,9 @@ impl Stage {
 
     fn event(&mut self, words: &[&str], line: &str) -> Event {
         let rest = |n: usize| words.get(n..).unwrap_or_default().join(" ");
-        let run = |what: RunEvent| Event::Run { run: words[1].parse::<RunId>().unwrap(), event: what };
+        if let Some(event) = self.run_event(words) {
+            return Event::Run { run: words[1].parse::<RunId>().unwrap(), event };
+        }
         match words[0] {
             "hello" => {
                 self.hellos += 1;
@@ -319,37 +321,45 @@ impl Stage {
             }
             "disk" => Event::DiskPressure((words[1] == "short").then_some(200 << 20)),
             "free" => Event::FreeMemory { bytes: words[1].parse().unwrap() },
-            "phase" => run(RunEvent::Phase(rest(2))),
-            "over" => run(RunEvent::PhaseDone {
-                kind: if words[2] == "fetched" { "fetched" } else { "unpacked" },
-                text: rest(4),
-                duration_ms: words[3].parse().unwrap(),
-            }),
-            "initializing" => run(RunEvent::Initializing { pid: words[2].parse().unwrap() }),
-            "started" => run(RunEvent::Started { pid: words[2].parse().unwrap() }),
-            "failed" => run(RunEvent::StartFailed { reason: rest(3), fault: fault(words[2]) }),
-            "busy" => run(RunEvent::PortBusy { port: words[2].parse().unwrap() }),
-            // `oom RUN COUNT [host]`
-            "oom" => run(RunEvent::OomKills {
-                count: words[2].parse().unwrap(),
-                cause: if words.get(3) == Some(&"host") { Cause::OomHost } else { Cause::OomLimit },
-            }),
-            "exited" => run(RunEvent::Exited(self.ended(&words[2..]))),
-            "amended" => {
-                let version = Version { cell: 1, number: words[2].parse().unwrap() };
-                let result = if words.len() > 3 { Err(rest(3)) } else { Ok(()) };
-                run(RunEvent::Updated { version, result })
-            }
-            "removed" => run(RunEvent::Removed),
-            "listening" => run(RunEvent::Listening),
-            "withdrawn" => run(RunEvent::Withdrawn),
-            // `healthy RUN [startup|ready]`
-            "healthy" => run(RunEvent::Health { check: check(words), ok: true, text: "200".into() }),
-            "unhealthy" => run(RunEvent::Health { check: check(words), ok: false, text: "503".into() }),
             // `old offer …`: on the session before the present one.
             "old" => self.order(&words[1..], self.sessions[self.sessions.len() - 2], line),
             _ => self.order(words, *self.sessions.last().expect("a session"), line),
         }
+    }
+
+    /// None: the words are not about a run.
+    fn run_event(&mut self, words: &[&str]) -> Option<RunEvent> {
+        let rest = |n: usize| words.get(n..).unwrap_or_default().join(" ");
+        Some(match words[0] {
+            "phase" => RunEvent::Phase(rest(2)),
+            "over" => RunEvent::PhaseDone {
+                kind: if words[2] == "fetched" { "fetched" } else { "unpacked" },
+                text: rest(4),
+                duration_ms: words[3].parse().unwrap(),
+            },
+            "initializing" => RunEvent::Initializing { pid: words[2].parse().unwrap() },
+            "started" => RunEvent::Started { pid: words[2].parse().unwrap() },
+            "failed" => RunEvent::StartFailed { reason: rest(3), fault: fault(words[2]) },
+            "busy" => RunEvent::PortBusy { port: words[2].parse().unwrap() },
+            // `oom RUN COUNT [host]`
+            "oom" => RunEvent::OomKills {
+                count: words[2].parse().unwrap(),
+                cause: if words.get(3) == Some(&"host") { Cause::OomHost } else { Cause::OomLimit },
+            },
+            "exited" => RunEvent::Exited(self.ended(&words[2..])),
+            "amended" => {
+                let version = Version { cell: 1, number: words[2].parse().unwrap() };
+                let result = if words.len() > 3 { Err(rest(3)) } else { Ok(()) };
+                RunEvent::Updated { version, result }
+            }
+            "removed" => RunEvent::Removed,
+            "listening" => RunEvent::Listening,
+            "withdrawn" => RunEvent::Withdrawn,
+            // `healthy RUN [startup|ready]`
+            "healthy" => RunEvent::Health { check: check(words), ok: true, text: "200".into() },
+            "unhealthy" => RunEvent::Health { check: check(words), ok: false, text: "503".into() },
+            _ => return None,
+        })
     }
 
     fn apply(&mut self, changes: Vec<StoreChange>) {
