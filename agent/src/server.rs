@@ -23,6 +23,7 @@ mod listen;
 mod locate;
 mod log;
 mod member;
+mod misspelt;
 mod orphans;
 mod past;
 mod quota;
@@ -269,7 +270,8 @@ async fn client(
     let access = access::Access::new(services, &client, &request.call, &action);
     let checked = access.check().await;
     let mut entry = audit::PendingEntry::new(&services.audit, &client, &action);
-    let result = match checked.and_then(|()| entry.begin()) {
+    let job = misspelt::job_of(&request.call).map(|job| change::key(&stamp, job));
+    let mut result = match checked.and_then(|()| entry.begin()) {
         Ok(()) => tokio::select! {
             biased;
             refusal = access.ended() => Err(refusal.into()),
@@ -278,6 +280,9 @@ async fn client(
         Err(refusal) => Err(refusal.into()),
     };
     entry.end(&result);
+    if let (Err(Stopped::Refused(refusal)), Some(job)) = (&mut result, &job) {
+        misspelt::add_hint(refusal, &services.cell.state(), job, &client.principal.0);
+    }
     match result {
         _ if out.is_writing => Ok(()),
         Err(Stopped::Refused(refusal)) if is_stream && out.has_replied => {

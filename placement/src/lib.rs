@@ -25,7 +25,7 @@ pub mod shared_map;
 pub mod simulate;
 mod table;
 pub mod task;
-mod text;
+pub mod text;
 pub mod time;
 pub mod timed;
 pub mod view;

@@ -7,6 +7,7 @@ use oci::{content::NamedImage, digest::Digest, reference::Reference};
 use placement::{
     ids::NodeId,
     ledger::{JobRecord, Refusal},
+    text::nearest,
 };
 use tokio::task::spawn_blocking;
 use wire::image::{ImageName, ImageRequest, ImageResponse};
@@ -60,6 +61,29 @@ impl Images {
     /// Resolves an image reference to a digest: by the names on this node, then by the newest on other nodes,
     /// then by the image's registry. A `file://` reference becomes a new image.
     pub async fn resolve(&self, text: &str) -> Result<Digest, Refusal> {
+        match self.resolve_exactly(text).await {
+            Err(refusal) if !text.starts_with(FILE_SCHEME) => {
+                Err(self.with_similar_name(text, refusal).await)
+            }
+            resolved => resolved,
+        }
+    }
+
+    /// Puts a name of the cell before the hint, if `text` may be a misspelling of it or only has another tag.
+    async fn with_similar_name(&self, text: &str, refusal: Refusal) -> Refusal {
+        let (Ok(wanted), Ok(all)) = (Reference::from_str(text), self.list().await) else { return refusal };
+        let names: Vec<&str> = all.names.iter().map(|image| image.name.reference.as_str()).collect();
+        let is_other_tag =
+            |name: &&str| Reference::from_str(name).is_ok_and(|name| name.name() == wanted.name());
+        let similar = nearest(text, &names).or_else(|| names.iter().copied().find(is_other_tag));
+        let Some(similar) = similar.filter(|name| *name != text && wanted.digest().is_none()) else {
+            return refusal;
+        };
+        let otherwise = refusal.hint.map(|hint| format!(" Otherwise: {hint}")).unwrap_or_default();
+        Refusal { hint: Some(format!("did you mean {similar}?{otherwise}")), ..refusal }
+    }
+
+    async fn resolve_exactly(&self, text: &str) -> Result<Digest, Refusal> {
         if text.starts_with(FILE_SCHEME) {
             return self.image_from_file(text).await;
         }
@@ -212,7 +236,7 @@ impl Images {
             }
             _ => {
                 let message = format!("no node has an image named {reference}{asked}");
-                Err(not_found(message, "covey image ls lists all images"))
+                Err(self.with_similar_name(text, not_found(message, "covey image ls lists all images")).await)
             }
         }
     }

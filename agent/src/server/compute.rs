@@ -39,7 +39,7 @@ use wire::{
 use super::{
     change::{check_count, digests_of, key, owner_of},
     member,
-    read::{Seen, list, no_such_job, no_such_task, one},
+    read::{Seen, list, no_such_task, one},
     request_limits::PerPrincipal,
 };
 use crate::api;
@@ -116,7 +116,7 @@ impl Question {
                         .map(|why| one(coverage, why))
                         .ok_or_else(|| no_such_task(&seen.ledger, job, *index)),
                     None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => {
-                        Err(no_such_job(&seen.ledger, job))
+                        Err(Refusal::no_job(job))
                     }
                     None => {
                         let mut document = list(seen, coverage, items.collect());

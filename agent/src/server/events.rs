@@ -1,5 +1,7 @@
 //! `covey events`: the events of all nodes, ordered by time.
 
+mod names;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -57,6 +59,7 @@ impl EventFilter {
         mut call: EventsCall,
     ) -> Result<EventFilter, Refusal> {
         past::complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
+        past::complete(services, stamp, (&mut None, None), &mut call.about)?;
         let owners = services.cell.state().readable_owners(&stamp.principal);
         Ok(EventFilter { call, reader: stamp.principal.clone(), owners })
     }
@@ -134,6 +137,9 @@ pub(super) async fn all(
     let found = filter.gather(services).await?;
     let Found { answer, coverage, as_of_ms } = Arc::unwrap_or_clone(found);
     let mut events = answer.events;
+    if events.is_empty() {
+        names::check(services, forwarded, &filter).await?;
+    }
     if !filter.call.follow {
         if filter.call.index.is_some() && filter.call.kind.is_none() {
             explain_moves(services, &filter, &mut events).await?;

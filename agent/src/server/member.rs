@@ -190,37 +190,11 @@ pub(super) fn find(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
         return Ok(id);
     }
     let names: Vec<&str> = ledger.roster.values().map(|member| member.name.as_str()).collect();
-    let hint = match likely(text, &names) {
+    let hint = match placement::text::nearest(&text.to_lowercase(), &names) {
         Some(name) => format!("did you mean {name}? `covey nodes` lists all nodes"),
         None => "`covey nodes` lists all nodes".to_owned(),
     };
     Err(Refusal::new("not_found", format_args!("there is no node `{text}` in this cell"), Some(&hint)))
-}
-
-/// The name with the smallest edit distance from `text`, if that distance is small.
-fn likely<'a>(text: &str, names: &[&'a str]) -> Option<&'a str> {
-    let most = match text.len() {
-        0..=2 => 1,
-        _ => 2,
-    };
-    let near = names.iter().map(|name| (distance(text, name), *name)).filter(|(far, _)| *far <= most);
-    near.min_by_key(|(far, name)| (*far, name.len())).map(|(_, name)| name)
-}
-
-/// The Levenshtein distance: the number of characters to insert, delete or replace. Computed row by row.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.to_lowercase().chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.to_lowercase().chars().enumerate() {
-        let mut corner = i;
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let changed = corner + usize::from(x != *y);
-            corner = row[j + 1];
-            row[j + 1] = changed.min(corner + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
@@ -246,14 +220,5 @@ mod tests {
             hint("").starts_with("`covey nodes`") && hint("00000000000000ff").starts_with("`covey nodes`")
         );
         assert_eq!(find(&ledger, "x").unwrap_err().code, "not_found");
-    }
-
-    #[test]
-    fn distances() {
-        for (a, b, far) in
-            [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("n1", "n10", 1), ("N1", "n1", 0)]
-        {
-            assert_eq!(distance(a, b), far, "{a} {b}");
-        }
     }
 }

@@ -165,19 +165,17 @@ impl Read {
                         Ok(json!(JobDetails { schedule, ..details }))
                     }
                     (None, Some(_)) => Err(behind(job)),
-                    (_, None) => Err(no_such_job(&seen.ledger, job)),
+                    (_, None) => Err(Refusal::no_job(job)),
                 }
             }
             (Read::History(job), _) => match record(job) {
                 Some(record) => Ok(list(seen, coverage, api::history(record, &seen.ledger.roster))),
-                None => Err(no_such_job(&seen.ledger, job)),
+                None => Err(Refusal::no_job(job)),
             },
             (Read::Computed(question), What::State(Some(cell), rows)) => {
                 question.answer(*cell, rows, seen, coverage)
             }
-            (Read::Tasks(Some(job)), What::Tasks(_)) if record(job).is_none() => {
-                Err(no_such_job(&seen.ledger, job))
-            }
+            (Read::Tasks(Some(job)), What::Tasks(_)) if record(job).is_none() => Err(Refusal::no_job(job)),
             (Read::Task(job, index), What::Tasks(rows)) => {
                 let row = rows.iter().find(|row| row.key.index == *index);
                 row.map(|row| one(coverage, api::task(row)))
@@ -213,16 +211,8 @@ pub(super) fn list<T: Serialize>(seen: &Seen, coverage: Coverage, items: Vec<T>)
     json!(api::list(seen.now.wall_ms, coverage, items))
 }
 
-pub(super) fn no_such_job(ledger: &Ledger, job: &JobKey) -> Refusal {
-    let hint = match ledger.jobs.keys().find(|other| other.name == job.name) {
-        Some(other) => format!("another owner has a job of this name: {other}; `covey jobs` lists all jobs"),
-        None => "`covey jobs` lists all jobs; name the job of another user as OWNER/NAME".into(),
-    };
-    Refusal::new("not_found", format_args!("there is no job {job}"), Some(&hint))
-}
-
 pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
-    let Some(record) = ledger.jobs.get(job) else { return no_such_job(ledger, job) };
+    let Some(record) = ledger.jobs.get(job) else { return Refusal::no_job(job) };
     if let Err(refusal) = record.check_has_tasks(job) {
         return Refusal { code: "not_found".into(), ..refusal };
     }
@@ -258,6 +248,6 @@ pub(super) fn behind(job: &JobKey) -> Refusal {
 pub(super) fn task_key(ledger: &Ledger, job: &JobKey, index: u32) -> Result<TaskKey, Refusal> {
     match ledger.jobs.get(job) {
         Some(record) => Ok(TaskKey { uid: record.uid, index }),
-        None => Err(no_such_job(ledger, job)),
+        None => Err(Refusal::no_job(job)),
     }
 }

@@ -21,7 +21,7 @@ use wire::{
 
 use super::{
     Services, log, member,
-    read::{Seen, behind, no_such_job},
+    read::{Seen, behind},
 };
 
 /// Timeout for the last line of a task on another node. A problem is shown without a line that comes later.
@@ -98,7 +98,7 @@ fn answer(
         Part::Problems => json!(survey.problems(may_read)),
         Part::Summary => json!(survey.summary(may_read)),
         Part::Jobs(filter) => json!(survey.find_jobs(core, filter)),
-        Part::Job(job, _) if !ledger.jobs.contains_key(job) => return Err(no_such_job(ledger, job)),
+        Part::Job(job, _) if !ledger.jobs.contains_key(job) => return Err(Refusal::no_job(job)),
         Part::Job(job, index) => {
             let overview = survey.job(core, seen, (job, *index), may_read);
             json!(overview.ok_or_else(|| behind(job))?)

@@ -102,6 +102,11 @@ async fn a_name_has_the_same_digest_on_all_nodes() {
     assert_eq!(refusal.message, "no node has an image named web:1: neither this node nor h2 and h3");
     let old = load(&nodes[1], "web:1", 1, &[100_000]);
     assert_eq!(nodes[0].images.resolve("web:1").await.unwrap(), old);
+    for misspelt in ["wbe:1", "web:2", "web"] {
+        let hint = nodes[0].images.resolve(misspelt).await.unwrap_err().hint.unwrap();
+        assert!(hint.starts_with("did you mean web:1?"), "{misspelt}: {hint}");
+    }
+    assert!(nodes[0].images.resolve("mail:1").await.unwrap_err().hint.unwrap().starts_with("load it"));
     // Loaded later, on another node: the newer image counts.
     while host::clock::now().wall_ms <= nodes[1].set_ms("web:1") {
         tokio::task::yield_now().await;

@@ -67,6 +67,24 @@ fn a_task_that_cannot_start_is_reported_and_leaves_nothing() {
     refused(&node.covey(&["job", "arm"]), &["there is no job root/arm"]);
 }
 
+#[test]
+fn misspelt_names_get_a_hint_in_all_verbs() {
+    let node = Node::start(CAPACITY);
+    assert!(node.run(WEB).status.success());
+    let covey = |line: &str| node.covey(&line.split(' ').collect::<Vec<_>>());
+    for verb in
+        ["job", "tasks", "why", "logs", "stop", "restart", "rm", "pause", "history", "endpoints", "events"]
+    {
+        refused(&covey(&format!("{verb} wbe")), &["there is no job root/wbe", "did you mean web?"]);
+    }
+    refused(&covey("job ann/web"), &["did you mean web?"]);
+    refused(&covey("events --kind exitted"), &["did you mean exited?"]);
+    refused(&covey("events --about nowhere"), &["there is no node `nowhere`"]);
+    for line in ["events --kind evicted", "stop web", "rm web", "events web --kind evicted"] {
+        assert!(covey(line).status.success(), "{line}: {}", said(&covey(line)));
+    }
+}
+
 /// The program of the service, or its init process, fails at once. It was running for a moment.
 #[test]
 fn a_service_that_fails_at_once_is_not_settled() {

@@ -3,13 +3,13 @@
 use alloc::{
     format,
     string::{String, ToString},
-    vec,
     vec::Vec,
 };
 use core::{fmt, ops::RangeInclusive};
 use serde_json::{Map, Value};
 
 use super::keys::Keys;
+use crate::text::nearest;
 
 /// One step on the path from the document's root to a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -234,29 +234,4 @@ fn kind(value: &Value) -> &'static str {
         Value::Array(_) => "a list",
         Value::Object(_) => "a table",
     }
-}
-
-/// The most similar word of `known`, if the edit distance is at most two and less than half of its length.
-pub(super) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
-    let near = known.iter().map(|name| (edit_distance(word, name), *name)).min()?;
-    (near.0 <= 2 && near.0 * 2 < near.1.len().max(3)).then_some(near.1)
-}
-
-/// Edit distance with swaps of neighbours (optimal string alignment, Damerau 1964).
-fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(64).collect(), b.chars().take(64).collect());
-    let mut rows = vec![vec![0usize; b.len() + 1]; a.len() + 1];
-    for i in 0..=a.len() {
-        for j in 0..=b.len() {
-            rows[i][j] = if i == 0 || j == 0 {
-                i + j
-            } else {
-                let change = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-                let best = change.min(rows[i - 1][j] + 1).min(rows[i][j - 1] + 1);
-                let swapped = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
-                if swapped { best.min(rows[i - 2][j - 2] + 1) } else { best }
-            };
-        }
-    }
-    rows[a.len()][b.len()]
 }

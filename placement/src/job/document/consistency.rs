@@ -10,10 +10,11 @@ use super::super::{
     Health, Probe, Template,
     container::Network,
     expand,
-    field::{DocumentError, Table, nearest},
+    field::{DocumentError, Table},
     signal::Signal,
     timing::RUN_VARIABLES,
 };
+use crate::text::nearest;
 
 /// Variables that covey sets for every task, besides those of its ports.
 const COVEY_VARIABLES: &[&str] = &[

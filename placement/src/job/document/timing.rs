@@ -5,9 +5,10 @@ use alloc::{format, string::ToString, vec::Vec};
 use super::{DAY_MS, duration};
 use crate::job::{
     Job, Kind, expand,
-    field::{DocumentError, Field, Table, nearest},
+    field::{DocumentError, Field, Table},
     timing::{AfterFailure, Missed, Overlap, RUN_KEYS, RUN_VARIABLES, SCHEDULE_KEYS, Schedule, Timing},
 };
+use crate::text::nearest;
 
 const DEFAULT_KEPT_RUNS: u32 = 20;
 const MAX_KEPT_RUNS: u32 = 1_000;

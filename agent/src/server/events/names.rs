@@ -1,0 +1,69 @@
+//! Tells a misspelt name from a selection without events. A name exists if the cell has it now, or its history does.
+
+use placement::{ids::JobKey, ledger::Refusal, text::nearest};
+use wire::{EventsCall, peer_request::ForwardedRequest};
+
+use super::EventFilter;
+use crate::server::{Services, locate::exists, member::find};
+
+/// The kinds of events that this version writes. One that is missing here is still accepted if the history has such an event.
+const KINDS: &str = "\
+    accepted adopted agent_failed agent_started agent_stopped cell_set changed cp cpu_restored \
+    cpu_throttled declared_off deleted device_found device_lost devices disk_full disk_short disk_well \
+    drain dropped duplicate_node evicted exec exited failed fetched gate_failed gave_way granted healthy \
+    held image_copied image_kept image_loaded image_pulled image_removed image_resolved image_superseded \
+    images_collected initializing killed labelled leased ledger_behind ledger_level log_lost moved names_restored \
+    new_authority no_notice node_alive node_avoided node_drained node_gone node_removed not_changed \
+    not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward preempted \
+    quota_set readopted ready recovered refused registry_login removed restarted restarting \
+    rules_restored scaled schedule_paused schedule_resumed session start_failed started started_up \
+    stopped stopping store_failed submitted succeeded successor_failed taken_back token_made \
+    token_removed took_over triggered undrain unhealthy unknown_container unpacked update_halted \
+    update_paused update_promoted update_resumed user_removed volume_lost volume_removed voter_added \
+    voter_removed warning";
+
+/// Checks the names of a filter that has selected no event.
+///
+/// # Errors
+/// `not_found`: the node, the kind or the job is unknown.
+pub(super) async fn check(
+    services: &Services,
+    forwarded: &ForwardedRequest,
+    filter: &EventFilter,
+) -> Result<(), Refusal> {
+    let (call, any) = (&filter.call, EventsCall { last: Some(1), ..EventsCall::default() });
+    let mut unknown = Vec::new();
+    if let Some(Err(refusal)) = call.about.as_ref().map(|node| find(&services.cell.state(), node)) {
+        unknown.push((refusal, EventsCall { about: call.about.clone(), ..any.clone() }));
+    }
+    if let Some(refusal) = call.kind.as_deref().and_then(unknown_kind) {
+        unknown.push((refusal, EventsCall { kind: call.kind.clone(), ..any.clone() }));
+    }
+    // A follower may wait for a job that is submitted later.
+    if let Some(job) = call.job.as_ref().filter(|_| !call.follow) {
+        let job = JobKey { owner: job.owner.clone().unwrap_or_default(), name: job.name.clone() };
+        let refusal = exists(services, forwarded, &job).await.err().filter(|why| why.code == "not_found");
+        unknown.extend(refusal.map(|refusal| (refusal, EventsCall { job: call.job.clone(), ..any })));
+    }
+    for (refusal, call) in unknown {
+        let past = EventFilter { call, ..filter.clone() };
+        if past.gather(services).await?.answer.events.is_empty() {
+            return Err(refusal);
+        }
+    }
+    Ok(())
+}
+
+fn unknown_kind(kind: &str) -> Option<Refusal> {
+    let kinds: Vec<&str> = KINDS.split_whitespace().collect();
+    if kinds.contains(&kind) {
+        return None;
+    }
+    let mut similar: Vec<&str> = kinds.iter().copied().filter(|known| known.contains(kind)).collect();
+    similar.extend(nearest(kind, &kinds).filter(|near| !near.contains(kind)));
+    let hint = match similar.is_empty() {
+        true => "`covey events` shows kinds in its fourth column, such as exited, moved or node_gone".into(),
+        false => format!("did you mean {}?", similar.join(" or ")),
+    };
+    Some(Refusal::new("not_found", format_args!("there is no kind of event `{kind}`"), Some(&hint)))
+}

@@ -1,0 +1,66 @@
+//! The hint for a job that does not exist, in all verbs. The ledger cannot give it: all voters must store the same refusal,
+//! whatever their version.
+
+use placement::{
+    ids::JobKey,
+    ledger::{Ledger, Refusal},
+    text::nearest,
+};
+use wire::{AttachCall, Call, ChangeCall, EventsCall, JobName, ReadCall, WhatIfCall};
+
+/// The job that a call names.
+pub(super) fn job_of(call: &Call) -> Option<&JobName> {
+    match call {
+        Call::Read(
+            ReadCall::Job { job }
+            | ReadCall::JobOverview { job, .. }
+            | ReadCall::History { job }
+            | ReadCall::Task { job, .. }
+            | ReadCall::Why { job, .. }
+            | ReadCall::WhatIf(WhatIfCall::Job { job, .. } | WhatIfCall::More { job }),
+        )
+        | Call::Change(
+            ChangeCall::Stop { job, .. }
+            | ChangeCall::Restart { job, .. }
+            | ChangeCall::Scale { job, .. }
+            | ChangeCall::Update { job, .. }
+            | ChangeCall::Delete { job }
+            | ChangeCall::Trigger { job },
+        )
+        | Call::Attach(
+            AttachCall::Exec { job, .. }
+            | AttachCall::Forward { job, .. }
+            | AttachCall::CopyIn { job, .. }
+            | AttachCall::CopyOut { job, .. },
+        )
+        | Call::Watch { job }
+        | Call::Logs { job, .. }
+        | Call::StopHere { job, .. }
+        | Call::VolumeRm { job, .. } => Some(job),
+        Call::Read(ReadCall::Tasks { job })
+        | Call::Advise { job, .. }
+        | Call::Endpoints { job, .. }
+        | Call::Events(EventsCall { job, .. }) => job.as_ref(),
+        _ => None,
+    }
+}
+
+/// If `refusal` is [`Refusal::no_job`] of `job`, its hint becomes what `user` may have meant.
+pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, user: &str) {
+    if *refusal != Refusal::no_job(job) {
+        return;
+    }
+    let name = &job.name;
+    let names: Vec<&str> = ledger.jobs_of(&job.owner).map(|(key, _)| key.name.as_str()).collect();
+    let similar = nearest(name, &names).map(|name| JobKey { owner: job.owner.clone(), name: name.into() });
+    let of_another = || ledger.jobs.keys().find(|other| other.name == *name).cloned();
+    let is_node = || ledger.roster.values().any(|node| node.name == *name);
+    refusal.hint = Some(match similar.or_else(of_another).filter(|meant| meant != job) {
+        _ if is_node() => format!("{name} is a node: see `covey nodes` and `covey events --about {name}`"),
+        Some(meant) if meant.owner == user => {
+            format!("did you mean {}? `covey jobs` lists all jobs", meant.name)
+        }
+        Some(meant) => format!("did you mean {meant}? `covey jobs` lists all jobs"),
+        None => "`covey jobs --all` lists all jobs; the job of another user is OWNER/NAME".into(),
+    });
+}
