@@ -17,7 +17,10 @@ use placement::{
     obstacle::resource_name,
     view::View,
 };
-use wire::problems::{Problem, ProblemFix, ProblemKind, ProblemSeverity};
+use wire::{
+    problems::{Problem, ProblemFix, ProblemKind, ProblemSeverity},
+    summary::Condition,
+};
 
 pub(crate) use self::jobs::of_job;
 use crate::{
@@ -120,6 +123,30 @@ pub(crate) fn of_cell(
     }
     found.sort_by_key(Found::rank);
     found
+}
+
+/// Notes about the tasks that do not run although their jobs are not among `problems`. `covey why JOB` names them too.
+pub(crate) fn not_running(jobs: &[Census<'_>], problems: &[Found]) -> Vec<Found> {
+    let troubled: BTreeSet<Uid> = problems.iter().flat_map(|found| &found.jobs).copied().collect();
+    let note = |conditions: &[Condition], [one, several]: [&str; 2]| {
+        let well =
+            jobs.iter().filter(|job| !job.wanted.record.stopped && !troubled.contains(&job.wanted.uid()));
+        let mut tasks = well
+            .flat_map(|job| job.tasks.iter().map(move |task| (&job.wanted.key, task)))
+            .filter(|(_, task)| conditions.contains(&task.condition));
+        let (job, first) = tasks.next()?;
+        let cause = match first.count - 1 + tasks.map(|(_, task)| task.count).sum::<u32>() {
+            0 => format!("{job}/{} {one}", first.index),
+            more => format!("{job}/{} and {more} more {several}", first.index),
+        };
+        let mut found = Found::new(ProblemSeverity::Note, ProblemKind::Pending, "tasks".into(), cause);
+        found.fix(format!("covey why {job}"), "shows more");
+        Some(found)
+    };
+    let starting =
+        note(&[Condition::Pending, Condition::Starting], ["is not ready yet", "are not ready yet"]);
+    let stopped = note(&[Condition::Stopped], ["was stopped by a user", "were stopped by a user"]);
+    starting.into_iter().chain(stopped).collect()
 }
 
 /// One problem for many jobs that wait for the same resource.

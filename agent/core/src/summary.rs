@@ -54,6 +54,8 @@ pub struct Survey {
     summary: CellSummary,
     /// All of them, worst first.
     problems: Vec<(Found, Problem)>,
+    /// Notes that only `covey why` has: the page shows the conditions of tasks.
+    not_running: Vec<Problem>,
     jobs: Vec<Tally>,
     /// The last lines of the [`Survey::failed_runs`]; empty for a run without output. The agent fills it.
     pub last_lines: BTreeMap<FailedRun, String>,
@@ -86,6 +88,8 @@ impl Survey {
         let mut found = problems::of_cell(core, &seen, &census, found);
         let notes = found.split_off(found.partition_point(|found| found.severity < ProblemSeverity::Note));
         summary.notes = notes.iter().take(MAX_SUMMARY_ITEMS).map(|note| note.document(view)).collect();
+        let not_running =
+            problems::not_running(&census, &found).iter().map(|note| note.document(view)).collect();
         let broken = found.iter().filter(|found| found.severity == ProblemSeverity::Broken).count();
         summary.problem_counts.broken = broken as u32;
         summary.problem_counts.waiting = (found.len() - broken) as u32;
@@ -93,7 +97,16 @@ impl Survey {
         summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
         summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
         let (problems, activation) = (with_documents(found, view), core.activation());
-        Some(Survey { seen, activation, reuse_ms, summary, problems, jobs, last_lines: BTreeMap::new() })
+        Some(Survey {
+            seen,
+            activation,
+            reuse_ms,
+            summary,
+            problems,
+            not_running,
+            jobs,
+            last_lines: BTreeMap::new(),
+        })
     }
 
     /// Sets for how long it is reused, from the time that [`Survey::new`] took.
@@ -139,7 +152,13 @@ impl Survey {
             coverage,
             counts: self.summary.problem_counts,
             items: self.shown(self.problems.iter(), may_read),
-            notes: self.summary.notes.clone(),
+            notes: self
+                .not_running
+                .iter()
+                .chain(&self.summary.notes)
+                .take(MAX_SUMMARY_ITEMS)
+                .cloned()
+                .collect(),
         }
     }
 

@@ -18,7 +18,7 @@ pub struct Problems {
     pub counts: ProblemCounts,
     /// Worst first, at most 100.
     pub items: Vec<Problem>,
-    /// The notes and hints of `covey doctor`: nothing is wrong, so they are not counted. At most 20.
+    /// Tasks that start or were stopped, and the notes and hints of `covey doctor`: nothing is wrong, so they are not counted. At most 20.
     pub notes: Vec<Problem>,
 }
 

@@ -120,6 +120,16 @@ pub struct Completion {
 }
 
 impl JobRecord {
+    /// The indexes that would run if a user had not stopped them one by one.
+    pub fn stopped_tasks(&self) -> impl Iterator<Item = u32> {
+        self.stopped_indexes.iter().copied().filter(move |index| {
+            !self.stopped
+                && *index < self.count()
+                && !self.nodes.is_inactive(*index)
+                && !self.finished.contains_key(index)
+        })
+    }
+
     /// Parses the job's document. An error concerns this job alone: show the job as blocked, with the message.
     pub fn job(&self) -> Result<Job, DocumentError> {
         Job::from_document(&self.document)

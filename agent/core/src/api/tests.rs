@@ -92,6 +92,7 @@ fn task_rows() -> [TaskRow; 2] {
         digest: report.digest.clone(),
         report: Some(report),
         unlisted: 0,
+        stopped: false,
     };
     let bare = TaskRow {
         state: State::Pending,
@@ -155,6 +156,7 @@ fn job_row(kind: Kind) -> JobRow {
         count: 3,
         running: 2,
         pending: 1,
+        stopped: 0,
         state: wire::documents::job::JobState::Waiting,
         reason: Some("no node has room".into()),
         created_ms: 1000,

@@ -7,6 +7,7 @@ use placement::{
     ids::{JobKey, NodeId, TaskKey, Uid},
     intent::{DesiredJob, Verdict},
     node::FailureRecord,
+    obstacle::Obstacle,
     plan::{Pending, is_current},
     task::{Report, State},
     view::{NodeStatus, NodeView},
@@ -204,6 +205,11 @@ impl<'a> Census<'a> {
             Some((state, why)) => (state == JobState::Blocked).then_some(why),
             None => self.active.lacks_nodes(self.wanted),
         }
+    }
+
+    /// Why the copy of a task cannot be replaced now.
+    pub(crate) fn obstacles_to_replace(&self, task: &Counted<'_>) -> &'a [Obstacle] {
+        self.active.plan.blocked.get(&self.wanted.task(task.index)).map_or(&[], |obstacles| obstacles)
     }
 
     /// The row of one of the indexes that `task` stands for.

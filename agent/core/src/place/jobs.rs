@@ -33,6 +33,8 @@ pub struct JobRow {
     pub count: u32,
     pub running: u32,
     pub pending: u32,
+    /// Tasks that a user has stopped by their index.
+    pub stopped: u32,
     pub state: JobState,
     /// Why the state is not `running`.
     pub reason: Option<String>,
@@ -78,6 +80,7 @@ impl Active {
             count: wanted.record.last_count(),
             running: own().filter(|r| r.state == State::Running).count() as u32,
             pending: own().filter(waits).filter(desired).map(|row| 1 + row.unlisted).sum(),
+            stopped: wanted.record.stopped_tasks().count() as u32,
             state,
             reason,
             labels: job.map(|j| j.labels.clone()).unwrap_or_default(),

@@ -57,12 +57,7 @@ impl Active {
         {
             return RolloutStatus::Failed(why);
         }
-        let stopped = |index: &&u32| {
-            **index < record.count()
-                && !record.nodes.is_inactive(**index)
-                && !record.finished.contains_key(index)
-        };
-        if let Some(index) = record.stopped_indexes.iter().find(stopped) {
+        if let Some(index) = record.stopped_tasks().next() {
             let name = &wanted.key.name;
             let why =
                 format!("index {index} was stopped by a user; `covey restart {name}/{index}` starts it");

@@ -23,6 +23,7 @@ const MAX_ROWS_WITHOUT_COPY: u32 = 10_000;
 /// Bounds of the reason of each, so that they fit in one answer. `covey why` has all obstacles.
 const MAX_REASON_OBSTACLES: usize = 6;
 pub(super) const MAX_REASON_BYTES: usize = 240;
+const PORTS_CLOSED: &str = "not ready: no port is open";
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]
@@ -46,6 +47,8 @@ pub struct TaskRow {
     pub report: Option<Report>,
     /// The number of further tasks that this row stands for.
     pub unlisted: u32,
+    /// It has no copy because a user has stopped it.
+    pub stopped: bool,
 }
 
 impl TaskRow {
@@ -240,7 +243,9 @@ impl Active {
                     wanted.is_some_and(|w| w.change(report.version, report.key.index) > Change::None);
                 let what = if is_old { "a new version waits" } else { "it cannot move yet" };
                 let waits = stuck.map(|o| format!("{what}: {o}"));
-                (state, report.reason.clone().or(waits).or_else(|| self.came_from(id, report)))
+                let closed =
+                    wanted.filter(|wanted| awaits_ports(wanted, report)).map(|_| PORTS_CLOSED.into());
+                (state, report.reason.clone().or(waits).or(closed).or_else(|| self.came_from(id, report)))
             }
         };
         TaskRow {
@@ -258,6 +263,7 @@ impl Active {
             digest: report.digest.clone(),
             report: Some(report.clone()),
             unlisted: 0,
+            stopped: false,
         }
     }
 
@@ -317,6 +323,7 @@ impl Active {
             }
             None => {
                 row.state = State::Pending;
+                row.stopped = wanted.record.stopped_indexes.contains(&index);
                 row.reason = match wanted.verdict(index) {
                     Verdict::Unmanaged(why) => Some(why.to_string()),
                     Verdict::Unwanted(_) => {
@@ -352,6 +359,13 @@ impl Active {
             image,
             report: report.cloned(),
             unlisted: 0,
+            stopped: false,
         }
     }
+}
+
+/// Whether a copy without health checks runs, and its ports do not accept connections yet.
+fn awaits_ports(wanted: &DesiredJob, copy: &Report) -> bool {
+    let is_unchecked = || wanted.template(copy.key.index).is_some_and(|task| !task.is_checked());
+    copy.state == State::Running && !copy.ready && !copy.ports.is_empty() && is_unchecked()
 }

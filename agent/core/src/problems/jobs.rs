@@ -1,9 +1,10 @@
 //! The problems of one job: at most one of each kind, however many tasks it affects.
 
+mod update;
+
 use placement::{
     ids::JobKey,
     job::Band,
-    ledger::UpdateState,
     node::DETECTED_LABELS,
     obstacle::{Infeasible, Obstacle, resource_name},
     resources::{CPU, DISK, MEMORY},
@@ -33,11 +34,11 @@ use crate::{
 /// A task that has failed so often is a problem until it has run for this time.
 const MIN_FAILURES: u32 = 2;
 const MIN_STABLE_MS: u64 = 15 * 60_000;
-/// A task that is not ready after this time is a problem.
+/// A task that is not ready after the first time is a problem. After the second it does not count as starting any more.
+const USUAL_START_MS: u64 = 10_000;
 const MAX_START_MS: u64 = 5 * 60_000;
-/// For how long a failed batch job and an update that was taken back are problems.
+/// For how long a failed batch job is a problem.
 const MAX_FAILED_AGE_MS: u64 = 24 * 3_600_000;
-const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
 /// No limit is proposed that is lower than the present one divided by this.
 const MAX_CUT_DIVISOR: u64 = 4;
 
@@ -64,14 +65,14 @@ pub(crate) fn of_job(
         found.fix(format!("covey history {}", job.key), "lists the versions that it can go back to");
         return vec![Found { severity: Broken, ..found }];
     }
-    let update = update.and_then(|update| job.update(update));
+    let update = update.and_then(|update| job.update(update)).or_else(|| job.not_replaced());
     [
         job.blocked(),
         job.failing(),
         job.failed(),
         job.pending(),
         job.unhealthy().or_else(|| job.not_ready()),
-        job.restarting(),
+        job.restarting().or_else(|| job.loses_processes()),
         update,
     ]
     .into_iter()
@@ -131,7 +132,8 @@ impl<'a> Job<'a> {
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
         found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
         let serves = |task: &Counted<'_>| {
-            matches!(task.condition, Condition::Running | Condition::Starting) && !self.is_late(task)
+            matches!(task.condition, Condition::Running | Condition::Starting)
+                && self.starting_ms(task) <= MAX_START_MS
         };
         if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
             found.severity = Broken;
@@ -256,18 +258,32 @@ impl<'a> Job<'a> {
         Some(found)
     }
 
-    /// Whether a start takes too long, for instance since the image does not arrive or a port is never opened.
-    fn is_late(&self, task: &Counted<'_>) -> bool {
+    /// For how long a task has been starting, for instance since the image does not arrive or a port is never opened.
+    fn starting_ms(&self, task: &Counted<'_>) -> u64 {
         let unready = task.copy.filter(|_| task.condition == Condition::Starting);
         let unready = unready.and_then(|copy| copy.node.unready.get(&copy.report.key));
-        unready.is_some_and(|(_, mono_ms)| self.now.mono_ms.saturating_sub(*mono_ms) > MAX_START_MS)
+        unready.map_or(0, |(_, mono_ms)| self.now.mono_ms.saturating_sub(*mono_ms))
     }
 
     fn not_ready(&self) -> Option<Found> {
-        let verbs = ["does not become ready", "do not become ready"];
-        let (mut found, task) = self.select(ProblemKind::Unhealthy, verbs, |task| self.is_late(task))?;
-        found.problem.cause.extend(task.copy?.report.reason.as_ref().map(|why| format!(": {why}")));
-        found.fix(format!("covey why {}/{}", self.key, task.index), "shows what it waits for");
+        let verbs = ["has not become ready", "have not become ready"];
+        let (mut found, task) =
+            self.select(ProblemKind::Unhealthy, verbs, |task| self.starting_ms(task) > USUAL_START_MS)?;
+        let why = self.census.row(task, task.index).reason;
+        found.problem.cause.extend(why.map(|why| format!(": {}", why.trim_start_matches("not ready: "))));
+        found.fix(format!("covey why {}", self.key), "shows what it waits for");
+        Some(found)
+    }
+
+    fn loses_processes(&self) -> Option<Found> {
+        let kills = |task: &Counted<'_>| {
+            let report = task.copy.filter(|_| task.condition == Condition::Running)?.report;
+            report.oom_kills.filter(|kills| kills.may_recur(&report.limit))
+        };
+        let verbs = ["has lost processes", "have lost processes"];
+        let (mut found, task) = self.select(ProblemKind::Restarting, verbs, |task| kills(task).is_some())?;
+        found.problem.cause += &format!(": {}", kills(task)?.why());
+        found.fix(format!("covey why {}", self.key), "shows which limit would help");
         Some(found)
     }
 
@@ -340,53 +356,5 @@ impl<'a> Job<'a> {
             }
             _ => None,
         }
-    }
-
-    fn update(&self, status: &UpdateStatus) -> Option<Found> {
-        let update = self.census.wanted.record.update.as_ref()?;
-        let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));
-        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
-        let why = update.reason.as_deref().unwrap_or("it failed");
-        let (kind, state, command, text) = match (update.state, update.failed) {
-            (UpdateState::Halted, _) => (
-                ProblemKind::UpdateFailed,
-                format!("is halted: {why}"),
-                format!("resume {key}"),
-                "tries again",
-            ),
-            (UpdateState::Back, Some(index)) if is_recent => {
-                let command = format!("logs --previous {key}/{index}");
-                (
-                    ProblemKind::UpdateFailed,
-                    format!("was taken back: {why}; this is listed for an hour"),
-                    command,
-                    "shows the output of the failed run",
-                )
-            }
-            (UpdateState::Paused, _) => (
-                ProblemKind::UpdateWaits,
-                "is paused".into(),
-                format!("resume {key}"),
-                "continues the update",
-            ),
-            _ if status.needs_approval => {
-                let state = format!(
-                    "waits for approval after {} of {} tasks",
-                    status.released,
-                    self.census.wanted.record.last_count()
-                );
-                (ProblemKind::UpdateWaits, state, format!("promote {key}"), "begins the next stage")
-            }
-            _ => return None,
-        };
-        let mut found = self.problem(kind, format!("the update to version {to} {state}"));
-        (found.since_ms, found.problem.index, found.problem.tasks) =
-            (Some(since_ms), update.failed, status.released);
-        found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
-        found.fix(format!("covey {command}"), text);
-        if update.state.is_open() {
-            found.fix(format!("covey abort {key}"), format!("goes back to version {}", update.from.number));
-        }
-        Some(found)
     }
 }

@@ -26,6 +26,9 @@ fn a_healthy_cell_has_no_problems_and_its_tasks_are_summed() {
     let node =
         cell.change("web", 0, |node, task| node.tasks.get_mut(&task).unwrap().usage = Resources::new(300, 7));
     assert_eq!(cell.problems(), [""; 0]);
+    assert_eq!(cell.survey().problems(ALL).notes[0].cause, "ann/web/4 was stopped by a user");
+    assert_eq!(["web", "old"].map(|job| cell.core.job(&key(job)).unwrap().stopped), [1, 0]);
+    assert!(cell.core.job_tasks(&key("web")).iter().all(|task| task.stopped == (task.key.index == 4)));
     let summary = cell.survey().summary(ALL);
     assert_eq!(json!(summary.tasks), json!({"running": 4, "stopped": 1}));
     assert_eq!(json!(summary.jobs[1].conditions), json!({"stopped": 2}));
@@ -37,6 +40,35 @@ fn a_healthy_cell_has_no_problems_and_its_tasks_are_summed() {
     assert_eq!((summary.map.racks.len(), summary.map.tasks.iter().sum::<u32>()), (3, 4));
     let node = cell.survey().node(&cell.core, &cell.seen(), node, ALL).unwrap();
     assert_eq!((node.tasks[0].task.index, node.last_seen), (0, None));
+}
+
+#[test]
+fn a_service_whose_port_stays_closed_is_a_note_then_waits_and_then_is_broken() {
+    let mut cell = Cell::new(1);
+    cell.submit("db", 1, "1", json!({"task": {"ports": ["pg"]}}));
+    cell.change("db", 0, |node, task| {
+        let task = node.tasks.get_mut(&task).unwrap();
+        (task.ready, task.ports) = (false, [("pg".into(), 20_000)].into());
+    });
+    assert_eq!(cell.problems(), [""; 0]);
+    assert_eq!(cell.survey().problems(ALL).notes[0].cause, "ann/db/0 is not ready yet");
+    let problem = "db, 1 tasks: its task has not become ready: no port is open => covey why ann/db";
+    cell.pass(11_000);
+    assert_eq!(cell.only_problem(), format!("waiting {problem}"));
+    cell.pass(300_000);
+    assert_eq!(cell.only_problem(), format!("broken {problem}"));
+}
+
+#[test]
+fn an_update_without_a_place_for_its_new_version_is_a_problem() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 1, "1", json!({}));
+    cell.submit("web", 1, "64", json!({"task": {"env": {"KEY": "2"}}}));
+    let problem = cell.only_problem();
+    assert!(
+        problem.starts_with("waiting web, 1 tasks: its task waits for version 2: cpu: needs 64"),
+        "{problem}"
+    );
 }
 
 #[test]
@@ -99,6 +131,26 @@ fn without_a_majority_all_silent_nodes_and_their_tasks_are_one_problem() {
 }
 
 #[test]
+fn without_a_placer_a_job_that_waits_is_still_named() {
+    let mut cell = Cell::new(3);
+    cell.submit("ssd", 1, "1", json!({"require": ["disk=ssd"]}));
+    cell.without_placer(1);
+    let problem = cell.only_problem();
+    assert!(problem.contains("not running on any node that answers: 1 task of ann/ssd =>"), "{problem}");
+}
+
+#[test]
+fn a_task_that_its_node_has_ended_without_a_placer_needs_no_restart() {
+    let mut cell = Cell::new(3);
+    cell.submit("db", 3, "2", json!({}));
+    cell.fail_unreported();
+    cell.without_placer(1);
+    let problems = cell.survey().problems(ALL).items;
+    assert!(problems.iter().any(|problem| problem.cause.contains("failed")), "{problems:?}");
+    assert!(!format!("{problems:?}").contains("covey restart"), "{problems:?}");
+}
+
+#[test]
 fn problems_of_jobs_are_sorted_and_have_the_command_that_helps() {
     let mut cell = Cell::new(1);
     ["crash", "leak", "sick"]
@@ -139,26 +191,6 @@ fn problems_of_jobs_are_sorted_and_have_the_command_that_helps() {
     // Old failures are no problems any more.
     cell.pass(25 * 3_600_000);
     assert_eq!(cell.problems().len(), expected.len() - 2);
-}
-
-#[test]
-fn without_a_placer_a_job_that_waits_is_still_named() {
-    let mut cell = Cell::new(3);
-    cell.submit("ssd", 1, "1", json!({"require": ["disk=ssd"]}));
-    cell.without_placer(1);
-    let problem = cell.only_problem();
-    assert!(problem.contains("not running on any node that answers: 1 task of ann/ssd =>"), "{problem}");
-}
-
-#[test]
-fn a_task_that_its_node_has_ended_without_a_placer_needs_no_restart() {
-    let mut cell = Cell::new(3);
-    cell.submit("db", 3, "2", json!({}));
-    cell.fail_unreported();
-    cell.without_placer(1);
-    let problems = cell.survey().problems(ALL).items;
-    assert!(problems.iter().any(|problem| problem.cause.contains("failed")), "{problems:?}");
-    assert!(!format!("{problems:?}").contains("covey restart"), "{problems:?}");
 }
 
 #[test]
@@ -264,7 +296,7 @@ fn a_start_becomes_a_problem_when_it_takes_too_long() {
     cell.pass(301_000);
     assert!(
         cell.only_problem()
-            .starts_with("broken web, 1 tasks: its task does not become ready: fetching the image")
+            .starts_with("broken web, 1 tasks: its task has not become ready: fetching the image")
     );
 }
 

@@ -28,6 +28,9 @@ pub struct JobSummary {
     pub count: u32,
     pub running: u32,
     pub pending: u32,
+    /// How many of its tasks a user has stopped by their index.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub stopped: u32,
     /// The number of its newest version.
     pub version: u64,
     pub state: OpenEnum<JobState>,
@@ -42,6 +45,10 @@ pub struct JobSummary {
     pub created: String,
     /// When its newest version was committed, RFC 3339.
     pub changed: String,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

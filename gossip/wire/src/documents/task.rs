@@ -24,6 +24,9 @@ pub struct Task {
     /// Never goes back. None: it has not been placed yet.
     pub generation: Option<Generation>,
     pub state: OpenEnum<State>,
+    /// It is `pending` because a user has stopped it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// The name of the node where it is, or was last.
     pub node: Option<String>,
     /// The container's init, as the host sees it.

@@ -1,0 +1,91 @@
+//! The problems of a job's update.
+
+use placement::{ledger::UpdateState, obstacle::Infeasible};
+use wire::problems::{
+    ProblemKind,
+    ProblemSeverity::{Broken, Waiting},
+};
+
+use super::{Found, Job};
+use crate::place::{UpdateStatus, census::Counted};
+
+/// For how long an update that was taken back is a problem.
+const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
+
+impl Job<'_> {
+    /// Tasks that an open update cannot replace: their successors fail, or the new version has no place.
+    pub(super) fn not_replaced(&self) -> Option<Found> {
+        let to = self.census.wanted.record.open_update()?.to;
+        let why = |task: &Counted<'_>| {
+            // A drain has its own problem.
+            let copy = task.copy.filter(|copy| !copy.node.draining)?.report;
+            if let Some(next) = copy.successor.as_ref().filter(|next| next.failures > 0 && next.version == to)
+            {
+                return Some(format!(
+                    "a successor has failed: {}",
+                    next.reason.as_deref().unwrap_or("it ended")
+                ));
+            }
+            let lasting = self.census.obstacles_to_replace(task).iter().find(|obstacle| {
+                !obstacle.reason.is_passing()
+                    && !matches!(obstacle.reason, Infeasible::OtherStage | Infeasible::After { .. })
+            });
+            lasting.map(ToString::to_string)
+        };
+        let (mut found, task) =
+            self.select(ProblemKind::UpdateWaits, ["waits", "wait"], |task| why(task).is_some())?;
+        found.problem.cause += &format!(" for version {}: {}", to.number, why(task)?);
+        found.since_ms = Some(self.census.wanted.record.changed_ms);
+        found.fix(format!("covey why {}", self.key), "shows what would help");
+        found.fix(format!("covey abort {}", self.key), "gives the update up");
+        Some(found)
+    }
+
+    pub(super) fn update(&self, status: &UpdateStatus) -> Option<Found> {
+        let update = self.census.wanted.record.update.as_ref()?;
+        let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));
+        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
+        let why = update.reason.as_deref().unwrap_or("it failed");
+        let (kind, state, command, text) = match (update.state, update.failed) {
+            (UpdateState::Halted, _) => (
+                ProblemKind::UpdateFailed,
+                format!("is halted: {why}"),
+                format!("resume {key}"),
+                "tries again",
+            ),
+            (UpdateState::Back, Some(index)) if is_recent => {
+                let command = format!("logs --previous {key}/{index}");
+                (
+                    ProblemKind::UpdateFailed,
+                    format!("was taken back: {why}; this is listed for an hour"),
+                    command,
+                    "shows the output of the failed run",
+                )
+            }
+            (UpdateState::Paused, _) => (
+                ProblemKind::UpdateWaits,
+                "is paused".into(),
+                format!("resume {key}"),
+                "continues the update",
+            ),
+            _ if status.needs_approval => {
+                let state = format!(
+                    "waits for approval after {} of {} tasks",
+                    status.released,
+                    self.census.wanted.record.last_count()
+                );
+                (ProblemKind::UpdateWaits, state, format!("promote {key}"), "begins the next stage")
+            }
+            _ => return None,
+        };
+        let mut found = self.problem(kind, format!("the update to version {to} {state}"));
+        (found.since_ms, found.problem.index, found.problem.tasks) =
+            (Some(since_ms), update.failed, status.released);
+        found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
+        found.fix(format!("covey {command}"), text);
+        if update.state.is_open() {
+            found.fix(format!("covey abort {key}"), format!("goes back to version {}", update.from.number));
+        }
+        Some(found)
+    }
+}
