@@ -30,7 +30,7 @@ pub(crate) use self::{
 use crate::{
     address::HostPort,
     names::{Target, TaskName},
-    times::{DurationArg, TimeArg},
+    times::TimeArg,
 };
 
 /// Services and batch jobs in containers on a cluster of machines.
@@ -240,26 +240,7 @@ pub(crate) enum Verb {
     Top(usage::Top),
     Advise(usage::Advise),
     Label(cell::Label),
-    /// Move a node's tasks to other nodes, and place no new ones on it
-    ///
-    /// Tasks move within the `max_unavailable` of their jobs, and only when another node has a place for them. The command returns
-    /// when the drain has begun, and says what blocks it. `covey nodes` shows that too, and when it is complete. `covey undrain`
-    /// cancels the drain and its deadline.
-    ///
-    /// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. One with data in a volume
-    /// waits for this node.
-    ///
-    /// A node that is a voter keeps its vote if no other node can take it; the command then says what shutting the node down would
-    /// mean.
-    #[command(after_help = "Examples:\n  covey drain n2\n  covey drain n2 --deadline 10m")]
-    Drain {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-        /// Stop tasks that have not moved after this time [default: as before, at first none]
-        #[arg(long, value_name = "DURATION")]
-        deadline: Option<DurationArg>,
-    },
+    Drain(cell::Drain),
     /// End the drain of a node: it accepts tasks again
     #[command(after_help = "Example: covey undrain n2")]
     Undrain {

@@ -10,6 +10,7 @@ mod change;
 mod context;
 mod dev;
 mod doctor;
+mod drain;
 mod endpoints;
 mod events;
 mod grant;
@@ -155,8 +156,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Rm(targets) => change::each(change::Action::Remove, targets, session, out).await,
         Verb::Restart(targets) => change::each(change::Action::Restart, targets, session, out).await,
         Verb::Label(args) => node::label(args, session, out).await,
-        Verb::Drain { name, deadline } => node::drain(name, true, deadline, session, out).await,
-        Verb::Undrain { name } => node::drain(name, false, None, session, out).await,
+        Verb::Drain(args) => drain::drain(args, session, out).await,
+        Verb::Undrain { name } => drain::undrain(name, session, out).await,
         Verb::Recover(args) => recover::recover(args, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
@@ -219,7 +220,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Endpoints(_) => "list endpoints".into(),
         Verb::Nodes(_) => "list nodes".into(),
         Verb::Label(args) => format!("label node {}", args.name),
-        Verb::Drain { name, .. } => format!("drain node {name}"),
+        Verb::Drain(args) => format!("drain node {}", args.name),
         Verb::Undrain { name } => format!("undrain node {name}"),
         Verb::Recover(args) => args.action().into(),
         Verb::Leave(_) => "leave the cell".into(),

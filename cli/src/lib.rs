@@ -98,16 +98,28 @@ const USUAL_VERBS: [(&[&str], &str); 11] = [
     (&["version"], "--version"),
 ];
 
+/// Verbs that take no name, and what shows the thing of that name.
+const NAMED: [(&[&str], &str); 3] = [
+    (&["node", "nodes"], "'covey nodes -o wide' for all nodes, or 'covey events --about NAME'"),
+    (&["usage", "top"], "'covey usage --by job' (or node, owner, task), or 'covey advise NAME' for a job"),
+    (&["jobs"], "'covey job NAME'"),
+];
+
 /// For one of those, suggests its command in place of verbs with a similar spelling.
 fn with_usual_verb(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     let is_typed = |words: &&str| {
         words.split(' ').zip(1usize..).all(|(word, at)| args.get(at).is_some_and(|arg| arg == word))
     };
-    if error.kind() == ErrorKind::InvalidSubcommand
-        && let Some((_, verb)) = USUAL_VERBS.iter().find(|(tried, _)| tried.iter().any(is_typed))
-    {
+    let usual = USUAL_VERBS.iter().find(|(tried, _)| tried.iter().any(is_typed));
+    let usual = usual.filter(|_| error.kind() == ErrorKind::InvalidSubcommand);
+    let named = || {
+        let name = args.get(2)?.to_str().filter(|name| !name.starts_with('-'))?;
+        let wrong = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?;
+        let (_, tip) = NAMED.iter().find(|(verbs, _)| verbs.iter().any(is_typed))?;
+        (wrong.to_string() == name).then(|| format!("try {}", tip.replace("NAME", name)))
+    };
+    if let Some(tip) = usual.map(|(_, verb)| format!("try 'covey {verb}'")).or_else(named) {
         error.remove(ContextKind::SuggestedSubcommand);
-        let tip = format!("try 'covey {verb}'");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error

@@ -66,7 +66,7 @@ pub(crate) use self::{
     },
     volume::{volumes, volumes_removed},
     whatif::{more, whatif},
-    why::{fit, why, why_job, why_no_tasks},
+    why::{fit, taken_back, why, why_job, why_no_tasks},
 };
 pub(crate) use crate::printable::printable;
 use crate::{document, failure::Failure};

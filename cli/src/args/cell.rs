@@ -159,6 +159,34 @@ pub(crate) struct Label {
     pub(crate) labels: Vec<LabelChange>,
 }
 
+/// Move a node's tasks to other nodes, and place no new ones on it
+///
+/// Tasks move within the `max_unavailable` of their jobs, and only when another node has a place for them. The command returns
+/// when the drain has begun, and says what blocks it; with --wait, when no task is left on the node. `covey nodes` shows the
+/// same. `covey undrain` cancels the drain and its deadline.
+///
+/// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. One with data in a volume
+/// waits for this node.
+///
+/// A node that is a voter keeps its vote if no other node can take it; the command then says what shutting the node down would
+/// mean.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  covey drain n2 --wait\n  covey drain n2 --deadline 10m")]
+pub(crate) struct Drain {
+    /// Name of the node
+    #[arg(value_name = "NODE")]
+    pub(crate) name: String,
+    /// Stop tasks that have not moved after this time [default: as before, at first none]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) deadline: Option<DurationArg>,
+    /// Show the progress, and return when no task is left on the node
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Maximum time to wait; the drain continues after it [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait")]
+    pub(crate) timeout: Option<DurationArg>,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
     /// Remove a node that is gone, and revoke its certificate

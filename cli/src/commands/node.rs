@@ -1,18 +1,17 @@
-//! Verbs about one node: label, drain, undrain, leave, node rm, node prune.
+//! Verbs about one node: label, leave, node rm, node prune.
 
 use std::collections::BTreeMap;
 
 use wire::{
     Call, ChangeCall,
-    documents::node::{Drained, Labelled, Left, Orphan, Pruned, Removed},
+    documents::node::{Labelled, Left, Orphan, Pruned, Removed},
 };
 
 use crate::{
     args::cell,
     failure::Failure,
-    output::{Output, drain_notes, printable},
+    output::{Output, printable},
     session::Session,
-    times::DurationArg,
 };
 
 pub(super) async fn label(args: cell::Label, session: &Session, out: &mut Output) -> Result<(), Failure> {
@@ -56,32 +55,6 @@ pub(super) async fn prune(node: Option<String>, session: &Session, out: &mut Out
             true => format!("no orphaned containers on the host of {}", printable(&done.name)),
             false => lines.join("\n"),
         }
-    })
-}
-
-pub(super) async fn drain(
-    node: String,
-    on: bool,
-    deadline: Option<DurationArg>,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let deadline_ms = deadline.map(|deadline| deadline.millis());
-    let done = session.ask(Call::Change(ChangeCall::Drain { node, on, leaves: false, deadline_ms })).await?;
-    out.print(&done, |done: &Drained| {
-        let name = printable(&done.name);
-        let mut text = match (on, done.changed) {
-            (true, true) => format!(
-                "draining {name}: its tasks move to other nodes, except those with data in its volumes"
-            ),
-            (true, false) => format!("{name} is already draining"),
-            (false, true) => format!("{name} accepts tasks again"),
-            (false, false) => format!("{name} was not drained"),
-        };
-        if let Some(next_loss) = &done.next_loss {
-            text.push_str(&format!("\nnote: {}", printable(next_loss)));
-        }
-        text + "\n" + &done.drain.as_ref().map(|drain| drain_notes(&done.name, drain)).unwrap_or_default()
     })
 }
 

@@ -101,12 +101,17 @@ pub(super) async fn why(target: Target, session: &Session, out: &mut Output) -> 
     if index.is_some() {
         return out.print(&document, output::why);
     }
-    if out.is_json() || !document::read::<List<Why>>(&document)?.items.is_empty() {
-        return out.print(&document, output::why_job);
+    if out.is_json() {
+        return out.print_json(&document);
     }
-    // A job that was stopped has no tasks, nor has one with a count of 0.
     let job = session.ask(Call::Read(ReadCall::Job { job: target.job })).await?;
-    out.print(&job, output::why_no_tasks)
+    // A job that was stopped has no tasks, nor has one with a count of 0.
+    if document::read::<List<Why>>(&document)?.items.is_empty() {
+        return out.print(&job, output::why_no_tasks);
+    }
+    out.print_text(
+        &(output::why_job(&document::read(&document)?) + &output::taken_back(&document::read(&job)?)),
+    )
 }
 
 pub(super) async fn fit(session: &Session, out: &mut Output) -> Result<(), Failure> {

@@ -44,18 +44,12 @@ pub(super) async fn until_settled(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let mut watch = Watch { target, last: None, display: Display::new() };
-    let late = async {
-        match timeout {
-            Some(DurationArg(time)) => sleep(time).await,
-            None => pending().await,
-        }
-    };
     let ending = tokio::select! {
         // Polled in this order, so that the signal handler is installed before anything is shown.
         biased;
         _ = tokio::signal::ctrl_c() => Err(interrupted(&watch.target)),
         done = watch.run(session) => done.map(|()| None),
-        () = late => Ok(timeout.map(|DurationArg(time)| format!("within {}", humantime::format_duration(time)))),
+        within = expired(timeout) => Ok(Some(within)),
     };
     watch.display.clear();
     let late = ending?;
@@ -67,6 +61,13 @@ pub(super) async fn until_settled(
         }
         last => Err(unsettled(&watch.target, last.map(|(_, progress)| progress), late, session).await),
     }
+}
+
+/// Returns `within TIME` when that time has passed. Without a time it never returns.
+pub(super) async fn expired(timeout: Option<DurationArg>) -> String {
+    let Some(DurationArg(time)) = timeout else { return pending().await };
+    sleep(time).await;
+    format!("within {}", humantime::format_duration(time))
 }
 
 fn interrupted(target: &Target) -> Failure {
@@ -99,7 +100,7 @@ async fn unsettled(
     let hint = match &progress.verdict {
         Verdict::Never(_) if progress.unready.iter().all(|task| task.text.is_empty()) => {
             format!(
-                "mend it and run it again; the same version again: `covey run FILE --again`. `covey history {name}`"
+                "correct the file and run it again, or retry this version with --again; `covey history {name}` lists the versions"
             )
         }
         Verdict::Never(_) => format!("`covey why {name}` shows how to fix it"),
@@ -185,7 +186,7 @@ impl ReplyReader for Watch {
         let progress = Progress::of(&document::read(&document)?, &self.target);
         let done = progress.verdict != Verdict::InProgress;
         if !done {
-            self.display.show(&JobDisplay(&self.target.job).to_string(), &progress);
+            self.display.show(format!("{}: {progress}", JobDisplay(&self.target.job)));
         }
         self.last = Some((document, progress));
         Ok(if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -214,13 +215,13 @@ impl Watch {
 }
 
 /// Progress on stderr: one line that is updated on a terminal. Otherwise one line for each state that lasts.
-enum Display {
+pub(super) enum Display {
     Live(ProgressBar),
     Lines(watch::Sender<String>),
 }
 
 impl Display {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         if !std::io::stderr().is_terminal() {
             let (lines, shown) = watch::channel(String::new());
             tokio::spawn(print_lasting(shown));
@@ -234,8 +235,7 @@ impl Display {
         Display::Live(bar)
     }
 
-    fn show(&mut self, name: &str, progress: &Progress) {
-        let line = format!("{name}: {progress}");
+    pub(super) fn show(&mut self, line: String) {
         match self {
             Display::Live(bar) => bar.set_message(line),
             // Without a receiver nobody is left who reads it.
@@ -243,7 +243,7 @@ impl Display {
         }
     }
 
-    fn clear(&self) {
+    pub(super) fn clear(&self) {
         if let Display::Live(bar) = self {
             bar.finish_and_clear();
         }

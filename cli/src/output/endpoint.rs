@@ -6,6 +6,8 @@ use wire::documents::{
 };
 
 use super::{
+    full_name,
+    job::version,
     notes,
     table::{RowStyle, Table},
     text,
@@ -14,9 +16,9 @@ use super::{
 pub(crate) fn endpoints(list: &List<Endpoint>) -> String {
     let mut table = Table::new(&["TASK", "PORT", "ADDRESS", "NODE", ">VERSION"]);
     for item in &list.items {
-        let task = format!("{}/{}/{}", text(&item.owner), text(&item.job), item.index);
+        let task = full_name(&item.owner, &item.job, Some(item.index));
         let address = format!("{}:{}", text(&item.addr), item.port);
-        let row = [task, text(&item.name), address, text(&item.node), item.version.to_string()];
+        let row = [task, text(&item.name), address, text(&item.node), version(item.version)];
         table.row(RowStyle::Plain, row);
     }
     table.render("no task with ports is ready") + &notes(&list.coverage)

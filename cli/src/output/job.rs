@@ -44,7 +44,7 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
     for job in shown {
         let row = [
             full_name(&job.owner, &job.name, None),
-            text(&job.state),
+            state(job),
             text(&job.kind),
             text(&job.band),
             job.priority.to_string(),
@@ -57,6 +57,16 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
     }
     let ways = "`covey jobs --all` lists them, `covey rm JOB` removes one";
     table.render(none) + &hidden_note("job", hidden.len(), failed, ways) + &notes(&list.coverage)
+}
+
+/// With the tasks that were stopped one by one: `running, 1 task stopped`.
+fn state(job: &JobSummary) -> String {
+    match job.stopped {
+        0 => text(&job.state),
+        all if all == job.count && job.state.is(JobState::Running) => "all tasks stopped".to_owned(),
+        1 => format!("{}, 1 task stopped", text(&job.state)),
+        some => format!("{}, {some} tasks stopped", text(&job.state)),
+    }
 }
 
 /// The configuration that describes the job.
@@ -82,7 +92,7 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     let mut text = format!(
         "{}  {}{reason}{running}, {}\n{}, band {}, priority {}\n",
         full_name(&job.owner, &job.name, None),
-        text(&job.state),
+        state(job),
         version(job.version),
         text(&job.kind),
         text(&job.band),

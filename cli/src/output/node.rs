@@ -1,6 +1,9 @@
 //! Nodes (`covey nodes`).
 
-use placement::resources::{CPU, DISK, MEMORY, Resources};
+use placement::{
+    node::DETECTED_LABELS,
+    resources::{CPU, DISK, MEMORY, Resources},
+};
 use wire::documents::{
     List,
     node::{AdminState, Drain, Node, NodeState},
@@ -12,9 +15,6 @@ use super::{
     text,
     units::{Format, amount, bytes, cpu},
 };
-
-/// Labels that every node detects by itself. Only `--json` shows them.
-const DETECTED: [&str; 7] = ["arch", "kernel", "os", "cgroup", "cpu", "cores", "memory"];
 
 pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
     let head = [
@@ -47,15 +47,12 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         if !node.admin.is(AdminState::Active) {
             state.push_str(&format!(", {}", text(&node.admin)));
         }
-        let mut row = vec![
-            text(&node.name),
-            state,
-            role.to_owned(),
-            optional(node.addr.as_ref()),
-            node.tasks.to_string(),
-        ];
-        row.extend(resource_cells(node, CPU, cpu));
-        row.extend(resource_cells(node, MEMORY, bytes));
+        let mut row = vec![text(&node.name), state, role.to_owned(), optional(node.addr.as_ref())];
+        let figures = [node.tasks.to_string()].into_iter();
+        let figures =
+            figures.chain(resource_cells(node, CPU, cpu)).chain(resource_cells(node, MEMORY, bytes));
+        // Of a node that is gone they are from its last report.
+        row.extend(figures.map(|cell| if node.state.is(NodeState::Gone) { "-".to_owned() } else { cell }));
         row.extend([optional(node.version.as_ref()), labels(node)]);
         table.row(RowStyle::of_node(&node.state), row);
     }
@@ -118,9 +115,9 @@ fn resource_cells(node: &Node, resource: &str, unit: Format) -> [String; 5] {
     ]
 }
 
-/// The labels that were set by people.
+/// The labels that were set by people. Only `--json` shows the detected ones.
 fn labels(node: &Node) -> String {
-    let labels = node.labels.iter().filter(|(name, _)| !DETECTED.contains(&name.as_str()));
+    let labels = node.labels.iter().filter(|(name, _)| !DETECTED_LABELS.contains(&name.as_str()));
     let labels: Vec<_> =
         labels.map(|(name, value)| format!("{}={}", printable(name), printable(value))).collect();
     labels.join(",")

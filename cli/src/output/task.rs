@@ -37,15 +37,17 @@ pub(super) fn task_table<'a>(
         ["TASK", "STATE", "NODE", "PORTS", "+>CPU", "+>MEMORY", ">RESTARTS", ">VERSION", "SINCE", "REASON"];
     let mut table = Table::fitting(&head, wide);
     for task in tasks {
+        let task = &without_old_figures(task);
         let look = match (RowStyle::of_task(&task.state), task.healthy) {
+            _ if task.stopped => RowStyle::Done,
             (RowStyle::Plain, Some(false)) => RowStyle::Error,
             (look, _) => look,
         };
         let row = [
             name(task),
             match task.healthy {
-                Some(false) => format!("{}, unhealthy", text(&task.state)),
-                _ => text(&task.state),
+                Some(false) => format!("{}, unhealthy", state(task)),
+                _ => state(task),
             },
             optional(task.node.as_ref()),
             ports(task),
@@ -63,8 +65,10 @@ pub(super) fn task_table<'a>(
 
 /// All details of one task.
 pub(crate) fn task(task: &Task, now: SystemTime) -> String {
+    let task = &without_old_figures(task);
+    let age = task.since.as_ref().map(|_| format!(", {}", since(task, now))).unwrap_or_default();
     let mut rows = vec![
-        ("state", format!("{}, {}", text(&task.state), since(task, now))),
+        ("state", state(task) + &age),
         ("health", health(task.healthy).to_owned()),
         ("node", optional(task.node.as_ref())),
         ("pid", optional(task.pid)),
@@ -89,6 +93,26 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
         text.push_str(&format!("  {name:<10}  {value}\n"));
     }
     text
+}
+
+/// A task that is lost, or on no node, has only the last report of its copy. That does not say how it is now.
+fn without_old_figures(task: &Task) -> Task {
+    let mut task = task.clone();
+    let is_silent = task.state.is(State::Lost) || task.state.is(State::Unknown);
+    if is_silent || task.state.is(State::Pending) {
+        (task.usage, task.healthy, task.pid) = Default::default();
+    }
+    if is_silent {
+        task.since = None;
+    }
+    if task.state.is(State::Lost) {
+        (task.ports, task.address) = Default::default();
+    }
+    task
+}
+
+fn state(task: &Task) -> String {
+    if task.stopped { "stopped".to_owned() } else { text(&task.state) }
 }
 
 fn name(task: &Task) -> String {

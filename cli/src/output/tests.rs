@@ -234,11 +234,7 @@ fn top_in(columns: usize, rows: usize) -> String {
     lines.iter().map(|line| format!("{}\n", line.text)).collect()
 }
 
-/// All texts and tables are in one golden file. `UPDATE=1` rewrites it.
-#[test]
-fn output_for_people() {
-    let etl = json!({"name": "etl", "owner": "alice", "band": "free", "priority": 50, "kind": "batch", "count": 100,
-                     "running": 0, "pending": 0, "version": 1, "state": "succeeded"});
+fn nodes_alive_and_gone() -> Value {
     let node = json!({"id": "00c0ffee00c0ffee", "name": "n1", "addr": "", "state": "alive", "admin": "active", "placer": true,
                       "voter": true, "labels": {"arch": "x86_64", "rack": "r1"}, "version": "0.1.0",
                       "capacity": {"cpu_milli": 2000, "memory_bytes": 8_u64 << 30}, "tasks": 3,
@@ -255,6 +251,14 @@ fn output_for_people() {
     gone["placer"] = json!(false);
     (gone["predicted"], gone["prod_reserve"]) = (Value::Null, json!({}));
     gone["available"] = json!({"prod": {}, "non_prod": {}});
+    list(json!([node, gone]))
+}
+
+/// All texts and tables are in one golden file. `UPDATE=1` rewrites it.
+#[test]
+fn output_for_people() {
+    let etl = json!({"name": "etl", "owner": "alice", "band": "free", "priority": 50, "kind": "batch", "count": 100,
+                     "running": 0, "pending": 0, "version": 1, "state": "succeeded"});
     let event = json!({"time": "2026-05-04T11:59:58.123Z", "node": "n1", "seq": 7, "kind": "exited", "job": "web",
                        "owner": "root", "index": 2, "text": "exited with code 3\nand more"});
     let mut of_node = event.clone();
@@ -276,7 +280,12 @@ fn output_for_people() {
     let mut stale = list(json!([etl]));
     stale["stale"] = json!(true);
     stale["missing"] = json!(["n2", "n3"]);
+    let (mut partly, mut stopped) = (web(), web_task(1, "pending"));
+    (partly["stopped"], stopped["stopped"]) = (json!(1), json!(true));
+    let off = list(json!([web_task(0, "lost"), stopped]));
     let shown = [
+        ("jobs, a task stopped", jobs(&read(list(json!([partly]))), false)),
+        ("tasks, lost and stopped", tasks(&read(off), false, true, noon())),
         ("jobs", jobs(&read(list(json!([web(), etl]))), false)),
         ("jobs, all", jobs(&read(list(json!([web(), etl]))), true)),
         ("jobs, stale", jobs(&read(stale), false)),
@@ -288,8 +297,8 @@ fn output_for_people() {
         ("task", task(&read(web_task(0, "running")), noon())),
         ("task that loses processes", task(&read(killed), noon())),
         ("task that failed", task(&read(tasks_of_all_kinds()[2].take()), noon())),
-        ("nodes", nodes(&read(list(json!([node, gone]))), false)),
-        ("nodes, wide", nodes(&read(list(json!([node, gone]))), true)),
+        ("nodes", nodes(&read(nodes_alive_and_gone()), false)),
+        ("nodes, wide", nodes(&read(nodes_alive_and_gone()), true)),
         ("advice", advice(&read(advised()))),
         ("advice, early", advice(&read(advised_early()))),
         ("advice, applied", applied_lines()),
@@ -325,9 +334,13 @@ fn output_for_people() {
             )),
         ),
     ];
+    compare_with_golden(&shown);
+}
+
+fn compare_with_golden(shown: &[(&str, String)]) {
     let mut text = String::new();
     for (name, shown) in shown {
-        let plain = anstream::adapter::strip_str(&shown).to_string();
+        let plain = anstream::adapter::strip_str(shown).to_string();
         text.push_str(&format!("=== {name}\n{}\n", plain.trim_end()));
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/output.txt");

@@ -68,9 +68,7 @@ fn usage_by_band(document: &Usage, bands: &[BandUsage], wide: bool) -> String {
         table.row(RowStyle::Plain, row(&text(&band.band), &band.share, Some(&band.evicted)));
     }
     let cell = &document.cell;
-    for (name, sum) in [("prod", &cell.prod), ("non-prod", &cell.non_prod), ("total", &cell.total)] {
-        table.row(RowStyle::Done, row(name, &sum.share, Some(&sum.evicted)));
-    }
+    table.row(RowStyle::Done, row("total", &cell.total.share, Some(&cell.total.evicted)));
     table.render("")
         + &other_resources(&cell.total.share)
         + &capacity(document)
@@ -222,10 +220,10 @@ fn capacity(document: &Usage) -> String {
     let cell = &document.cell;
     let kept = match cell.prod_reserve.get(MEMORY) {
         0 => String::new(),
-        kept => format!(" ({} more are kept free for prod)", bytes(kept)),
+        kept => format!(" ({} more are kept free for production)", bytes(kept)),
     };
     paragraph(&format!(
-        "capacity of {nodes}: {}; available for prod: {}; for batch and free: {}{kept}",
+        "capacity of {nodes}: {}; available for production: {}; for batch and free: {}{kept}",
         amounts(&cell.capacity),
         amounts(&cell.available.prod),
         amounts(&cell.available.non_prod),

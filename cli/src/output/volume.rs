@@ -7,7 +7,7 @@ use wire::documents::{
 };
 
 use super::{
-    joined, notes,
+    full_name, joined, notes,
     table::{RowStyle, Table},
     text,
     units::bytes,
@@ -17,7 +17,7 @@ pub(crate) fn volumes(list: &List<Volumes>) -> String {
     let mut table = Table::new(&["TASK", "VOLUMES", ">SIZE", "NODE"]);
     for item in &list.items {
         let of = &item.volumes;
-        let task = format!("{}/{}/{}", text(&of.owner), text(&of.job), of.index);
+        let task = full_name(&of.owner, &of.job, Some(of.index));
         let node = match item.state.is(NodeState::Alive) {
             true => text(&item.node),
             false => format!("{} ({})", text(&item.node), text(&item.state)),

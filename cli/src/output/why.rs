@@ -2,6 +2,7 @@
 
 use placement::{
     job::Band,
+    ledger::UpdateState,
     resources::{CPU, DISK, MEMORY},
     task::State,
     why::exact_amount,
@@ -14,7 +15,7 @@ use wire::documents::{
 
 use super::{
     full_name, joined, notes, printable,
-    table::{RowStyle, Table},
+    table::{RowStyle, Table, paragraph},
     text,
 };
 
@@ -80,6 +81,12 @@ fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
     text
 }
 
+/// A note if the job does not run the version that was submitted last. Otherwise empty.
+pub(crate) fn taken_back(details: &JobDetails) -> String {
+    let update = details.update.as_ref().filter(|update| update.state.is(UpdateState::Back));
+    update.map(|update| paragraph(&format!("note: {}", printable(&update.text)))).unwrap_or_default()
+}
+
 /// A job without tasks.
 pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
     let job = &details.job;
@@ -139,7 +146,7 @@ fn why_group(tasks: &[&Why]) -> String {
     let Some(why) = tasks.first() else { return String::new() };
     let (obstacles, fixes) = (&why.obstacles, &why.fixes);
     let mut text = states(tasks);
-    if obstacles.is_empty() && runs_or_succeeded(why) {
+    if obstacles.is_empty() && runs_or_succeeded(why) && reason(why).is_empty() {
         text.push_str("  no problems\n");
     } else if obstacles.is_empty() && reason(why).is_empty() {
         text.push_str("  the reason is not known yet; try again in a moment\n");

@@ -128,6 +128,9 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     let again = text(&ann(&["login", "--node", &second, "--token", &for_ann, "--context", "two"]));
     assert!(again.contains("the token is used up"), "{again}");
 
+    let examined = &n1.json(&["doctor", "--json"])["nodes"];
+    assert_eq!([&examined[0]["name"], &examined[1]["name"]], ["n1", "n2"]);
+
     // Errors with a hint.
     let alive = text(&n1.covey(&["node", "rm", "n2"]));
     assert!(alive.contains("node n2 is not gone") && alive.contains("covey leave"), "{alive}");

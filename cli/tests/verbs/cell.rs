@@ -125,7 +125,7 @@ fn a_node_is_drained_and_leaves() {
         }
         _ => vec![progress(0), progress(1), item(json!({"name": "n1", "ended": 1})), end()],
     });
-    let said = "draining n2: its tasks move to other nodes, except those with data in its volumes\nnote: while n2 is off, 2 of 3 voters are left\n";
+    let said = "draining n2: its tasks move to other nodes, except those with data in its volumes\nnote: while n2 is off, 2 of 3 voters are left\n`covey drain n2 --wait` returns when no task is left on it\n";
     assert_eq!(fake.covey(&["drain", "n2"]).out, said);
     assert_eq!(fake.covey(&["undrain", "n2"]).out, "n2 was not drained\n");
     let done = fake.covey(&["leave", "--deadline", "1m"]);
@@ -135,6 +135,30 @@ fn a_node_is_drained_and_leaves() {
     let drain =
         |on| Call::Change(ChangeCall::Drain { node: "n2".into(), on, leaves: false, deadline_ms: None });
     assert_eq!(fake.calls(), [drain(true), drain(false), Call::Leave { deadline_ms: Some(60_000) }]);
+}
+
+#[test]
+fn a_drain_is_awaited_until_the_placer_says_that_the_node_is_empty() {
+    let wait = |lists: &'static [(&str, &str, bool)], more: &[&str]| {
+        let fake = FakeAgent::new(move |n, _| {
+            let mut node = json!({"id": "00c0ffee00c0ffee", "name": "n2", "changed": true, "tasks": 1});
+            let Some(at) = n.checked_sub(1) else { return vec![item(node), end()] };
+            let (state, admin, stale) = lists[at.min(lists.len() - 1)];
+            (node["state"], node["admin"]) = (json!(state), json!(admin));
+            vec![item(json!({"items": [node], "stale": stale})), end()]
+        });
+        (fake.covey(&[&["drain", "n2", "--wait"], more].concat()), fake.calls().len())
+    };
+    let (done, calls) =
+        wait(&[("alive", "draining", false), ("alive", "drained", true), ("alive", "drained", false)], &[]);
+    assert!(done.code == Some(0) && done.out.starts_with("n2 is drained") && calls == 4, "{done:?}");
+    for ((done, _), why) in [
+        (wait(&[("gone", "draining", false)], &[]), "the node is gone"),
+        (wait(&[("alive", "active", false)], &[]), "somebody has ended it"),
+        (wait(&[("alive", "draining", false)], &["--timeout", "50ms"]), "not drained within 50ms"),
+    ] {
+        assert!(done.code == Some(1) && done.err.contains(why), "{done:?}");
+    }
 }
 
 #[test]

@@ -79,10 +79,13 @@ fn why_says_that_a_job_without_tasks_was_stopped() {
 fn why_says_what_keeps_others_from_a_jobs_name() {
     let task = json!({"job": "web", "owner": "root", "index": 0, "state": "running"});
     let problem = json!({"text": "no port of web has a number", "nodes": [], "hint": "give it one"});
-    let answer = json!({"items": [task], "names": [problem]});
+    // It also serves as the job's document.
+    let update = json!({"state": "back", "text": "version 2 was taken back"});
+    let answer = json!({"items": [task], "names": [problem], "update": update});
     let fake = FakeAgent::new(move |_, _| vec![item(answer.clone()), end()]);
     let said = fake.covey(&["why", "web"]).out;
-    let wanted = "all tasks run\nno port of web has a number\n    give it one\n";
+    let wanted =
+        "all tasks run\nno port of web has a number\n    give it one\nnote: version 2 was taken back\n";
     assert_eq!(said, wanted);
 }
 
@@ -228,6 +231,9 @@ fn a_mistyped_verb_never_leads_to_one_that_stops_or_deletes() {
     let said = |args: &[&str]| fake.covey(args).err;
     assert!(said(&["job5"]).contains("'jobs'"), "{}", said(&["job5"]));
     assert!(said(&["user", "add", "ann"]).contains("try 'covey token --role user"));
+    assert!(said(&["node", "h1"]).contains("'covey events --about h1'"));
+    assert!(said(&["usage", "web"]).contains("try 'covey usage --by job'"));
+    assert!(said(&["jobs", "web"]).contains("try 'covey job web'"));
     for args in
         [&["stp"][..], &["stops", "web"], &["image", "rn"], &["restar"], &["drian"], &["leav"], &["rmm"]]
     {
