@@ -39,6 +39,10 @@ fn the_second_node_recovers_what_the_only_voter_has_lost() {
     let cell = Cell::new("ledger-behind", 2);
     let data = cell.dir("h1").join("data").display().to_string();
     let restart = |host: &str, script: String| {
+        cell.wait("both nodes have all entries", || {
+            let doctor = cell.run_script(host, "covey doctor --json || true");
+            if doctor.matches("\"behind\":0").count() == 2 { Ok(()) } else { Err(doctor) }
+        });
         cell.kill_agent(host).unwrap();
         cell.run_script(host, &script);
         cell.start_agent(host).and_then(|()| cell.wait_agent_answers(host)).unwrap();
