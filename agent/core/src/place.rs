@@ -14,6 +14,7 @@ mod instruct;
 mod jobs;
 mod leaderless;
 pub mod lease;
+mod link;
 pub mod node_liveness;
 mod preview;
 mod profiles;
@@ -46,10 +47,11 @@ use wire::{FromAgent, SessionId, ToAgent};
 pub use drain_status::DrainStatus;
 pub use jobs::JobRow;
 pub use leaderless::self_report;
+use link::Link;
+pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
 pub use preview::{JobPreview, preview_job};
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
-pub use timeouts::MIN_SUSPICION_MS;
 pub use update_status::UpdateStatus;
 
 use crate::services::ServiceList;
@@ -144,6 +146,8 @@ struct Active {
     activation: Activation,
     /// Monotonic time of the activation.
     since_ms: u64,
+    /// Monotonic time at which it has last opened the first session with a member that had to wait for its turn. Else 0.
+    turn_ms: u64,
     ledger: Arc<Ledger>,
     intent: Intent,
     view: View,
@@ -181,28 +185,6 @@ struct Completing {
     done: Completion,
     /// When to propose it again.
     again_ms: u64,
-}
-
-/// The connection to one member.
-#[derive(Debug, Default)]
-struct Link {
-    session: Option<SessionId>,
-    /// Number of the next report; 0 before the full report.
-    next: u64,
-    /// Monotonic time of its last message; at first, of the activation (PROTOCOL 13).
-    heard_ms: u64,
-    /// Monotonic time at which membership declared it dead.
-    dead_ms: Option<u64>,
-    /// `MachineSilent` has followed that verdict.
-    machine_silent: bool,
-    /// Like `heard_ms`, but the end of a session does not count.
-    traffic_ms: u64,
-    /// Monotonic time of the oldest offer without an answer.
-    offered_ms: Option<u64>,
-    /// Digests of the node's list of services, until they are compared.
-    service_digests: Option<Vec<u32>>,
-    /// The node has all services, and gets their changes.
-    has_services: bool,
 }
 
 /// What must follow an event.
@@ -292,6 +274,7 @@ impl Active {
             config,
             activation,
             since_ms: now.mono_ms,
+            turn_ms: 0,
             intent: Intent::default(),
             view,
             planner: Planner::default(),

@@ -90,7 +90,7 @@ async fn run(count: usize, dir: &std::path::Path) {
     steady(&voters).await;
     fail_over(&mut voters, &known, count).await;
     tenth.spawn(async { std::thread::sleep(Duration::MAX) });
-    lose(&voters, &alive, nodes.into_iter().skip(9).step_by(10).map(|node| node.id).collect(), tasks + 1)
+    lose(&voters, &alive, nodes.into_iter().skip(9).step_by(10).map(|node| node.id).collect(), tasks + 2)
         .await;
     // Runtimes cannot be dropped within one.
     std::mem::forget(voters);
@@ -129,13 +129,7 @@ async fn fill(voters: &[Voter], nodes: &[Peer]) -> usize {
     until("all nodes have reported", async || COUNTS.sessions.load(Relaxed) >= nodes.len()).await;
     let jobs = (nodes.len() * TASKS_PER_NODE / JOB_TASKS).max(1);
     for number in 0..jobs {
-        let job = job(number);
-        let document = json!({"name": job.name, "band": "production", "count": JOB_TASKS,
-            "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB"}});
-        let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-        let submit =
-            Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false };
-        voter::commit(voters, submit).await;
+        voter::commit(voters, submit(job(number), JOB_TASKS)).await;
         until("the nodes have their tasks", async || COUNTS.offers.load(Relaxed) / JOB_TASKS + 20 > number)
             .await;
     }
@@ -146,6 +140,13 @@ async fn fill(voters: &[Voter], nodes: &[Peer]) -> usize {
 
 fn job(number: usize) -> JobKey {
     JobKey { owner: format!("team{}", number % 50), name: format!("job{number}") }
+}
+
+fn submit(job: JobKey, count: usize) -> Command {
+    let document = json!({"name": job.name, "band": "production", "count": count,
+        "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB"}});
+    let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
+    Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
 }
 
 /// The CPU of the voters while each node reports its usage and pulls the ledger.
@@ -169,25 +170,31 @@ async fn steady(voters: &[Voter]) {
     println!("reports_per_s {}", (COUNTS.reports.load(Relaxed) - before.1) as u64 / STEADY_TIME.as_secs());
 }
 
-/// Kills the placer, and scales a job that existed before. The next placer may offer that task only when all nodes have reported and
-/// the old placer's node is gone (PROTOCOL 11).
+/// Kills the placer, scales a job that existed before, and submits a new one. The next placer may offer the task of the old job only when
+/// all nodes have reported and the old placer's node is gone (PROTOCOL 11).
 async fn fail_over(voters: &mut Vec<Voter>, known: &watch::Sender<Members>, nodes: usize) {
     let old = voters.remove(voters.iter().position(Voter::is_placer).expect("there is a placer"));
     let fewest = voters.iter().map(|voter| voter.cell.peers.transport().connections()).min();
     println!("connections {}", fewest.unwrap_or(0));
     let (sessions, offers, begun) =
         (COUNTS.sessions.load(Relaxed), COUNTS.offers.load(Relaxed), Instant::now());
-    let id = old.peer.id;
+    let (id, cpu) = (old.peer.id, voters.iter().map(Voter::cpu).collect::<Vec<_>>());
     old.kill();
     let show = |name: &str| println!("{name} {}", begun.elapsed().as_secs_f64());
     voter::commit(voters, Command::Scale { job: job(0), count: JOB_TASKS as u32 + 1, expect: Expect::Any })
         .await;
     show("accepted_s");
     known.send_modify(|voters| _ = voters.remove(&id));
+    until("the new placer is active", async || COUNTS.sessions.load(Relaxed) > sessions).await;
+    voter::commit(voters, submit(JobKey { name: "new".into(), ..job(0) }, 1)).await;
+    until("the new job is placed", async || COUNTS.offers.load(Relaxed) > offers).await;
+    show("new_job_s");
     until("all nodes have a new session", async || COUNTS.sessions.load(Relaxed) >= sessions + nodes).await;
     show("sessions_s");
-    until("the new placer acts", async || COUNTS.offers.load(Relaxed) > offers).await;
+    until("the old job is scaled", async || COUNTS.offers.load(Relaxed) > offers + 1).await;
     show("acts_s");
+    let used = voters.iter().zip(cpu).map(|(voter, before)| voter.cpu() - before).max();
+    println!("placer_cpu_s {}", used.unwrap_or_default().as_secs_f64());
     sleep(STEADY_TIME / 4).await;
     println!("fail_over_offers {}", COUNTS.offers.load(Relaxed) - offers);
 }

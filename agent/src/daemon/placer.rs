@@ -11,7 +11,7 @@ use std::{
 };
 
 use agent_core::place::{
-    PlacerAction, PlacerConfig, PlacerCore, PlacerEvent,
+    MAX_OPENING_SESSIONS, PlacerAction, PlacerConfig, PlacerCore, PlacerEvent,
     lease::{LeaderObservation, LeaseStep, PlacerLease},
     node_liveness::NodeLiveness,
 };
@@ -106,7 +106,7 @@ impl PlacerLoop {
             sessions: BTreeMap::new(),
             roster: SharedMap::new(),
             unreached: BTreeSet::new(),
-            opening: Arc::new(Semaphore::new(stream::MAX_OPENING_SESSIONS)),
+            opening: Arc::new(Semaphore::new(MAX_OPENING_SESSIONS)),
             next_ledger: Instant::now(),
             attempts: 0,
             wake: None,

@@ -17,9 +17,12 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         figure("voter_percent"),
     );
     println!(
-        "  the placer is killed: a change is accepted after {:.2} s, all nodes have a new session after {:.2} s",
+        "  the placer is killed: a change is accepted after {:.2} s, a new job is placed after {:.2} s,\n  \
+         all nodes have a new session after {:.2} s; the new placer has used {:.2} s of CPU",
         figure("accepted_s"),
+        figure("new_job_s"),
         figure("sessions_s"),
+        figure("placer_cpu_s"),
     );
     println!(
         "  a tenth of the nodes is declared dead, without the brake: their {} tasks run elsewhere after {:.2} s",
@@ -31,6 +34,6 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     };
     Ok(check("no session ends in the steady state", "new_sessions", &|sessions| sessions == 0.0)
         & check("each voter is connected to all nodes", "connections", &|open| open >= count as f64)
-        & check("the new placer offers only the new task", "fail_over_offers", &|offers| offers == 1.0)
-        & show_at_most("fail-over until it acts", figure("acts_s"), MAX_FAIL_OVER_S, "s"))
+        & check("the new placer offers only the new tasks", "fail_over_offers", &|offers| offers == 2.0)
+        & show_at_most("until it acts on all jobs", figure("acts_s"), MAX_FAIL_OVER_S, "s"))
 }

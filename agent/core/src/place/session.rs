@@ -10,7 +10,7 @@ use placement::{
 };
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId, ToAgent, UpdateRefusal};
 
-use super::{Active, Effect, PlacerAction};
+use super::{Active, Effect, MAX_OPENING_SESSIONS, PlacerAction};
 use crate::refusal::{offer_refusal, update_refusal};
 
 /// The pause after a refusal doubles from the minimum to the maximum.
@@ -25,11 +25,15 @@ impl Active {
         now: Now,
         actions: &mut Vec<PlacerAction>,
     ) -> Effect {
+        let has_queue = self.links.len() > MAX_OPENING_SESSIONS;
         let Some(link) = self.links.get_mut(&id) else {
             // Not in the roster: not a member of this cell.
             actions.push(PlacerAction::CloseSession { node: id, session });
             return Effect::Nothing;
         };
+        if has_queue && link.heard_ms == self.since_ms {
+            self.turn_ms = now.mono_ms;
+        }
         let before = link.session.replace(session);
         (link.next, link.heard_ms, link.traffic_ms) = (0, now.mono_ms, now.mono_ms);
         (link.service_digests, link.has_services) = (None, false);

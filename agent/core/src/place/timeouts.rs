@@ -1,20 +1,13 @@
 //! What changes with time alone: silent members are gone, refusals expire, proposals are repeated.
 
 use placement::{
-    ids::TaskKey,
-    intent::Verdict,
-    ledger::Command,
-    obstacle::Infeasible,
-    time::Now,
-    view::{NodeStatus, NodeView},
+    ids::TaskKey, intent::Verdict, ledger::Command, obstacle::Infeasible, time::Now, view::NodeStatus,
 };
 
-use super::{Active, Link, PlacerAction, PlacerConfig};
+use super::{Active, PlacerAction};
 
 /// A proposed completion that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_RETRY_INTERVAL_MS: u64 = 5_000;
-/// Membership declares a member dead after it has been suspected for at least this long.
-pub const MIN_SUSPICION_MS: u64 = 800;
 
 impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
@@ -24,7 +17,7 @@ impl Active {
             let Some((node, link)) = self.view.nodes.get_mut(id).zip(self.links.get_mut(id)) else {
                 continue;
             };
-            let Some(at) = link.deadline(node, &self.config) else { continue };
+            let Some(at) = link.deadline(node, &self.config, self.turn_ms) else { continue };
             if at > now.mono_ms {
                 continue;
             }
@@ -97,10 +90,10 @@ impl Active {
         self.watched.retain(|id| {
             let known = self.view.nodes.get(id).zip(self.links.get(id));
             known.is_some_and(|(node, link)| {
-                !node.refusals.is_empty() || link.deadline(node, &self.config).is_some()
+                !node.refusals.is_empty() || link.deadline(node, &self.config, self.turn_ms).is_some()
             })
         });
-        let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config));
+        let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config, self.turn_ms));
         let gathered = self.gathers_until().filter(|_| self.view.gathering);
         let nodes = nodes.chain(gathered);
         let others = self
@@ -120,31 +113,5 @@ impl Active {
             actions.push(PlacerAction::SetTimer { mono_ms });
         }
         self.wake = next;
-    }
-}
-
-impl Link {
-    /// The time at which the node counts as disconnected or gone if it stays silent.
-    fn deadline(&self, node: &NodeView, config: &PlacerConfig) -> Option<u64> {
-        let silent = |since: u64| since.saturating_add(config.silent_after_ms);
-        match (self.session, node.status) {
-            (None, NodeStatus::Gone) => None,
-            // A live session has precedence over membership (PROTOCOL 13).
-            (None, _) => {
-                // PROTOCOL 133.
-                let since = |dead_ms: u64| match self.machine_silent {
-                    true => dead_ms.saturating_sub(MIN_SUSPICION_MS).max(self.traffic_ms),
-                    false => dead_ms.max(self.heard_ms),
-                };
-                let verdict = self.dead_ms.map(|at| since(at).saturating_add(config.lost_after_ms));
-                Some(silent(self.heard_ms).min(verdict.unwrap_or(u64::MAX)))
-            }
-            (Some(_), NodeStatus::Live) => {
-                // The session to a dead node that came back and died again may never end by itself.
-                let quiet = self.dead_ms.map(|at| silent(at.max(self.heard_ms)));
-                self.offered_ms.map(silent).into_iter().chain(quiet).min()
-            }
-            (Some(_), _) => Some(silent(self.heard_ms)),
-        }
     }
 }

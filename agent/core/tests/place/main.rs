@@ -4,6 +4,7 @@
 mod cell;
 #[path = "../node/random/dice.rs"]
 mod dice;
+mod large_fail_over;
 mod large_update;
 mod models;
 mod profiles;

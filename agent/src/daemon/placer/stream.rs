@@ -18,10 +18,9 @@ use crate::{
 const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
-/// So many sessions with live nodes are opened at once (PROTOCOL 137).
-pub(super) const MAX_OPENING_SESSIONS: usize = 256;
-/// A session counts as one of them until its first report, but at most this long.
-const MAX_OPENING_TIME: Duration = Duration::from_millis(250);
+/// A session counts as being opened until its first report, but at most this long (PROTOCOL 137). An overloaded placer takes
+/// longer than a fraction of a second, and must not open further sessions then.
+const MAX_OPENING_TIME: Duration = Duration::from_secs(2);
 
 impl PlacerLoop {
     /// Serves a session with a node, from the opening of its stream to its end.

@@ -1,0 +1,64 @@
+//! The placer's connection to one member, and how long that member may be silent.
+
+use placement::view::{NodeStatus, NodeView};
+use wire::SessionId;
+
+use super::PlacerConfig;
+
+/// Membership declares a member dead after it has been suspected for at least this long.
+pub const MIN_SUSPICION_MS: u64 = 800;
+/// So many sessions with live nodes are opened at once (PROTOCOL 137).
+pub const MAX_OPENING_SESSIONS: usize = 256;
+
+/// The connection to one member.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    pub(super) session: Option<SessionId>,
+    /// Number of the next report; 0 before the full report.
+    pub(super) next: u64,
+    /// Monotonic time of its last message; at first, of the activation (PROTOCOL 13).
+    pub(super) heard_ms: u64,
+    /// Monotonic time at which membership declared it dead.
+    pub(super) dead_ms: Option<u64>,
+    /// `MachineSilent` has followed that verdict.
+    pub(super) machine_silent: bool,
+    /// Like `heard_ms`, but the end of a session does not count.
+    pub(super) traffic_ms: u64,
+    /// Monotonic time of the oldest offer without an answer.
+    pub(super) offered_ms: Option<u64>,
+    /// Digests of the node's list of services, until they are compared.
+    pub(super) service_digests: Option<Vec<u32>>,
+    /// The node has all services, and gets their changes.
+    pub(super) has_services: bool,
+}
+
+impl Link {
+    /// The time at which the node counts as disconnected or gone if it stays silent. `turn_ms`: the time at which the placer
+    /// has last opened a first session, if nodes have to wait for their turn.
+    pub(super) fn deadline(&self, node: &NodeView, config: &PlacerConfig, turn_ms: u64) -> Option<u64> {
+        let silent = |since: u64| since.saturating_add(config.silent_after_ms);
+        match (self.session, node.status) {
+            (None, NodeStatus::Gone) => None,
+            // PROTOCOL 137.
+            (None, NodeStatus::NotReported) if self.dead_ms.is_none() => {
+                Some(silent(self.heard_ms.max(turn_ms)))
+            }
+            // A live session has precedence over membership (PROTOCOL 13).
+            (None, _) => {
+                // PROTOCOL 133.
+                let since = |dead_ms: u64| match self.machine_silent {
+                    true => dead_ms.saturating_sub(MIN_SUSPICION_MS).max(self.traffic_ms),
+                    false => dead_ms.max(self.heard_ms),
+                };
+                let verdict = self.dead_ms.map(|at| since(at).saturating_add(config.lost_after_ms));
+                Some(silent(self.heard_ms).min(verdict.unwrap_or(u64::MAX)))
+            }
+            (Some(_), NodeStatus::Live) => {
+                // The session to a dead node that came back and died again may never end by itself.
+                let quiet = self.dead_ms.map(|at| silent(at.max(self.heard_ms)));
+                self.offered_ms.map(silent).into_iter().chain(quiet).min()
+            }
+            (Some(_), _) => Some(silent(self.heard_ms)),
+        }
+    }
+}
