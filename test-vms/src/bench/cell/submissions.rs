@@ -19,8 +19,8 @@ use crate::report::{Series, millis, show_at_least, show_check};
 use crate::usage::{anon_rss_mib, process_cpu};
 
 const MIN_PER_SECOND: f64 = 2_000.0;
-/// Each waits for its answer before it sends the next request.
-const CLIENTS: usize = 96;
+/// Each waits for its answer before it sends the next request. An agent allows one user 128 open requests.
+const CLIENTS: usize = 3 * 120;
 /// The owner of the jobs, and their count.
 const KINDS: [(&str, u32); 2] = [("no-tasks", 0), ("pending", 1)];
 
