@@ -30,6 +30,9 @@ use routes::State;
 /// How long `/exit` waits for other open requests. SIGTERM waits for them without a limit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// At the exit, a connection that was accepted gets this long to send its first request. Go's `net/http` allows 5 s.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Why the server exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
@@ -138,7 +141,7 @@ async fn serve(
                 Ok((stream, _)) => {
                     // Otherwise Nagle's algorithm delays an answer of two writes by 40 ms.
                     let _ = stream.set_nodelay(true);
-                    connections.spawn(connection(TokioIo::new(stream), state.clone(), ending.clone()));
+                    connections.spawn(connection(stream, state.clone(), ending.clone()));
                 }
                 // Probably out of file descriptors: a later attempt may succeed.
                 Err(why) => {
@@ -165,15 +168,27 @@ async fn serve(
 }
 
 async fn connection(
-    io: TokioIo<tokio::net::TcpStream>,
+    stream: tokio::net::TcpStream,
     state: Arc<State>,
     mut ending: watch::Receiver<Option<Ending>>,
 ) {
+    let too_late = async {
+        let _ = ending.wait_for(Option::is_some).await;
+        tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        _ = stream.readable() => {}
+        () = too_late => return,
+    }
+    let io = TokioIo::new(stream);
     let service = service_fn(move |request| routes::answer(state.clone(), request));
     let mut connection =
         std::pin::pin!(http1::Builder::new().timer(TokioTimer::new()).serve_connection(io, service));
     // An error means that the client has disconnected.
     tokio::select! {
+        // A request that has arrived is read first: hyper closes a connection without one at once.
+        biased;
         _ = connection.as_mut() => return,
         _ = ending.wait_for(Option::is_some) => {}
     }

@@ -184,13 +184,17 @@ async fn fails_health_checks_on_request() {
 #[tokio::test]
 async fn exits_after_open_requests() {
     let server = server().await;
-    // An idle connection must not delay the shutdown.
+    // An idle connection must not prevent the shutdown.
     let idle = TcpStream::connect(server.at).await.unwrap();
+    let mut late = TcpStream::connect(server.at).await.unwrap();
     let slow = tokio::spawn(get(server.at, "/sleep?seconds=0.2"));
     while server.state.open.load(Ordering::Relaxed) == 0 {
         tokio::task::yield_now().await;
     }
     server.end.send_replace(Some(Ending::Signal("SIGTERM")));
+    while TcpStream::connect(server.at).await.is_ok() {}
+    late.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+    assert!(late.read_to_end(&mut Vec::new()).await.unwrap() > 0, "a late first request has no answer");
     assert_eq!(slow.await.unwrap(), (200, "slept 0.2 s\n".to_owned()));
     assert_eq!(server.done.await.unwrap(), Ending::Signal("SIGTERM"));
     assert!(TcpStream::connect(server.at).await.is_err());
