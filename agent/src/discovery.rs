@@ -34,7 +34,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::dns::Dns;
+use self::dns::{Dns, DnsChange};
 pub(crate) use self::stored::read;
 use crate::{
     accept_queue::AcceptQueue, cell::Cell, journal::Journal, node_handle::NodeHandle, runner::Containers,
@@ -112,7 +112,7 @@ impl Discovery {
         mut services: watch::Receiver<LocalServices>,
         mut withdrawals: UnboundedReceiver<Withdrawal>,
     ) {
-        let mut members = self.cell.peers.watch();
+        let (mut members, mut suspects) = (self.cell.peers.watch(), self.cell.peers.suspects());
         let (containers, journal) = (self.containers.clone(), self.journal.clone());
         thread::spawn(move || restore_rules(&containers, &journal));
         let mut withdrawn: Vec<Withdrawal> = Vec::new();
@@ -128,6 +128,7 @@ impl Discovery {
                     node.tell(Event::Run { run, event: RunEvent::Withdrawn });
                 });
             }
+            let next = self.next();
             tokio::select! {
                 change = services.changed() => if change.is_err() { return },
                 next = withdrawals.recv() => match next {
@@ -135,11 +136,15 @@ impl Discovery {
                     None => return,
                 },
                 change = members.changed() => if change.is_err() { return },
-                () = self.dns.ended() => {
-                    self.range = None;
-                    self.routes.repeat();
-                }
-                () = sleep_until(self.next()) => {}
+                Ok(()) = suspects.changed() => {}
+                change = self.dns.changed() => match change {
+                    DnsChange::Ended => {
+                        self.range = None;
+                        self.routes.repeat();
+                    }
+                    DnsChange::Written(failure) => self.warn_of_dns(failure),
+                },
+                () = sleep_until(next) => {}
             }
         }
     }
@@ -179,11 +184,12 @@ impl Discovery {
             Some(range) => range,
             None => self.enable().await?,
         };
-        // The packet rules need no disk, and must follow the tasks in any case.
-        if let Some(why) = self.dns.follow(&services, &self.cell, range).await {
-            self.journal.warn(format!("DNS on this node does not learn of new jobs and tasks: {why}"));
-        }
+        // The packet rules must follow the tasks also while the disk is slow or full: a task that is stopped waits for them only shortly.
+        self.dns.follow(&services, &self.cell, range);
         if first {
+            // Tasks start once DNS is on, and ask at once.
+            let failure = self.dns.finish_write().await;
+            self.warn_of_dns(failure);
             self.routes.inherit(self.containers.networks.redirects(), clock::now().mono_ms);
         }
         let nodes = self.nodes(&services);
@@ -198,6 +204,12 @@ impl Discovery {
         self.range = Some(range);
         self.dns.set_state(DnsState::On(range));
         Ok(())
+    }
+
+    fn warn_of_dns(&self, failure: Option<String>) {
+        if let Some(why) = failure {
+            self.journal.warn(format!("DNS on this node does not learn of new jobs and tasks: {why}"));
+        }
     }
 
     /// Starts the DNS responder, and installs the packet rules.
@@ -233,19 +245,20 @@ impl Discovery {
             IpAddr::V4(addr) => Some(addr),
             IpAddr::V6(_) => None,
         };
-        let own = v4(self.settings.addr).map(|addr| (self.cell.me(), NodeAddress { addr, alive: true }));
-        let members = peers.members();
-        let alive = members
-            .iter()
-            .filter_map(|(id, peer)| Some((*id, NodeAddress { addr: v4(peer.addr)?, alive: true })));
-        let mut nodes: BTreeMap<NodeId, NodeAddress> = alive.chain(own).collect();
+        let (members, suspects) = (peers.members(), peers.suspects().borrow().clone());
+        let live = |id, addr| {
+            Some((id, NodeAddress { addr: v4(addr)?, alive: true, suspected: suspects.contains(&id) }))
+        };
+        let others = members.iter().filter_map(|(id, peer)| live(*id, peer.addr));
+        let mut nodes: BTreeMap<NodeId, NodeAddress> =
+            others.chain(live(self.cell.me(), self.settings.addr)).collect();
         let listed =
             services.list.iter().flat_map(|service| service.endpoints.values().map(|endpoint| endpoint.node));
         for id in listed.chain(services.losses.keys().copied()).collect::<BTreeSet<_>>() {
             if !nodes.contains_key(&id)
                 && let Some(addr) = peers.address(id).and_then(v4)
             {
-                nodes.insert(id, NodeAddress { addr, alive: false });
+                nodes.insert(id, NodeAddress { addr, alive: false, suspected: false });
             }
         }
         nodes

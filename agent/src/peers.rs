@@ -64,6 +64,7 @@ pub struct Peers {
     me: NodeId,
     transport: Transport,
     members: watch::Receiver<BTreeMap<NodeId, Peer>>,
+    suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// The last addresses of nodes, for when they are not alive.
     last: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
 }
@@ -71,7 +72,17 @@ pub struct Peers {
 impl Peers {
     /// `members`: the live members, without this node.
     pub fn new(me: NodeId, transport: Transport, members: watch::Receiver<BTreeMap<NodeId, Peer>>) -> Peers {
-        Peers { me, transport, members, last: Arc::default() }
+        Peers { me, transport, members, suspects: watch::channel(BTreeSet::new()).1, last: Arc::default() }
+    }
+
+    /// Adds the live members that membership suspects. Without this, none is suspected.
+    pub fn with_suspects(self, suspects: watch::Receiver<BTreeSet<NodeId>>) -> Peers {
+        Peers { suspects, ..self }
+    }
+
+    /// The suspected members, with a notification of each change.
+    pub fn suspects(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.suspects.clone()
     }
 
     pub fn me(&self) -> NodeId {

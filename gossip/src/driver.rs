@@ -3,7 +3,7 @@
 mod state_sync;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
     thread::{self, JoinHandle},
@@ -83,6 +83,8 @@ pub struct Driver {
     pub events: mpsc::Receiver<MembershipEvent>,
     /// All other members that are alive.
     pub members: watch::Receiver<BTreeMap<NodeId, Peer>>,
+    /// Those of them that are suspected.
+    pub suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// Streams that other nodes opened, except those of the membership, and refused connections.
     pub incoming: mpsc::Receiver<Event>,
     commands: mpsc::UnboundedSender<DriverCommand>,
@@ -99,6 +101,7 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
     let (commands, command_receiver) = mpsc::unbounded_channel();
     let (changes, change_receiver) = mpsc::channel(MAX_EVENTS);
     let (members, members_receiver) = watch::channel(BTreeMap::new());
+    let (suspects, suspects_receiver) = watch::channel(BTreeSet::new());
     let (incoming, incoming_receiver) = mpsc::channel(MAX_INCOMING);
     let (ready, is_ready) = std::sync::mpsc::channel();
     let body = move || {
@@ -118,8 +121,17 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
             let _ = ready.send(Ok(transport.clone()));
             let (seen, heard) = mpsc::channel(16);
             let (sought, found) = mpsc::unbounded_channel();
-            let members_loop =
-                MembershipLoop { membership, transport, begun, changes, members, incoming, seen, sought };
+            let members_loop = MembershipLoop {
+                membership,
+                transport,
+                begun,
+                changes,
+                members,
+                suspects,
+                incoming,
+                seen,
+                sought,
+            };
             members_loop.run(settings.seeds, events, heard, found, command_receiver).await;
         });
         // Remaining tasks are not needed any more.
@@ -132,6 +144,7 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
         transport,
         events: change_receiver,
         members: members_receiver,
+        suspects: suspects_receiver,
         incoming: incoming_receiver,
         commands,
         thread: Some(thread),
@@ -167,6 +180,7 @@ struct MembershipLoop {
     begun: Instant,
     changes: mpsc::Sender<MembershipEvent>,
     members: watch::Sender<BTreeMap<NodeId, Peer>>,
+    suspects: watch::Sender<BTreeSet<NodeId>>,
     incoming: mpsc::Sender<Event>,
     /// Results of state syncs.
     seen: mpsc::Sender<Vec<MemberState>>,
@@ -245,6 +259,9 @@ impl MembershipLoop {
         }
         if changed {
             self.members.send_replace(self.membership.members().map(|peer| (peer.id, *peer)).collect());
+        }
+        if !self.suspects.borrow().iter().eq(self.membership.suspects()) {
+            self.suspects.send_replace(self.membership.suspects().copied().collect());
         }
     }
 

@@ -161,6 +161,11 @@ impl Membership {
         self.alive.values()
     }
 
+    /// The live members that have not answered a probe, and have not refuted that yet.
+    pub fn suspects(&self) -> impl Iterator<Item = &NodeId> {
+        self.suspicions.open.keys()
+    }
+
     /// Equal on two members if both see the same members alive.
     pub fn digest(&self) -> u64 {
         let me = self.me();

@@ -103,7 +103,8 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let (store, mut state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
     warnings.extend(own_ports::take_back(config, &tree));
     let (driver, addr) = driver(config, &dir, &identity, state.epoch)?;
-    let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone());
+    let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone())
+        .with_suspects(driver.suspects.clone());
     peers.remember(identity.node, addr);
     if let Err(error) = duplicate_node::remember(&dir, addr) {
         warnings.push(format!("{error}: a copy of this data directory may not be recognised"));

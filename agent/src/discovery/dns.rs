@@ -14,7 +14,11 @@ use agent_core::services::LocalServices;
 use host::private_files;
 use names::{JobEntry, Responder, TaskEntry, Zone};
 use oci::network::{Resolver, Subnet};
-use tokio::{sync::Notify, task::spawn_blocking, time::Instant};
+use tokio::{
+    sync::Notify,
+    task::{JoinHandle, spawn_blocking},
+    time::Instant,
+};
 
 use super::{Settings, stored};
 use crate::{
@@ -27,8 +31,17 @@ use crate::{
 const DIRECTORY: &str = "names";
 /// The zone is written at most this often, unless somebody new asks.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// And at least this often, also after one write has waited long for the disk.
+const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// Share of the time in which it may be written, as a divisor.
 const WRITE_SHARE: u32 = 50;
+
+pub(super) enum DnsChange {
+    /// The responder has ended.
+    Ended,
+    /// A write has ended, with the reason of the first failure in a row.
+    Written(Option<String>),
+}
 
 pub(super) struct Dns {
     tasks: TaskDns,
@@ -40,6 +53,8 @@ pub(super) struct Dns {
     /// This node's address in the cell.
     own: SocketAddr,
     written: LocalServices,
+    /// The write that is under way, and when it began.
+    writing: Option<(JoinHandle<Result<LocalServices, String>>, Instant)>,
     /// The last write has failed.
     failed: bool,
     next_write: Instant,
@@ -66,6 +81,7 @@ impl Dns {
             cgroups: containers.tree.shim_cgroups(),
             own: settings.addr,
             written: LocalServices::default(),
+            writing: None,
             failed: false,
             next_write: Instant::now(),
             pending: false,
@@ -105,56 +121,41 @@ impl Dns {
         started.await.map_err(|e| e.to_string())?
     }
 
-    /// Waits until the responder has ended.
-    pub(super) async fn ended(&self) {
-        self.ended.notified().await;
+    /// Waits until the responder has ended, or a write of the zone.
+    pub(super) async fn changed(&mut self) -> DnsChange {
+        let ended = self.ended.clone();
+        tokio::select! {
+            () = ended.notified() => DnsChange::Ended,
+            failure = self.finish_write(), if self.writing.is_some() => DnsChange::Written(failure),
+        }
     }
 
     pub(super) fn next_write(&self) -> Option<Instant> {
-        self.pending.then_some(self.next_write)
+        (self.pending && self.writing.is_none()).then_some(self.next_write)
     }
 
-    /// Writes the zone if it has changed. Changes are gathered, but a new task is answered at once. After a failure, such as a
-    /// full disk, the responder answers from the last zone. Returns the reason of the first failure in a row.
-    pub(super) async fn follow(
-        &mut self,
-        services: &LocalServices,
-        cell: &Cell,
-        range: Subnet,
-    ) -> Option<String> {
+    /// Begins to write the zone if it has changed, and does not wait for the disk. Changes are gathered, but a new task is
+    /// answered at once. After a failure, such as a full disk, the responder answers from the last zone.
+    pub(super) fn follow(&mut self, services: &LocalServices, cell: &Cell, range: Subnet) {
         let news = services.clients != self.written.clients;
         self.pending = news || services.list != self.written.list || services.own != self.written.own;
-        if !self.pending || !news && Instant::now() < self.next_write {
-            return None;
+        let is_due = news && !self.failed || Instant::now() >= self.next_write;
+        if self.pending && is_due && self.writing.is_none() {
+            let (zone, places) = (self.zone(services, cell, range), (self.data.clone(), self.dir.clone()));
+            let task = tokio::spawn(write(zone, services.clone(), self.tasks.clone(), places));
+            self.writing = Some((task, Instant::now()));
         }
-        let begun = Instant::now();
-        let failure = self.write(services, cell, range).await.err();
-        self.next_write = begun + (begun.elapsed() * WRITE_SHARE).max(MIN_WRITE_INTERVAL);
-        if failure.is_none() {
-            (self.pending, self.written) = (false, services.clone());
-        }
-        let failed_before = std::mem::replace(&mut self.failed, failure.is_some());
-        failure.filter(|_| !failed_before)
     }
 
-    async fn write(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Result<(), String> {
-        let mut zone = self.zone(services, cell, range);
-        for (owner, address) in &services.clients {
-            let address = match address {
-                Some(address) => *address,
-                None => self.tasks.address(owner).await?,
-            };
-            zone.clients.insert(address, owner.clone());
-        }
-        let (list, data, dir) = (services.list.clone(), self.data.clone(), self.dir.clone());
-        let written = spawn_blocking(move || {
-            stored::write(&data, &list)?;
-            zone.write(&dir)
-        });
-        written
-            .await
-            .map_err(|e| e.to_string())?
-            .map_err(|e| format!("cannot write {}: {e}", self.dir.display()))
+    /// Waits for the write that has begun, if any. Returns the reason of the first failure in a row.
+    pub(super) async fn finish_write(&mut self) -> Option<String> {
+        let (task, begun) = self.writing.as_mut()?;
+        let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
+        self.next_write =
+            *begun + (begun.elapsed() * WRITE_SHARE).clamp(MIN_WRITE_INTERVAL, MAX_WRITE_INTERVAL);
+        self.writing = None;
+        let failed_before = std::mem::replace(&mut self.failed, result.is_err());
+        result.map(|written| self.written = written).err().filter(|_| !failed_before)
     }
 
     fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
@@ -180,4 +181,25 @@ impl Dns {
             jobs: jobs.collect(),
         }
     }
+}
+
+/// Adds the clients to the zone, and writes it and the list of services. Returns what is written.
+async fn write(
+    mut zone: Zone,
+    services: LocalServices,
+    tasks: TaskDns,
+    (data, dir): (PathBuf, PathBuf),
+) -> Result<LocalServices, String> {
+    for (owner, address) in &services.clients {
+        let address = match address {
+            Some(address) => *address,
+            None => tasks.address(owner).await?,
+        };
+        zone.clients.insert(address, owner.clone());
+    }
+    let written = spawn_blocking(move || {
+        let written = stored::write(&data, &services.list).and_then(|()| zone.write(&dir));
+        written.map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
+    });
+    written.await.map_err(|e| e.to_string())?
 }

@@ -135,12 +135,28 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
 /// A node that cannot write the file for DNS still leads connections to the tasks that run.
 #[test]
 fn connections_follow_tasks_while_the_disk_is_full() {
-    let cell = Cell::new("names-disk", 3);
+    connections_follow_tasks("names-disk", |cell| cell.fill_disk("h3").unwrap());
+}
+
+/// The same if the write does not end: nobody reads the pipe that has the file's name.
+#[test]
+fn connections_follow_tasks_while_a_write_hangs() {
+    connections_follow_tasks("names-hang", |cell| {
+        let file = cell.dir("h3").join("data/names/zone.new");
+        cell.run_script(
+            "h3",
+            &format!("for try in 1 2 3 4 5; do mkfifo {} && exit; sleep 0.1; done; exit 1", file.display()),
+        );
+    });
+}
+
+fn connections_follow_tasks(name: &str, break_h3: impl Fn(&Cell)) {
+    let cell = Cell::new(name, 3);
     cell.run("h1", &private_job(&cell, "web", 1, "require = [\"rack=r1\"]"));
     cell.run("h1", &private_job(&cell, "client", 1, "band = \"production\"\nrequire = [\"rack=r3\"]"));
     let client = cell.wait_running("h1", "client", 1, &["h3".to_owned()])[&0].clone();
     cell.wait("the name works", || expect_200(get(&cell, &client, "web")));
-    cell.fill_disk("h3").unwrap();
+    break_h3(&cell);
     release(&cell, &private_job(&cell, "web", 1, "require = [\"rack=r2\"]"));
     // The old node would lead the connections on.
     cell.wait("h3 has heard of the new task", || {

@@ -16,8 +16,9 @@ use crate::{
 
 /// How long a run continues after new connections were led elsewhere.
 const DRAIN_DELAY_MS: u64 = 100;
-/// If that cannot be done within this time, the run is stopped anyway.
-const WITHDRAWAL_TIMEOUT_MS: u64 = 1_000;
+/// If that cannot be done within this time, the run is stopped anyway. It includes the wait for a program that accepts
+/// connections late, and must leave time for an agent on an overloaded machine.
+const WITHDRAWAL_TIMEOUT_MS: u64 = 5_000;
 
 /// Whether new connections may still reach a run that is being stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -65,6 +65,8 @@ pub struct NodeAddress {
     pub addr: Ipv4Addr,
     /// By this node's membership, which also works without a placer.
     pub alive: bool,
+    /// It is alive, and has not answered a probe. The verdict can take seconds; connections avoid it meanwhile (PROTOCOL 48).
+    pub suspected: bool,
 }
 
 /// The present routes of a node.
@@ -118,14 +120,11 @@ impl Routes {
         now_ms: u64,
     ) -> RouteChanges {
         let members_changed = nodes != self.nodes;
-        let alive =
-            |nodes: &BTreeMap<NodeId, NodeAddress>, id: &NodeId| nodes.get(id).is_some_and(|node| node.alive);
-        let died: BTreeMap<NodeId, Ipv4Addr> = self
-            .nodes
-            .iter()
-            .filter(|(id, node)| node.alive && !alive(&nodes, id))
-            .map(|(id, node)| (*id, node.addr))
-            .collect();
+        let fell_silent = |(id, was): &(&NodeId, &NodeAddress)| {
+            was.alive && nodes.get(id).is_none_or(|now| !now.alive || now.suspected && !was.suspected)
+        };
+        let silent: BTreeMap<NodeId, Ipv4Addr> =
+            self.nodes.iter().filter(fell_silent).map(|(id, node)| (*id, node.addr)).collect();
         let before = std::mem::replace(&mut self.local, local);
         let earlier = std::mem::replace(&mut self.nodes, nodes);
         let gone = earlier.into_iter().filter(|(id, _)| !self.nodes.contains_key(id));
@@ -148,9 +147,9 @@ impl Routes {
                 self.update_service(service, same, now_ms, &mut changes);
             }
         }
-        if !died.is_empty() {
+        if !silent.is_empty() {
             for endpoint in list.iter().flat_map(|service| service.endpoints.values()) {
-                let Some(addr) = died.get(&endpoint.node) else { continue };
+                let Some(addr) = silent.get(&endpoint.node) else { continue };
                 changes.left.extend(endpoint.ports.values().map(|port| SocketAddrV4::new(*addr, *port)));
             }
         }
@@ -217,16 +216,18 @@ impl Routes {
         self.known.insert(service.job.clone(), Known { service: service.clone(), routes, waits_until });
     }
 
-    /// The ready tasks: of this node those that it knows itself, of others those on living nodes.
+    /// The ready tasks: of this node those that it knows itself, of others those on living nodes. Those on suspected nodes count
+    /// only if there is no other.
     fn endpoints(&self, service: &Service) -> Vec<(Ipv4Addr, Endpoint)> {
         let own = self.local.own.range((service.job.clone(), 0)..=(service.job.clone(), u32::MAX));
         let own = own.map(|(_, endpoint)| endpoint.clone());
         let others = service.endpoints.values().filter(|endpoint| endpoint.node != self.me).cloned();
-        let at = |endpoint: Endpoint| {
-            let node = self.nodes.get(&endpoint.node).filter(|node| node.alive)?;
-            Some((node.addr, endpoint))
-        };
-        own.chain(others).filter_map(at).collect()
+        let at =
+            |endpoint: Endpoint| Some((self.nodes.get(&endpoint.node).filter(|node| node.alive)?, endpoint));
+        let (suspected, sure): (Vec<_>, Vec<_>) =
+            own.chain(others).filter_map(at).partition(|(node, _)| node.suspected);
+        let best = if sure.is_empty() { suspected } else { sure };
+        best.into_iter().map(|(node, endpoint)| (node.addr, endpoint)).collect()
     }
 
     /// Notes the endpoints that a newer state of the service no longer has.

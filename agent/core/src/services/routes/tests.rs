@@ -42,7 +42,11 @@ fn local(own: &[(u32, u16)], service: Option<Service>, assigned: &[u16]) -> Loca
 
 /// Nodes 1 to 3, without those that are `dead`.
 fn nodes(dead: &[u64]) -> BTreeMap<NodeId, NodeAddress> {
-    let node = |id: u64| NodeAddress { addr: Ipv4Addr::new(10, 0, 0, id as u8), alive: !dead.contains(&id) };
+    let node = |id: u64| NodeAddress {
+        addr: Ipv4Addr::new(10, 0, 0, id as u8),
+        alive: !dead.contains(&id),
+        suspected: false,
+    };
     (1..=3).map(|id| (NodeId(id), node(id))).collect()
 }
 
@@ -71,6 +75,23 @@ fn own_tasks_count_before_the_placer_has_heard_of_them() {
     // The placer's list now has both. Nothing changes.
     let listed = Some(service(&[(2, 20002), (1, 20001)], false));
     assert_eq!(routes.update(local(&[(1, 20001)], listed, &[]), nodes(&[]), 0), RouteChanges::default());
+}
+
+#[test]
+fn connections_avoid_a_suspected_node_unless_it_has_the_last_task() {
+    let mut routes = Routes::new(NodeId(1));
+    let listed = local(&[], Some(service(&[(2, 20002), (3, 20003)], false)), &[]);
+    let mut update = |dead: &[u64], suspected: u64| {
+        let mut nodes = nodes(dead);
+        nodes.iter_mut().for_each(|(id, node)| node.suspected = id.0 == suspected);
+        let changes = routes.update(listed.clone(), nodes, 0);
+        assert_eq!(changes.lost, [], "open connections stay");
+        (only(&changes).0, changes.left)
+    };
+    update(&[], 0);
+    assert_eq!(update(&[], 2), (vec![at(3, 20003)], vec![at(2, 20002)]));
+    assert_eq!(update(&[3], 2), (vec![at(2, 20002)], vec![at(3, 20003)]));
+    assert_eq!(update(&[], 0), (vec![at(2, 20002), at(3, 20003)], vec![]));
 }
 
 #[test]
