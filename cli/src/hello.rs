@@ -172,13 +172,14 @@ async fn connection(
     state: Arc<State>,
     mut ending: watch::Receiver<Option<Ending>>,
 ) {
+    let mut first = [0];
     let too_late = async {
         let _ = ending.wait_for(Option::is_some).await;
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
     };
     tokio::select! {
         biased;
-        _ = stream.readable() => {}
+        _ = stream.peek(&mut first) => {}
         () = too_late => return,
     }
     let io = TokioIo::new(stream);

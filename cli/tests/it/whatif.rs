@@ -70,7 +70,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, &format!("diff {file} --owner shop"), "shop/idle v1 is unchanged");
     assert_says(&node, "set shop/idle task.memory=32MiB", "v1 → v2");
     assert_says(&node, "job shop/idle", "web.star");
-    assert_says(&node, "job idle", "a job of this name: shop/idle");
+    assert_says(&node, "job idle", "did you mean shop/idle?");
     assert_says(&node, "events shop/idle", "from version 1 to 2");
     assert_says(&node, "set shop/idle memory=1GiB", "task.memory");
     assert_says(&node, "token --role user --name shop", "`shop` is a team");
