@@ -31,7 +31,7 @@ def service(name, task=None, **keys):
 
 def setUpModule():
     global browser
-    talker = {"image": "file:///bin/busybox", "command": ["/busybox", "sh", "-c", TALK.replace("$", "$$")]}
+    talker = {"image": "file:///bin/busybox", "ports": [], "command": ["/busybox", "sh", "-c", TALK.replace("$", "$$")]}
     LAB.run(service("talker", talker | {"env": {"MARKUP": HOSTILE, "TOKEN": "secret-value"}}), "--wait")
     gate = {"http": "/metrics", "port": "http", "metric": "http_requests_total", "above": 1_000_000, "for": "1s"}
     LAB.run(service("web", count=2, update={"stages": [1, "approve"], "watch": "2s", "gate": gate}), "--wait")

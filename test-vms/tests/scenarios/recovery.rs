@@ -104,22 +104,25 @@ fn a_recovery_beside_a_live_majority_loses_nothing() {
 #[test]
 fn of_two_recoveries_at_once_one_wins() {
     let cell = Cell::new("recovery-twice", 5);
-    let both = |attempt: &(dyn Fn(&str) -> bool + Sync)| {
+    fn both<T: Send>(attempt: &(dyn Fn(&'static str) -> T + Sync)) -> [T; 2] {
         thread::scope(|scope| {
             ["h4", "h5"].map(|host| scope.spawn(move || attempt(host))).map(|it| it.join().unwrap())
         })
-    };
+    }
     cell.cut(&["h4"], &["h1", "h2", "h3", "h5"], false).unwrap();
     cell.cut(&["h5"], &["h1", "h2", "h3"], false).unwrap();
-    both(&|host| {
-        recover(&cell, host, &[]);
+    let mut sides = both(&|host| {
+        let number = recover(&cell, host, &[])["generation"].as_u64().unwrap();
         cell.run(host, &cell.web_job(&format!("of-{host}"), 1));
-        true
+        (number, host)
     });
+    // The numbers depend on the order in which the hosts have joined.
+    sides.sort_unstable();
+    let [(_, loser), (_, winner)] = sides;
     cell.heal().unwrap();
-    assert_eq!(held(&cell, "h5"), ["root/of-h4 was created"], "the higher number wins");
-    cell.covey("h4", &["recover", "adopt", "--all"]).unwrap();
-    cell.wait_running("h1", "of-h4", 1, &names(&["h4"]));
+    assert_eq!(held(&cell, winner), [format!("root/of-{loser} was created")], "the higher number wins");
+    cell.covey(loser, &["recover", "adopt", "--all"]).unwrap();
+    cell.wait_running("h1", &format!("of-{loser}"), 1, &names(&[loser]));
     assert_eq!(containers(&cell).len(), 2);
 
     ["h1", "h2", "h3"].into_iter().for_each(|host| cell.crash(host).unwrap());
