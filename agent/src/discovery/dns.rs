@@ -143,7 +143,7 @@ impl Dns {
         if self.pending && is_due && self.writing.is_none() {
             let (zone, places) = (self.zone(services, cell, range), (self.data.clone(), self.dir.clone()));
             let task = tokio::spawn(write(zone, services.clone(), self.tasks.clone(), places));
-            self.writing = Some((task, Instant::now()));
+            (self.writing, self.pending) = (Some((task, Instant::now())), false);
         }
     }
 
