@@ -27,8 +27,7 @@ pub use key::{Binding, Key, Verify};
 pub use principal::ClientCredentials;
 pub(crate) use subject::key_hash;
 pub use subject::{BadSubject, CertificateIdentity, Subject};
-pub use verify::PinnedAuthority;
-pub(crate) use verify::validity;
+pub use verify::{PinnedAuthority, validity};
 
 /// ALPN protocol between members of the cell, which both have certificates.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();

@@ -2,6 +2,7 @@
 //! what to do.
 
 mod brake;
+mod domains;
 mod memory;
 mod network;
 mod node;
@@ -62,6 +63,7 @@ pub struct CellFacts {
     pub clock_conflicts: BTreeSet<NodeId>,
     /// Of these, the nodes at whose address a node of another cell answers.
     pub other_cells: BTreeSet<NodeId>,
+    pub domains: crate::domains::Domains,
 }
 
 /// One result, for operators.
@@ -100,6 +102,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     recovery::recovery(facts, &mut found);
     memory::killed(facts, &mut found);
     quota::promised(facts, &mut found);
+    domains::domains(&facts.domains, facts.now_ms, &mut found);
     node::disks(facts, &mut found);
     found.sort();
     found
