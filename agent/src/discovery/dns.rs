@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -12,8 +12,9 @@ use std::{
 
 use agent_core::services::LocalServices;
 use host::private_files;
-use names::{JobEntry, Responder, TaskEntry, Zone};
+use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
 use oci::network::{Resolver, Subnet};
+use placement::ids::NodeId;
 use tokio::{sync::Notify, task::spawn_blocking, time::Instant};
 
 use super::{Settings, stored};
@@ -139,13 +140,27 @@ impl Dns {
 
     async fn write(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Result<(), String> {
         let mut zone = self.zone(services, cell, range);
-        for (owner, address) in &services.clients {
+        let mut stacks = BTreeMap::<(&str, &str), Stack>::new();
+        for (owner, stack, address) in &services.clients {
             let address = match address {
                 Some(address) => *address,
-                None => self.tasks.address(owner).await?,
+                None => self.tasks.address(owner, stack.as_deref()).await?,
             };
             zone.clients.insert(address, owner.clone());
+            if let Some(stack) = stack {
+                stacks.entry((owner, stack)).or_default().clients.push(address);
+            }
         }
+        for service in services.list.iter() {
+            let Some(member) = &service.stack else { continue };
+            let Some(stack) = stacks.get_mut(&(service.job.owner.as_str(), member.stack.as_str())) else {
+                continue;
+            };
+            let address = member.node.and_then(|id| self.node_address(cell, id));
+            let alias = Alias { job: service.job.name.clone(), address };
+            stack.aliases.extend(member.aliases.iter().map(|name| (name.clone(), alias.clone())));
+        }
+        zone.stacks = stacks.into_values().collect();
         let (list, data, dir) = (services.list.clone(), self.data.clone(), self.dir.clone());
         let written = spawn_blocking(move || {
             stored::write(&data, &list)?;
@@ -157,11 +172,15 @@ impl Dns {
             .map_err(|e| format!("cannot write {}: {e}", self.dir.display()))
     }
 
-    fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
-        let node = |id| match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
+    fn node_address(&self, cell: &Cell, id: NodeId) -> Option<Ipv4Addr> {
+        match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
             IpAddr::V4(addr) => Some(addr),
             IpAddr::V6(_) => None,
-        };
+        }
+    }
+
+    fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
+        let node = |id| self.node_address(cell, id);
         let jobs = services.list.iter().filter_map(|service| {
             let tasks = service.endpoints.iter().filter_map(|(index, endpoint)| {
                 Some(TaskEntry { index: *index, node: node(endpoint.node)?, ports: endpoint.ports.clone() })
@@ -177,6 +196,7 @@ impl Dns {
             cell: self.tasks.cell_name.clone(),
             suffix: SUFFIX.to_string(),
             clients: BTreeMap::new(),
+            stacks: Vec::new(),
             jobs: jobs.collect(),
         }
     }
