@@ -44,6 +44,9 @@ pub(crate) fn of_network(own: IpAddr) -> BTreeMap<String, String> {
         labels.entry(format!("net.public.ipv{}", if ip.is_ipv4() { 4 } else { 6 })).or_insert(ip.to_string());
     }
     labels.insert("net.public".into(), (!labels.is_empty()).to_string());
+    // Unlike `net.public`, operators set this one too: the proxy of domains runs on the nodes that have it.
+    labels
+        .extend(labels.get("net.public").filter(|is| *is == "true").map(|is| ("public".into(), is.clone())));
     // Virtual interfaces say -1, or nothing.
     let speed =
         addresses.get(&own).and_then(|name| fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok());

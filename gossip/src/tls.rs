@@ -29,8 +29,7 @@ pub use principal::ClientCredentials;
 pub use recovery::is_recovered;
 pub(crate) use subject::key_hash;
 pub use subject::{BadSubject, CertificateIdentity, Subject};
-pub use verify::PinnedAuthority;
-pub(crate) use verify::validity;
+pub use verify::{PinnedAuthority, validity};
 
 /// ALPN protocol between members of the cell, which both have certificates.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();

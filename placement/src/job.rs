@@ -4,14 +4,17 @@ pub mod constraint;
 pub mod container;
 pub mod cron;
 pub mod document;
+pub mod domain;
 pub mod expand;
 mod field;
+pub mod files;
 mod health;
 pub mod keys;
 pub mod name;
 pub mod quantity;
 pub mod selector;
 pub mod signal;
+pub mod stack;
 pub mod timing;
 pub mod update;
 
@@ -223,6 +226,12 @@ pub struct Job {
     pub lease_ms: Option<u64>,
     /// A node stops its tasks when no placer has answered for so long. None: they keep running.
     pub stop_after_ms: Option<u64>,
+    /// Its further names for the tasks of its stack, in lower case.
+    pub aliases: Vec<String>,
+    /// The ports of all nodes that lead to it.
+    pub publish: Vec<stack::Published>,
+    /// Where the internet reaches it.
+    pub domain: Vec<domain::Route>,
 }
 
 /// No digest was recorded for an image of the job.
@@ -286,6 +295,9 @@ impl Job {
             rebalance: true,
             lease_ms: None,
             stop_after_ms: None,
+            aliases: Vec::new(),
+            publish: Vec::new(),
+            domain: Vec::new(),
         }
     }
 

@@ -11,6 +11,7 @@ mod answer;
 mod apply;
 mod bounds;
 mod change;
+mod domains;
 pub mod grants;
 mod held;
 mod index;
@@ -18,6 +19,7 @@ mod leases;
 pub mod level;
 mod origin;
 mod pairs;
+mod published;
 mod quota;
 mod record;
 mod recovery;
@@ -27,6 +29,7 @@ mod requests;
 mod rights;
 mod roster;
 mod schedule;
+mod secrets;
 mod service_address;
 mod settings;
 mod several;
@@ -49,6 +52,10 @@ pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT,
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
+pub use domains::{
+    Certificate, DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, Order,
+    OrderFailure,
+};
 pub use held::{Held, HeldChange, Item, Surplus};
 pub use index::JobIndex;
 pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
@@ -58,6 +65,7 @@ pub use record::{Completion, JobRecord, VersionRecord};
 pub use recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep};
 pub use roster::Member;
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
+pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
@@ -207,6 +215,8 @@ pub enum Command {
         host_network: Option<HostNetwork>,
         #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
         node_loss: NodeLossSettings,
+        #[serde(default, skip_serializing_if = "DomainSettings::is_empty")]
+        domains: DomainSettings,
     },
     /// All voters know entries and rules up to this level: from now on they may be used.
     RaiseLevel {
@@ -280,12 +290,24 @@ pub enum Command {
         count: u32,
         expect: Expect,
     },
+    /// Creates a secret, or its next version. `bytes`: the size of the value.
+    SetSecret {
+        secret: SecretKey,
+        sealed: Sealed,
+        bytes: u64,
+    },
+    /// Deletes a secret that no job needs.
+    RemoveSecret {
+        secret: SecretKey,
+    },
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
     /// What follows a recovery.
     Recovery(RecoveryStep),
     /// The placer ends and grants leases of strict singletons.
     Leases(LeaseChanges),
+    /// The placer orders or stores the certificate of a name.
+    Domain(String, DomainStep),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -350,6 +372,11 @@ pub struct Ledger {
     /// Which copies of strict singletons may run.
     #[serde(default, skip_serializing_if = "Leases::is_empty")]
     pub leases: Leases,
+    #[serde(default, skip_serializing_if = "Secrets::is_empty")]
+    pub secrets: Secrets,
+    /// Orders and certificates, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub domains: Arc<BTreeMap<String, DomainRecord>>,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -399,6 +426,8 @@ impl Default for Ledger {
             rebalancing: false,
             recoveries: Arc::default(),
             leases: Leases::default(),
+            secrets: Secrets::default(),
+            domains: Arc::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),

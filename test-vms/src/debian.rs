@@ -55,6 +55,37 @@ impl PackageSet {
         })
     }
 
+    /// [`PackageSet::get`] for packages of another suite of Debian, such as `trixie-backports`, without their dependencies.
+    ///
+    /// # Errors
+    /// As [`PackageSet::get`].
+    pub fn of_suite(name: &str, programs: &[(&str, &str)], suite: &str, packages: &[&str]) -> Result<Self> {
+        Self::get_from(&cache(), name, programs, &|scratch| {
+            let keys = Self::get("debian-keys-1", &[], &|| Ok(vec!["debian-archive-keyring".to_owned()]))?;
+            let keys = keys.root.join("usr/share/keyrings/debian-archive-keyring.gpg");
+            let (sources, lists) = (scratch.join("sources.list"), scratch.join("lists"));
+            let line =
+                format!("deb [signed-by={}] http://deb.debian.org/debian {suite} main\n", keys.display());
+            fs::write(&sources, line).map_err(Error::file("write", &sources))?;
+            fs::create_dir_all(lists.join("partial")).map_err(Error::file("create", &lists))?;
+            let apt = |verb: &str, packages: &[&str]| {
+                let mut apt = Command::new("apt-get");
+                for (option, path) in [
+                    ("Dir::Etc::SourceList", &*sources),
+                    ("Dir::Etc::SourceParts", Path::new("-")),
+                    ("Dir::State::Lists", &lists),
+                    ("Dir::State::Status", Path::new("/dev/null")),
+                    ("Dir::Cache", scratch),
+                ] {
+                    apt.arg("-o").arg(format!("{option}={}", path.display()));
+                }
+                apt.current_dir(scratch).args(["-q", "-o", "APT::Sandbox::User=root", verb]);
+                output_of(apt.args(packages)).map(drop)
+            };
+            apt("update", &[]).and_then(|()| apt("download", packages))
+        })
+    }
+
     /// [`PackageSet::get`] with a given cache directory; `fetch` puts the packages into a directory.
     fn get_from(
         cache: &Path,

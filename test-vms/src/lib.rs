@@ -5,10 +5,15 @@ pub mod binary;
 pub mod browser;
 pub mod cgroups;
 pub mod debian;
+pub mod domains;
 mod error;
 pub mod guest;
+pub mod https;
+pub mod image;
 pub mod lab;
 pub mod node;
+pub mod packages;
+pub mod servers;
 pub mod steady_load;
 pub mod vm;
 

@@ -2,6 +2,7 @@
 //! what to do.
 
 mod brake;
+mod domains;
 mod memory;
 mod network;
 mod node;
@@ -66,6 +67,7 @@ pub struct CellFacts {
     pub other_authorities: BTreeSet<NodeId>,
     /// If a recovery has made the authority of this node: the command that makes another node trust it.
     pub trust_command: Option<String>,
+    pub domains: crate::domains::Domains,
 }
 
 /// One result, for operators.
@@ -104,6 +106,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     recovery::recovery(facts, &mut found);
     memory::killed(facts, &mut found);
     quota::promised(facts, &mut found);
+    domains::domains(&facts.domains, facts.now_ms, &mut found);
     node::disks(facts, &mut found);
     found.sort();
     found

@@ -6,13 +6,14 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `place`, `recovery`, `doctor`, `api`, `problems`, `summary`.
+//! `services`, `node`, `place`, `recovery`, `domains`, `doctor`, `api`, `problems`, `summary`.
 
 pub mod api;
 pub mod cell;
 pub mod copy_sources;
 pub mod device;
 pub mod doctor;
+pub mod domains;
 pub mod event;
 pub mod eviction;
 pub mod gate;

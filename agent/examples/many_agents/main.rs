@@ -107,7 +107,11 @@ async fn form(voters: &[Voter], create: Command) {
     let first = [create, Command::RaiseLevel { level: LEVEL }].into_iter().chain(admit);
     let leader = &voters[0].cell.ledger;
     leader.initialize(first.map(voter::entry).collect()).await.unwrap();
-    voter::commit(voters, Command::Set { lost_after_ms: None, host_network: None, node_loss }).await;
+    voter::commit(
+        voters,
+        Command::Set { domains: Default::default(), lost_after_ms: None, host_network: None, node_loss },
+    )
+    .await;
     for voter in &voters[1..] {
         voter.cell.ledger.admit();
         let id = voter.peer.id;

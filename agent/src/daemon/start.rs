@@ -71,6 +71,7 @@ impl Agent {
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
         start_cell(supervisor, &services);
         start_recovery(supervisor, &services, dir.path());
+        start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
         start_evictors(supervisor, &services, tasks, config);
 
@@ -121,6 +122,19 @@ impl Agent {
     }
 }
 
+/// Starts the parts that keep the proxy and the certificates of domains, while this node is the placer.
+fn start_domains(supervisor: &Supervisor, services: &Services) {
+    let keeper = crate::domains::Keeper {
+        cell: services.cell.clone(),
+        identity: services.identity.clone(),
+        journal: services.journal.clone(),
+        images: services.storage.images.clone(),
+        services: services.local_services.clone(),
+    };
+    supervisor.spawn("proxy", keeper.clone().keep_proxy());
+    supervisor.spawn("domain certificates", keeper.keep_certificates());
+}
+
 /// Starts the parts that follow a recovery, or make one. `dir`: the data directory.
 fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::path::Path) {
     supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
@@ -158,6 +172,7 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
     supervisor.spawn("volume removal", expired);
     let unused = anonymous::remove_unused(storage.anonymous.clone(), bundles(), node.clone());
     supervisor.spawn("anonymous volumes", unused);
+    supervisor.spawn("secrets", containers.clone().watch_secrets(node.clone()));
 }
 
 /// Starts the parts that enforce the limits of tasks, and that evict tasks when the node runs short.

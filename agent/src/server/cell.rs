@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Command, HostNetwork, Ledger, NodeLossSettings, PrincipalRecord, RequestStamp, Role},
+    ledger::{Command, DomainSettings, Ledger, PrincipalRecord, RequestStamp, Role},
 };
 use serde_json::{Value, json};
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
@@ -73,10 +73,13 @@ pub(super) async fn grant(
 }
 
 fn settings(ledger: &Ledger) -> CellSettings {
+    let domains = &ledger.settings.domains;
+    let acme_ca = domains.acme_ca.as_ref().map(|pem| format!("{} bytes", pem.len()));
     CellSettings {
         lost_after_ms: Some(ledger.settings.lost_after_ms),
         host_network: Some(ledger.settings.host_network),
         node_loss: ledger.settings.node_loss.with_defaults(),
+        domains: DomainSettings { acme_ca, ..domains.clone() },
         later: Default::default(),
     }
 }
@@ -85,13 +88,10 @@ fn settings(ledger: &Ledger) -> CellSettings {
 pub(super) async fn set(
     services: &Services,
     stamp: &RequestStamp,
-    lost_after_ms: Option<u64>,
-    host_network: Option<HostNetwork>,
-    node_loss: NodeLossSettings,
+    command: Command,
 ) -> Result<Value, ForwardError> {
     let by = stamp.principal.0.clone();
-    let (_, changed) =
-        propose(services, stamp, Command::Set { lost_after_ms, host_network, node_loss }).await?;
+    let (_, changed) = propose(services, stamp, command).await?;
     if changed {
         let now = json!(settings(&services.cell.ledger.state()));
         services

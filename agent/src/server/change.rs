@@ -93,8 +93,15 @@ async fn execute(
             let command = Command::Scale { job: job.clone(), count: *count, expect };
             change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
         }
-        ChangeCall::CellSet { lost_after_ms, host_network, node_loss } => {
-            cell::set(services, stamp, *lost_after_ms, *host_network, *node_loss).await
+        &ChangeCall::CellSet { lost_after_ms, host_network, node_loss, ref domains } => {
+            let domains = domains.clone();
+            cell::set(services, stamp, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
+        }
+        ChangeCall::SetSecret { secret, value } => {
+            super::secret::set(services, stamp, key(stamp, secret), value).await
+        }
+        ChangeCall::RemoveSecret { secret } => {
+            super::secret::remove(services, stamp, key(stamp, secret)).await
         }
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
             let (hash, name, role, uses, ttl_ms) = (hash.clone(), name.clone(), *role, *uses, *ttl_ms);

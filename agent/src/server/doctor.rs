@@ -7,7 +7,10 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use agent_core::doctor::{self as core, CellFacts, diagnose};
+use agent_core::{
+    doctor::{self as core, CellFacts, diagnose},
+    domains::Domains,
+};
 use host::clock;
 use ledger::Role;
 use nix::sys::statvfs::statvfs;
@@ -58,6 +61,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
             (node, peers.ask_within(node, &PeerRequest::Diagnose, patience).await)
         });
     }
+    let list = services.local_services.borrow().list.clone();
     let mut facts = CellFacts {
         this_node: cell.me(),
         ledger_level: ledger.level,
@@ -67,6 +71,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
         drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
         unheard: ledger.unheard(),
         held: ledger.recoveries.held.clone(),
+        domains: Domains::of(&ledger, &list, services.identity.identity().cell),
         ..CellFacts::default()
     };
     if removed {

@@ -258,6 +258,11 @@ pub(crate) enum CellVerb {
     ///
     /// recover-after: after this time without a majority, a node runs `covey recover` by itself; at least 5s, default never. A
     /// node that is only cut off does so too: the changes of the other side are held afterwards.
+    ///
+    /// acme, acme-ca: the URL of the ACME server that issues the certificates of domains (default: Let's Encrypt), and a PEM file
+    /// with the authority of that server's own certificate (default: those of the node). An empty value restores the default.
+    ///
+    /// proxy-image: an image with Caddy 2.7 or newer, for the proxy of domains; default caddy:2.11.2-alpine.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     Set {
         /// The setting and its new value
@@ -267,7 +272,7 @@ pub(crate) enum CellVerb {
 }
 
 /// A setting of the cell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Setting {
     LostAfter(DurationArg),
     HostNetwork(HostNetwork),
@@ -276,6 +281,10 @@ pub(crate) enum Setting {
     RebalanceAfter(DurationArg),
     /// None: never.
     RecoverAfter(Option<DurationArg>),
+    Acme(String),
+    /// The contents of the file.
+    AcmeCa(String),
+    ProxyImage(String),
 }
 
 impl std::str::FromStr for Setting {
@@ -292,6 +301,12 @@ impl std::str::FromStr for Setting {
             "rebalance-after" => value.parse().map(Setting::RebalanceAfter),
             "recover-after" if value == "never" => Ok(Setting::RecoverAfter(None)),
             "recover-after" => value.parse().map(Some).map(Setting::RecoverAfter),
+            "acme" => Ok(Setting::Acme(value.into())),
+            "acme-ca" if value.is_empty() => Ok(Setting::AcmeCa(String::new())),
+            "acme-ca" => std::fs::read_to_string(value)
+                .map(Setting::AcmeCa)
+                .map_err(|why| format!("cannot read {value}: {why}")),
+            "proxy-image" => Ok(Setting::ProxyImage(value.into())),
             "host-network" => match value {
                 "all" => Ok(Setting::HostNetwork(HostNetwork::All)),
                 "granted" => Ok(Setting::HostNetwork(HostNetwork::Granted)),
@@ -299,7 +314,7 @@ impl std::str::FromStr for Setting {
             },
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, host-network, brake-nodes, brake-rate, \
-                 rebalance-after, recover-after"
+                 rebalance-after, recover-after, acme, acme-ca, proxy-image"
             )),
         }
     }

@@ -181,6 +181,7 @@ fn the_cell_and_its_settings() {
         [
             Call::Read(ReadCall::Cell),
             Call::Change(ChangeCall::CellSet {
+                domains: Default::default(),
                 lost_after_ms: Some(5000),
                 node_loss: Default::default(),
                 host_network: None

@@ -37,8 +37,11 @@ fn refused(why: BadSubject) -> Error {
 }
 
 /// The validity of `certificate`. webpki has no accessor for it, so it is taken from the errors for a time long before
-/// and one long after.
-pub(crate) fn validity(
+/// and one long after. Those come before the signature is checked, so `authority` may be any certificate.
+///
+/// # Errors
+/// When one of them cannot be read.
+pub fn validity(
     certificate: &CertificateDer<'_>,
     authority: &CertificateDer<'static>,
 ) -> Result<(SystemTime, SystemTime), TlsError> {

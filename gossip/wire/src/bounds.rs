@@ -6,8 +6,11 @@ use std::collections::BTreeMap;
 
 use placement::{
     ids::{Principal, RequestId},
-    job::document::{self, MAX_DOCUMENT_BYTES},
-    ledger::{MAX_ORIGIN_BYTES, grants::MAX_RIGHTS},
+    job::{
+        document::{self, CONTENT_KEYS, MAX_DOCUMENT_BYTES},
+        files::MAX_SECRET_NAME,
+    },
+    ledger::{MAX_ORIGIN_BYTES, MAX_SECRET_BYTES, grants::MAX_RIGHTS},
 };
 use serde_json::Value;
 
@@ -36,6 +39,10 @@ const MAX_ARGUMENTS: usize = 1 << 16;
 const MAX_VARIABLES: usize = 1000;
 /// The name of an image, as in job documents.
 const MAX_IMAGE: usize = 512;
+/// The URL of an ACME server.
+const MAX_URL: usize = 512;
+/// Certificates of authorities, as PEM.
+const MAX_AUTHORITIES: usize = 16 << 10;
 /// A host name and a port.
 const MAX_REGISTRY: usize = 260;
 /// The name of a registry's user, or `MAX_USER:GROUP`.
@@ -99,6 +106,7 @@ impl Call {
             | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
             | Call::Top
             | Call::ImageLs
+            | Call::SecretLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
             | Call::NewHttpKey(_)
@@ -125,7 +133,7 @@ impl Call {
                 text("path", path, MAX_PATH)?;
                 each(name, |name| text("name", name, MAX_IMAGE))
             }
-            Call::ImageRm { reference } | Call::ImagePull { reference } => {
+            Call::ImageRm { reference } | Call::ImagePull { reference } | Call::ImagePorts { reference } => {
                 text("reference", reference, MAX_IMAGE)
             }
             Call::ImageLogin { registry, user, password: Secret(password) } => {
@@ -180,7 +188,17 @@ impl ReadCall {
 impl ChangeCall {
     fn check(&self) -> Checked {
         match self {
-            ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _ } => Ok(()),
+            ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _, domains } => {
+                let placement::ledger::DomainSettings { acme, acme_ca, proxy_image } = domains;
+                each(acme, |url| text("acme", url, MAX_URL))?;
+                each(acme_ca, |pem| text("acme_ca", pem, MAX_AUTHORITIES))?;
+                each(proxy_image, |image| text("proxy_image", image, MAX_IMAGE))
+            }
+            ChangeCall::SetSecret { secret, value: Secret(value) } => {
+                secret_name(secret)?;
+                over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
+            }
+            ChangeCall::RemoveSecret { secret } => secret_name(secret),
             ChangeCall::Stop { job, index: _ }
             | ChangeCall::Delete { job }
             | ChangeCall::Trigger { job }
@@ -335,6 +353,11 @@ fn check_names(names: &[String]) -> Checked {
     names.iter().try_for_each(|name| text("names", name, MAX_LABEL))
 }
 
+fn secret_name(JobName { owner, name }: &JobName) -> Checked {
+    each(owner, |owner| text("secret.owner", owner, MAX_NAME))?;
+    text("secret.name", name, MAX_SECRET_NAME)
+}
+
 fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Checked {
     items("labels", labels.len(), MAX_LABELS)?;
     labels.iter().try_for_each(|(key, value)| {
@@ -353,6 +376,7 @@ fn job_document(document: &Value) -> Checked {
 /// The JSON parser has limited the depth. `path`: the keys that lead to the value.
 fn texts<'a>(path: &mut Vec<&'a str>, value: &'a Value) -> Checked {
     match value {
+        Value::String(_) if matches!(path[..], [.., "files", key] if CONTENT_KEYS.contains(&key)) => Ok(()),
         Value::String(held) if held.len() > MAX_ARGUMENT => text(&path.join("."), held, MAX_ARGUMENT),
         Value::Array(list) => list.iter().try_for_each(|item| texts(path, item)),
         Value::Object(table) => table.iter().try_for_each(|(key, item)| {

@@ -103,6 +103,11 @@ pub enum Call {
     ImagePull {
         reference: String,
     },
+    /// Resolves the name as a submission would, and fetches the image's description. Answered by a
+    /// `documents::image::ImagePorts`.
+    ImagePorts {
+        reference: String,
+    },
     /// Removes images that no job uses, and that were unused for this long, from all nodes. Answered by a
     /// `documents::image::ImagesPruned`.
     ImagePrune {
@@ -128,6 +133,8 @@ pub enum Call {
         name: Option<String>,
         on: Option<String>,
     },
+    /// The secrets of the owners whose jobs the user may read, without values: a `List<documents::secret::KnownSecret>`.
+    SecretLs,
     /// Makes a key for the HTTPS port of the node that takes the request: an `http::Link`.
     NewHttpKey(crate::http::NewKey),
     /// Ends the user's keys on that node: an `http::KeysEnded`.
@@ -276,6 +283,16 @@ pub enum ChangeCall {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         read: Option<ReadVersion>,
     },
+    /// Creates a secret, or gives it a new value. Answered by a `documents::secret::SecretChanged`.
+    SetSecret {
+        secret: JobName,
+        /// In base64.
+        value: Secret,
+    },
+    /// Deletes a secret that no job needs. Answered like `SetSecret`.
+    RemoveSecret {
+        secret: JobName,
+    },
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {
         lost_after_ms: Option<u64>,
@@ -283,6 +300,8 @@ pub enum ChangeCall {
         host_network: Option<placement::ledger::HostNetwork>,
         #[serde(default, skip_serializing_if = "placement::ledger::NodeLossSettings::is_empty")]
         node_loss: placement::ledger::NodeLossSettings,
+        #[serde(default, skip_serializing_if = "placement::ledger::DomainSettings::is_empty")]
+        domains: placement::ledger::DomainSettings,
     },
     /// Creates a token for nodes, or for a user or admin called `name`. The client generates the secret and sends only
     /// its hash, so that a repeated request creates one token. Answered by a

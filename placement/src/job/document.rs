@@ -9,10 +9,12 @@ mod consistency;
 mod container;
 mod cost;
 mod difference;
+mod files;
 mod health;
 mod hidden;
 mod labels;
 mod singleton;
+mod stack;
 mod task;
 mod timing;
 mod update;
@@ -27,6 +29,9 @@ use alloc::{
 use core::ops::RangeInclusive;
 use serde_json::Value;
 
+pub use self::files::MAX_FILES;
+pub use self::hidden::CONTENT_KEYS;
+pub use self::stack::has_stack_keys;
 use self::task::template;
 pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 use super::{
@@ -74,7 +79,9 @@ impl Job {
         labels::check_system(&root.table(&JOB)?, job.kind)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
         timing::check(&root.table(&JOB)?, &job)?;
+        stack::check_published(&root.table(&JOB)?, &job)?;
         singleton::check_update(&root.table(&JOB)?, &job)?;
+        super::domain::check(&root.table(&JOB)?, &job)?;
         Ok(job)
     }
 
@@ -107,7 +114,8 @@ impl Job {
         let update = table.get("update").map_or(Ok(UpdatePolicy::default()), |f| update::update(&f))?;
         let after = table.get("after").map_or(Ok(Vec::new()), |f| after(&f, &name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
-        let task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
+        let mut task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
+        stack::of_job(&table, &name, &mut task.container)?;
         let overrides = table.get("override").map_or(Ok(BTreeMap::new()), |f| overrides(&f, &task))?;
         let in_override = overrides.values().any(|task| task.container.signal.is_some());
         let with_signal = [("task", task.container.signal.is_some()), ("override", in_override)];
@@ -129,7 +137,9 @@ impl Job {
             prefer,
             tolerate: table.get("tolerate").map_or(Ok(Vec::new()), |f| labels::tolerate(&f))?,
             max_per: table.get("max_per").map_or(Ok(BTreeMap::new()), |f| labels::max_per(&f))?,
-            labels: table.get("labels").map_or(Ok(BTreeMap::new()), |f| labels::of_job(&f))?,
+            labels: labels::with_stack(&table)?,
+            aliases: stack::aliases(&table)?,
+            publish: stack::publish(&table)?,
             spread,
             max_unavailable,
             update,
@@ -142,6 +152,7 @@ impl Job {
             })?,
             lease_ms: singleton::lease(&table)?,
             stop_after_ms: singleton::stop_after(&table)?,
+            domain: table.get("domain").map_or(Ok(Vec::new()), |f| super::domain::read(&f))?,
         };
         allocs::check(&table, &job)?;
         singleton::check(&table, &job)?;
@@ -157,7 +168,8 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
 
 /// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
 /// update goes back.
-const JOB_SETTINGS: [&str; 6] = ["count", "labels", "max_unavailable", "update", "after", "rebalance"];
+const JOB_SETTINGS: [&str; 9] =
+    ["aliases", "publish", "count", "domain", "labels", "max_unavailable", "update", "after", "rebalance"];
 
 /// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
 pub fn is_same_version(a: &Value, b: &Value) -> bool {

@@ -1,6 +1,12 @@
 //! All keys of a job file, with what they mean. A key that is not here is unknown to the readers in `document`; the schema
 //! (`covey schema`) and the reference in the documentation are made from here.
 
+mod files;
+
+pub(super) use self::files::{FILE, SECRET, SIGNALS};
+
+mod stack;
+
 /// The keys of a table.
 #[derive(Debug)]
 pub struct Keys {
@@ -37,6 +43,8 @@ pub enum Form {
     List(&'static Form),
     /// A text, or a list of texts.
     Texts,
+    /// A table, or a text that stands for one with only `name`.
+    Named(&'static Keys),
     Table(&'static Keys),
     /// A table with keys of any name.
     Map(&'static Form),
@@ -173,6 +181,15 @@ pub static JOB: Keys = Keys {
             Form::Time,
             "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
         ),
+        key(
+            "domain",
+            Form::Texts,
+            "Names at which the job answers HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With another port than `http`: `\"example.org=web\"`.",
+        ),
+        stack::STACK,
+        stack::ALIASES,
+        stack::PUBLISH,
+        stack::DEPENDS_ON,
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
@@ -191,6 +208,7 @@ pub static TASK: Keys = Keys {
             TEXTS,
             "The program and its arguments. `${NAME}` stands for a variable of the task. Default: the image's command.",
         ),
+        stack::ARGS,
         key(
             "env",
             Form::Map(&Form::Text),
@@ -246,11 +264,24 @@ pub static TASK: Keys = Keys {
         key("startup", Form::Table(&HEALTH), "The other checks begin once this one has succeeded."),
         key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the image's user."),
         key("workdir", Form::Text, "Working directory. Default: that of the image."),
+        stack::HOSTNAME,
+        stack::HOSTS,
+        stack::SYSCTLS,
+        stack::STOP_SIGNAL,
+        stack::INIT,
+        stack::READ_ONLY,
+        stack::VOLUMES_OF,
         key(
             "volumes",
             Form::List(&Form::Table(&VOLUME)),
             "Directories that outlive the container, or are the node's.",
         ),
+        key(
+            "secrets",
+            Form::List(&Form::Named(&SECRET)),
+            "Secrets of the job's owner, from `covey secret set`. A name alone is the file `/run/secrets/NAME`.",
+        ),
+        key("files", Form::List(&Form::Table(&FILE)), "Read-only files that come with the job."),
         key("logs", Form::Amount, "Stored size of stdout, and of stderr. Default `64MiB`."),
         key("process", Form::List(&Form::Table(&PROCESS)), "Additional processes of the task."),
         key("privileges", Form::Table(&PRIVILEGES), "Rights that a container lacks. Each needs a grant."),
@@ -266,17 +297,17 @@ pub static TASK: Keys = Keys {
             "Contracts that it needs of other jobs. An update that would break one is refused.",
         ),
     ],
-    planned: &["files", "secrets"],
+    planned: &[],
     elsewhere: (&JOB, "it belongs above [task]"),
 };
 pub(super) static OVERRIDE: Keys = Keys {
     known: &OVERRIDE_KEYS,
-    planned: &["files", "secrets"],
+    planned: &[],
     elsewhere: (&JOB, "it applies to all indexes: it belongs above [task]"),
 };
 
 /// Of `TASK.known`. The compiler refuses another number.
-const TASK_COUNT: usize = 28;
+const TASK_COUNT: usize = 38;
 
 static OVERRIDE_KEYS: [Key; TASK_COUNT + 1] = {
     let index = required(
@@ -371,7 +402,11 @@ pub(super) static IO: Keys = of_task(&[
 ]);
 pub(super) static VOLUME: Keys = of_task(&[
     required("path", Form::Text, "Where the task sees it."),
-    key("name", Form::Text, "A persistent directory of the task's index, on its node."),
+    key(
+        "name",
+        Form::Text,
+        "A persistent directory of the task's index, on its node. It begins with the `files` in `/.covey/fill/NAME`, else with what the image has at `path`.",
+    ),
     key(
         "shared",
         Form::Text,
@@ -379,6 +414,9 @@ pub(super) static VOLUME: Keys = of_task(&[
     ),
     key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task."),
     key("host", Form::Text, "A directory of the node, read-only. Needs the right `host.path:PATH`."),
+    stack::WRITE,
+    stack::STAY,
+    stack::READ_ONLY_VOLUME,
 ]);
 pub(super) static PROCESS: Keys = of_task(&[
     required("name", Form::Text, "A DNS label, not `main`."),

@@ -103,8 +103,8 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.grant(principal, give, take),
-            Command::Set { lost_after_ms, host_network, node_loss } => {
-                self.set(*lost_after_ms, *host_network, *node_loss)
+            Command::Set { lost_after_ms, host_network, node_loss, domains } => {
+                self.set(*lost_after_ms, *host_network, *node_loss, domains)
             }
             Command::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
@@ -114,9 +114,11 @@ impl Ledger {
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
+                self.check_domains([(job, document)].into_iter())?;
                 if !force {
                     several::check_contracts(self, [(job, document)])?;
                 }
+                self.check_published([(job, document)])?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, (expect, *again))?;
                 if let (Err(refusal), true) =
@@ -131,9 +133,11 @@ impl Ledger {
                 Ok(answer)
             }
             Command::SubmitAll { jobs, again, force } => {
+                self.check_domains(jobs.iter().map(|new| (&new.job, &new.document)))?;
                 if !force {
                     several::check_contracts(self, jobs.iter().map(|new| (&new.job, &new.document)))?;
                 }
+                self.check_published(jobs.iter().map(|new| (&new.job, &new.document)))?;
                 self.submit_all(at, jobs, *again)
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
@@ -151,8 +155,11 @@ impl Ledger {
             } else {
                 CHANGED
             }),
+            Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
+            Command::RemoveSecret { secret } => self.remove_secret(secret),
             Command::Recovery(step) => self.step_recovery(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),
+            Command::Domain(name, step) => self.step_domain(at, name, step),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }

@@ -22,6 +22,7 @@ pub struct JobIndex {
     /// The service addresses in use, and the jobs that an `after` names. Each with the number of its uses.
     pub(super) addresses: SharedMap<u16, u32>,
     pub(super) awaited: SharedMap<JobKey, u32>,
+    pub(super) with_domain: SharedMap<JobKey, ()>,
     owners: SharedMap<String, OwnerIndex>,
 }
 
@@ -76,6 +77,9 @@ impl JobIndex {
         set(&mut self.by_uid, record.uid, key.clone(), sign);
         record.service_address.into_iter().for_each(|number| count_use(&mut self.addresses, number, sign));
         after(key, record).into_iter().for_each(|other| count_use(&mut self.awaited, other, sign));
+        if record.document.get("domain").is_some() {
+            set(&mut self.with_domain, key.clone(), (), sign);
+        }
         if !self.owners.contains_key(&key.owner) {
             self.owners.insert(key.owner.clone(), OwnerIndex::default());
         }

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, LEASE_LEVEL, Ledger, Refusal, RequestStamp, UpdateStep,
+    Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, RecoveryStep, Refusal, RequestStamp,
+    UpdateStep,
     apply::{CHANGED, UNCHANGED},
+    domains::DOMAIN_LEVEL,
     recovery::RECOVERY_LEVEL,
 };
 use crate::job::{expand, timing};
@@ -29,7 +31,9 @@ use crate::job::{expand, timing};
 /// a rollback goes to the version that the last update has replaced.
 ///
 /// 5: recoveries, strict singletons and `stop_after`.
-pub const LEVEL: u32 = 5;
+///
+/// 6: secrets, and more keys of jobs (see `has_level_6_keys`).
+pub const LEVEL: u32 = 6;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
@@ -54,6 +58,11 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Domain(..) => DOMAIN_LEVEL,
+            Command::Set { domains, .. } if !domains.is_empty() => DOMAIN_LEVEL,
+            Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
+            Command::Submit { document, .. } if has_level_6_keys(document) => 6,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_6_keys(&new.document)) => 6,
             Command::Leases(_) => LEASE_LEVEL,
             Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
@@ -67,6 +76,7 @@ impl Command {
             Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SubmitAll { .. } => 2,
             Command::SetBounds { .. } => 3,
+            Command::Recovery(RecoveryStep::Hold(held)) if matches!(held.item, Item::Secret(..)) => 6,
             Command::Recovery(_) => RECOVERY_LEVEL,
             Command::Set { node_loss, .. } if node_loss.recover_after_ms.is_some() => RECOVERY_LEVEL,
             Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
@@ -98,6 +108,13 @@ impl Command {
             Command::Submit { .. } => 1,
         }
     }
+}
+
+/// Whether a job has keys that voters of level 5 refuse.
+fn has_level_6_keys(document: &Value) -> bool {
+    crate::job::document::has_stack_keys(document)
+        || document.get("domain").is_some()
+        || super::secrets::has_files(document)
 }
 
 /// Whether a job has keys that voters of level 4 refuse.

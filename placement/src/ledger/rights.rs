@@ -171,6 +171,8 @@ fn may(
         | Command::Delete { job }
         | Command::Trigger { job, .. }
         | Command::Restart { job, .. }
+        | Command::SetSecret { secret: job, .. }
+        | Command::RemoveSecret { secret: job }
         | Command::Scale { job, .. } => Some(job),
         Command::CreateCell { .. }
         | Command::Admit { .. }
@@ -195,6 +197,7 @@ fn may(
         | Command::Rebalancing(_)
         | Command::Recovery(_)
         | Command::Leases(_)
+        | Command::Domain(..)
         | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger, Refusal, UnknownFields,
+    Answer, DomainSettings, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, UNCHANGED},
 };
 
@@ -25,6 +25,8 @@ pub struct Settings {
     pub host_network: HostNetwork,
     #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
     pub node_loss: NodeLossSettings,
+    #[serde(skip_serializing_if = "DomainSettings::is_empty")]
+    pub domains: DomainSettings,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -106,6 +108,7 @@ impl Default for Settings {
             lost_after_ms: 1000,
             host_network: HostNetwork::All,
             node_loss: NodeLossSettings::default(),
+            domains: DomainSettings::default(),
             unknown_fields: UnknownFields::new(),
         }
     }
@@ -124,8 +127,10 @@ impl Ledger {
         lost_after_ms: Option<u64>,
         host_network: Option<HostNetwork>,
         node_loss: NodeLossSettings,
+        domains: &DomainSettings,
     ) -> Result<Answer, Refusal> {
         let mut new = self.settings.clone();
+        new.domains.change(domains)?;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
                 let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");

@@ -83,7 +83,7 @@ impl JobRecord {
         };
         // Still a valid document, so that lists show the job as before.
         let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});
-        for key in ["name", "kind", "band", "priority", "labels"] {
+        for key in ["name", "kind", "band", "priority", "labels", "stack", "domain"] {
             if let Some(value) = old.get(key) {
                 document[key] = value.clone();
             }
@@ -124,7 +124,8 @@ impl Ledger {
         {
             let key = key(age);
             let has_volumes = |record: &Arc<JobRecord>| {
-                !record.stopped && record.summary.as_ref().is_some_and(|summary| summary.volumes)
+                (!record.stopped || record.document.get("stack").is_some())
+                    && record.summary.as_ref().is_some_and(|summary| summary.volumes)
             };
             if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(has_volumes) {
                 self.jobs.remove(&key);

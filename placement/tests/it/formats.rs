@@ -278,15 +278,26 @@ fn commands_about_the_cell() {
             json!({"grant": {"principal": "ann", "give": ["admin.jobs"]}}),
         ),
         (
-            Command::Set { lost_after_ms: Some(500), node_loss: Default::default(), host_network: None },
+            Command::Set {
+                domains: Default::default(),
+                lost_after_ms: Some(500),
+                node_loss: Default::default(),
+                host_network: None,
+            },
             json!({"set": {"lost_after_ms": 500}}),
         ),
         (
-            Command::Set { lost_after_ms: None, node_loss: Default::default(), host_network: None },
+            Command::Set {
+                domains: Default::default(),
+                lost_after_ms: None,
+                node_loss: Default::default(),
+                host_network: None,
+            },
             json!({"set": {}}),
         ),
         (
             Command::Set {
+                domains: Default::default(),
                 lost_after_ms: None,
                 node_loss: Default::default(),
                 host_network: Some(placement::ledger::HostNetwork::Granted),
@@ -311,7 +322,12 @@ fn access() {
         Command::Token { hash: nodes.clone(), role: Role::Node, name: None, uses: 1, ttl_ms: 60_000 },
         Command::Login { key_hash, token_hash },
         Command::Join { node, name: "h1".into(), token_hash: nodes, addr: Some("10.0.0.1:7411".into()) },
-        Command::Set { lost_after_ms: Some(500), node_loss: Default::default(), host_network: None },
+        Command::Set {
+            domains: Default::default(),
+            lost_after_ms: Some(500),
+            node_loss: Default::default(),
+            host_network: None,
+        },
     ];
     let mut ledger = Ledger::default();
     let mut answers = Vec::new();
@@ -339,7 +355,8 @@ fn entries_about_the_loss_of_nodes() {
         rebalance_after_ms: Some(1_000),
         recover_after_ms: None,
     };
-    let set = Command::Set { lost_after_ms: None, host_network: None, node_loss };
+    let set =
+        Command::Set { domains: Default::default(), lost_after_ms: None, host_network: None, node_loss };
     frozen("node_loss", &[set, Command::Rebalancing(true)]);
 }
 

@@ -9,6 +9,7 @@ mod band;
 mod beside;
 mod cell;
 mod cycles;
+mod domain;
 mod estimate;
 mod history;
 mod hog;
@@ -108,6 +109,13 @@ const BENCHES: &[Bench] = &[
         10,
         cell::false_deaths::run,
     ),
+    ("secrets", "a secret rotated N times under 50 tasks on six hosts", 10, cell::secrets::run),
+    (
+        "compose",
+        "a Compose file to all services healthy, beside docker-compose; 12 published files",
+        10,
+        cell::compose::run,
+    ),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
     (
         "submissions",
@@ -139,6 +147,7 @@ const BENCHES: &[Bench] = &[
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
     ("allocs", "an alloc with two tasks, moved N times by drains", 50, cell::allocs::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
+    ("domain", "requests over HTTPS during N updates of a job and a power loss", 100, domain::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", 10, updates::run),
     ("soak", "N minutes of updates, drains and batch jobs, with a fault in each", 10, soak::run),
     ("render", "evaluation of a configuration of 10,000 lines", 20, |count| Ok(render::run(count)?)),

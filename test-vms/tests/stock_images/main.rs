@@ -4,9 +4,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod examples;
-mod image;
 mod layers;
-mod packages;
 mod programs;
 mod running_image;
 mod servers;
+
+use test_vms::{image, packages};

@@ -349,7 +349,12 @@ impl Script {
     fn set(&mut self, json: &str) {
         self.entry(Command::RaiseLevel { level: 3 });
         let node_loss = serde_json::from_str(json).unwrap();
-        self.entry(Command::Set { lost_after_ms: None, host_network: None, node_loss });
+        self.entry(Command::Set {
+            domains: Default::default(),
+            lost_after_ms: None,
+            host_network: None,
+            node_loss,
+        });
     }
 
     fn entry(&mut self, command: Command) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use placement::{
     job::Band,
-    ledger::{HostNetwork, NodeLossSettings},
+    ledger::{DomainSettings, HostNetwork, NodeLossSettings},
     resources::Resources,
 };
 use serde_json::Value;
@@ -110,9 +110,12 @@ pub(super) fn changes() -> Vec<Route> {
             brake_nodes: Option<u32>, brake_rate: Option<u32>, rebalance_after_ms: Option<u64>,
             /// 0: never.
             recover_after_ms: Option<u64>,
+            /// For these three, an empty text restores the default. `acme_ca` is PEM.
+            acme: Option<String>, acme_ca: Option<String>, proxy_image: Option<String>,
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
-            ChangeCall::CellSet { lost_after_ms, host_network, node_loss }
+            let domains = DomainSettings { acme, acme_ca, proxy_image };
+            ChangeCall::CellSet { lost_after_ms, host_network, node_loss, domains }
         }),
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
             /// Tasks that have not moved after this time are stopped.
@@ -151,6 +154,8 @@ pub(super) fn changes() -> Vec<Route> {
 pub(super) fn images() -> Vec<Route> {
     vec![
         route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| Call::ImageLs),
+        route!(GET "/v1/images/ports", "The ports that an image exposes", (reference: String)
+            -> wire::documents::image::ImagePorts, |_| Call::ImagePorts { reference }),
         route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
             |_| Call::ImageRm { reference }),
         route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,

@@ -45,6 +45,9 @@ pub struct CellSettings {
     pub host_network: Option<placement::ledger::HostNetwork>,
     #[serde(flatten)]
     pub node_loss: placement::ledger::NodeLossSettings,
+    /// Those that are not the default. Of `acme_ca` only its size.
+    #[serde(flatten)]
+    pub domains: placement::ledger::DomainSettings,
     /// Settings that only newer versions know: shown as they are.
     #[serde(flatten)]
     pub later: BTreeMap<String, Value>,

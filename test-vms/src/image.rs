@@ -1,4 +1,5 @@
-//! Builds OCI image layouts with `tar` and `sha256sum`.
+//! Builds OCI image layouts with `tar` and `sha256sum`. Failures panic, as in tests.
+#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// An image that is being built.
-pub(crate) struct ImageBuilder {
+pub struct ImageBuilder {
     name: String,
     layout: TempDir,
     layers: Vec<(String, u64)>,
@@ -19,14 +20,14 @@ pub(crate) struct ImageBuilder {
 
 impl ImageBuilder {
     /// `config` is the `config` object of the OCI image configuration, which a Dockerfile's last lines would set.
-    pub(crate) fn new(name: &str, config: Value) -> ImageBuilder {
+    pub fn new(name: &str, config: Value) -> ImageBuilder {
         let layout = tempfile::tempdir().unwrap();
         fs::create_dir_all(layout.path().join("blobs/sha256")).unwrap();
         ImageBuilder { name: name.to_owned(), layout, layers: Vec::new(), config }
     }
 
     /// Adds a layer with the contents of a directory.
-    pub(crate) fn dir(self, dir: &Path) -> ImageBuilder {
+    pub fn dir(self, dir: &Path) -> ImageBuilder {
         let tar = self.layout.path().join("layer.tar");
         let mut make = Command::new("tar");
         make.args(["--numeric-owner", "--xattrs", "--xattrs-include=*", "--sort=name", "-C"])
@@ -37,7 +38,7 @@ impl ImageBuilder {
     }
 
     /// Adds a layer from an archive, which is moved into the layout.
-    pub(crate) fn tar(mut self, tar: &Path) -> ImageBuilder {
+    pub fn tar(mut self, tar: &Path) -> ImageBuilder {
         let blob = self.blob(tar);
         self.layers.push(blob);
         self
@@ -58,7 +59,7 @@ impl ImageBuilder {
     }
 
     /// Completes the layout; the result deletes it when dropped.
-    pub(crate) fn finish(self) -> ImageLayout {
+    pub fn finish(self) -> ImageLayout {
         let diff_ids: Vec<&String> = self.layers.iter().map(|(digest, _)| digest).collect();
         let config = self.document(&json!({
             "architecture": "amd64", "os": "linux", "config": self.config,
@@ -79,13 +80,13 @@ impl ImageBuilder {
     }
 }
 
-pub(crate) struct ImageLayout {
+pub struct ImageLayout {
     layout: TempDir,
-    pub(crate) name: String,
+    pub name: String,
 }
 
 impl ImageLayout {
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.layout.path().to_path_buf()
     }
 }

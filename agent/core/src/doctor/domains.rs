@@ -1,0 +1,86 @@
+//! Findings about domains: why one has no HTTPS, or soon will have none.
+
+use placement::ledger::JobRoute;
+
+use super::{Finding, Severity, approximate_duration, finding};
+use crate::domains::{Domains, orders, proxy};
+
+pub(super) fn domains(domains: &Domains, now_ms: u64, found: &mut Vec<Finding>) {
+    let names = domains.names();
+    if !names.is_empty() {
+        found.extend(of_proxy(domains));
+    }
+    found.extend(names.values().filter_map(|route| of_name(domains, route, now_ms)));
+    for JobRoute { route, job, .. } in domains.routes.iter().filter(|it| !it.is_stopped && it.port.is_none())
+    {
+        let text = format!("{route} leads to a port that {job} does not have in its present version");
+        found.push(finding(
+            "domain",
+            Vec::new(),
+            text,
+            "its clients get the status 502",
+            "run the job's file again",
+        ));
+    }
+}
+
+fn of_proxy(domains: &Domains) -> Option<Finding> {
+    let (job, ready) = (proxy::key(), domains.ready_proxies);
+    let (text, hint) = match &domains.proxy {
+        None => (
+            format!("the proxy {job} is not created yet, with the image {}", domains.settings.proxy_image()),
+            "a warning of the placer says why; for another image: covey cell set proxy-image=IMAGE"
+                .to_owned(),
+        ),
+        Some(record) if record.stopped => {
+            (format!("the proxy {job} is stopped"), format!("covey rm {job}; then covey creates it again"))
+        }
+        Some(record) if record.nodes.active() == 0 => (
+            "no node with a public address or the label public=true can run the proxy".to_owned(),
+            format!(
+                "covey label NODE public=true, for each node that the domains lead to; or see covey why {job}"
+            ),
+        ),
+        Some(record) if ready < record.nodes.active() => (
+            format!("the proxy is ready on {ready} of {} public nodes", record.nodes.active()),
+            format!("covey why {job}; it needs the ports 80 and 443"),
+        ),
+        Some(_) => return None,
+    };
+    let means = "domains do not answer on nodes without the proxy, and get no certificates there";
+    Some(finding("proxy", Vec::new(), text, means, &hint))
+}
+
+fn of_name(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
+    let (name, job) = (&route.route.name, &route.job);
+    let left_ms = domains.certificate(name).and_then(|it| it.until_ms.checked_sub(now_ms));
+    let means = match left_ms {
+        Some(ms) => format!("its old certificate stays, and is valid for {}", approximate_duration(ms)),
+        None => format!("HTTPS does not work for {name}"),
+    };
+    let wait_ms = orders::due_ms(domains, route, now_ms).saturating_sub(now_ms);
+    let next = format!("the next order is due in {}", approximate_duration(wait_ms));
+    let order = domains.records.get(name).map(|record| &record.order);
+    let order = order.filter(|order| order.server == domains.settings.acme());
+    let Some((order, failure)) = order.and_then(|order| Some((order, order.failure.as_ref()?))) else {
+        let text = format!("{name} of {job} waits for its certificate");
+        let waits = finding("certificate", Vec::new(), text, &means, &format!("wait: {next}"));
+        return left_ms.is_none().then_some(Finding { severity: Severity::Note, ..waits });
+    };
+    let (kind, cause, hint) = match failure.leads_elsewhere {
+        true => (
+            "domain",
+            "does not lead to this cell",
+            "let its A and AAAA records name only public nodes, with port 80 open".to_owned(),
+        ),
+        false => ("certificate", "gets no certificate", format!("check the ACME server {}", order.server)),
+    };
+    let text = format!("{name} of {job} {cause}; order {} has failed: {}", order.attempts, failure.text);
+    Some(finding(
+        kind,
+        Vec::new(),
+        text,
+        &means,
+        &format!("{hint}; {next}, or sooner after covey restart {job}"),
+    ))
+}

@@ -1,0 +1,194 @@
+#![allow(clippy::unwrap_used)]
+
+use std::convert::Infallible;
+
+use placement::{
+    ids::{JobKey, NodeId},
+    job::{
+        Job,
+        domain::{MAX_NAME_BYTES, MAX_PATH_BYTES, Route},
+    },
+    ledger::{
+        Command, DomainStep, Entry, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, NodeUse, OrderFailure, Sealed,
+        level::LEVEL,
+    },
+};
+use serde_json::Value;
+
+use super::{proxy::Change, *};
+use crate::doctor::{CellFacts, diagnose};
+
+const MINUTE: u64 = 60_000;
+const DAY: u64 = 24 * 60 * MINUTE;
+const START: u64 = 20_000 * DAY;
+
+fn route(job: &str, text: &str) -> JobRoute {
+    let job = JobKey { owner: "ann".into(), name: job.into() };
+    JobRoute { route: Route::parse(text).unwrap(), job, is_stopped: false, port: Some(80), changed_ms: 0 }
+}
+
+/// With a ready proxy on one node.
+fn with(routes: Vec<JobRoute>) -> Domains {
+    let mut domains =
+        Domains { routes, authority: Some(CellId("c".into())), ready_proxies: 1, ..Domains::default() };
+    let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
+    let mut record = JobRecord { document, created_ms: START, ..JobRecord::default() };
+    record.nodes.list.push((NodeId(1), NodeUse::Active));
+    domains.proxy = Some(Arc::new(record));
+    domains
+}
+
+fn apply(domains: &mut Domains, name: &str, step: DomainStep, now: u64) {
+    let mut ledger = Ledger { level: LEVEL, domains: domains.records.clone(), ..Ledger::default() };
+    let cell = Command::CreateCell { cell: CellId("c".into()), name: "lab".into(), generation: 1 };
+    ledger.apply(1, &Entry::new(None, now, cell));
+    ledger.apply(2, &Entry::new(None, now, Command::Domain(name.into(), step)));
+    domains.records = ledger.domains;
+}
+
+fn issued(domains: &Domains, now: u64) -> DomainStep {
+    let key = Sealed { authority: CellId("c".into()), text: "k".repeat(250) };
+    // Lines of 64 characters, whose ends JSON escapes.
+    let chain = format!("{}\n", "c".repeat(64)).repeat(MAX_CHAIN_BYTES / 65);
+    let server = domains.settings.acme().into();
+    DomainStep::Issued(Certificate { chain, key, server, from_ms: now, until_ms: now + 90 * DAY })
+}
+
+/// Acts each minute of this time, with a server that issues or refuses. Returns the minutes of the orders.
+fn run(domains: &mut Domains, (from, length): (u64, u64), issues: bool) -> Vec<u64> {
+    let mut minutes = Vec::new();
+    for now in (from..from + length).step_by(MINUTE as usize) {
+        while let Some((name, step)) = orders::next(domains, now) {
+            apply(domains, &name, step.clone(), now);
+            if step != DomainStep::Forget {
+                let refused =
+                    DomainStep::Failed(OrderFailure { text: "busy".into(), leads_elsewhere: false });
+                let result = if issues { issued(domains, now) } else { refused };
+                apply(domains, &name, result, now);
+                minutes.push((now - from) / MINUTE);
+            }
+        }
+    }
+    minutes
+}
+
+fn configuration(domains: &Domains) -> Value {
+    let zone = format!("{}.covey.internal", "c".repeat(63));
+    proxy::configuration(domains, (&zone, "thumb"), |key| Ok::<_, Infallible>(key.text.clone())).unwrap()
+}
+
+#[test]
+fn a_server_that_refuses_for_a_day_is_asked_eleven_times_and_the_old_certificate_stays() {
+    let mut domains = with(vec![route("web", "a.org"), route("api", "a.org/api")]);
+    assert_eq!(run(&mut domains, (START, MINUTE), true), [0]);
+    let (before, due) = (configuration(&domains), START + 60 * DAY);
+    assert_eq!(orders::next(&domains, due - 1), None);
+    assert_eq!(run(&mut domains, (due, DAY), false), [0, 2, 6, 14, 30, 62, 126, 254, 510, 870, 1230]);
+    assert_eq!(configuration(&domains), before);
+
+    let found = diagnose(&CellFacts { domains: domains.clone(), now_ms: due + DAY, ..CellFacts::default() });
+    let found = found.iter().find(|it| it.kind == "certificate").unwrap();
+    assert_eq!(found.text, "a.org of ann/api gets no certificate; order 11 has failed: busy");
+    assert_eq!(found.means, "its old certificate stays, and is valid for 29 days");
+    assert!(found.severity.is_problem() && found.hint.contains("due in 2 h"), "{found:?}");
+    assert_eq!(run(&mut domains, (due + DAY, DAY), true), [150]);
+}
+
+#[test]
+fn a_restart_of_the_job_or_another_server_shortens_the_pause() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    assert_eq!(run(&mut domains, (START, 31 * MINUTE), false).last(), Some(&30));
+    domains.routes[0].changed_ms = START + 31 * MINUTE;
+    assert_eq!(run(&mut domains, (START + 31 * MINUTE, 30 * MINUTE), false), [1]);
+    for server in ["https://staging", "https://real"] {
+        domains.settings.acme = Some(server.into());
+        assert_eq!(run(&mut domains, (START + 61 * MINUTE, MINUTE), true), [0]);
+    }
+}
+
+#[test]
+fn a_new_placer_waits_until_an_open_order_has_timed_out() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    let (name, step) = orders::next(&domains, START).unwrap();
+    apply(&mut domains, &name, step, START);
+    domains.routes[0].changed_ms = START + 1;
+    assert_eq!(orders::next(&domains, START + orders::ORDER_TIMEOUT_MS), None);
+    assert!(orders::next(&domains, START + 2 * MINUTE).is_some());
+    assert!(orders::next(&domains, START - DAY).is_some(), "the clock was wrong");
+}
+
+#[test]
+fn orders_wait_for_the_proxies() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    Arc::make_mut(domains.proxy.as_mut().unwrap()).nodes.list.push((NodeId(2), NodeUse::Active));
+    assert_eq!(orders::next(&Domains { ready_proxies: 0, ..domains.clone() }, START + DAY), None);
+    assert_eq!(run(&mut domains, (START, 9 * MINUTE), true), [2]);
+}
+
+#[test]
+fn a_key_that_is_lost_is_replaced_and_an_unused_one_forgotten() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    run(&mut domains, (START, MINUTE), true);
+    assert!(orders::next(&Domains { authority: None, ..domains.clone() }, START + DAY).is_some());
+    domains.routes[0].is_stopped = true;
+    assert_eq!(orders::next(&domains, START + 80 * DAY), None);
+    domains.routes.clear();
+    assert_eq!(orders::next(&domains, START + 6 * DAY), None);
+    assert_eq!(orders::next(&domains, START + 7 * DAY), Some(("a.org".into(), DomainStep::Forget)));
+}
+
+#[test]
+fn an_owner_who_changes_his_names_all_the_time_gets_fifty_orders_an_hour() {
+    let (mut domains, mut orders) = (with(vec![route("web", "a.org")]), 0);
+    for minute in 0..60 {
+        domains.routes = (0..5).map(|n| route("web", &format!("n{minute}-{n}.org"))).collect();
+        orders += run(&mut domains, (START + minute * MINUTE, MINUTE), false).len();
+    }
+    assert_eq!(orders, 50);
+    assert_eq!(run(&mut domains, (START + 60 * MINUTE, MINUTE), false).len(), 5);
+    assert_eq!(domains.records.len(), 50);
+}
+
+#[test]
+fn longer_paths_come_first_and_stopped_jobs_have_no_route() {
+    let stopped = JobRoute { is_stopped: true, ..route("old", "a.org/old") };
+    let domains =
+        with(vec![route("web", "a.org"), route("api", "a.org/api"), stopped, route("v2", "a.org/api/v2")]);
+    let routes = configuration(&domains)["apps"]["http"]["servers"]["https"]["routes"].take();
+    let job = |route: &Value| {
+        Some(route["handle"][0]["upstreams"][0]["dial"].as_str()?.split('.').next()?.to_owned())
+    };
+    assert_eq!(routes.as_array().unwrap().iter().filter_map(job).collect::<Vec<_>>(), ["v2", "api", "web"]);
+}
+
+#[test]
+fn the_largest_configuration_fits_into_a_secret() {
+    let longest = |n: usize| {
+        let (name, path) = (format!("{n:03}{}.abcd", ".abcdef".repeat(35)), "/a".repeat(MAX_PATH_BYTES / 2));
+        assert_eq!(name.len(), MAX_NAME_BYTES);
+        let job = JobKey { owner: format!("{n:063}"), name: "j".repeat(63) };
+        JobRoute { job, ..route("", &(name + &path)) }
+    };
+    let mut domains = with((0..MAX_CELL_ROUTES).map(longest).collect());
+    assert_eq!(run(&mut domains, (START, MINUTE), true).len(), MAX_CELL_ROUTES);
+    let bytes = configuration(&domains).to_string().len();
+    assert!(bytes <= placement::ledger::MAX_SECRET_BYTES, "{bytes}");
+}
+
+#[test]
+fn the_proxy_keeps_what_an_admin_has_set() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    let change = |domains: &mut Domains, edit: fn(&mut JobRecord)| {
+        edit(Arc::make_mut(domains.proxy.as_mut().unwrap()));
+        proxy::change(domains)
+    };
+    assert_eq!(change(&mut domains, |it| it.document["task"]["cpu"] = 2.into()), None);
+    domains.settings.proxy_image = Some("mine:1".into());
+    let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
+    let task = Job::from_submission(&document).unwrap().task;
+    assert_eq!((task.image.as_str(), task.limit.get(placement::resources::CPU)), ("mine:1", 2000));
+    assert_eq!(change(&mut domains, |it| it.stopped = true), None);
+    domains.routes.clear();
+    assert_eq!(proxy::change(&domains), Some(Change::Remove));
+    assert_eq!(change(&mut domains, |it| it.document["labels"] = Value::Null), None);
+}

@@ -1,0 +1,215 @@
+//! Domains, on the placer: keeps the proxy's job and configuration, and orders certificates. `agent_core::domains` decides.
+
+mod acme;
+
+use std::time::Duration;
+
+use agent_core::{
+    domains::{
+        Domains,
+        orders::{self, ORDER_TIMEOUT_MS},
+        proxy::{self, Change},
+    },
+    services::LocalServices,
+};
+use host::clock;
+use placement::{
+    ids::JobKey,
+    ledger::{Answer, Certificate, Command, DomainStep, Entry, Expect, OrderFailure, ROOT, Refusal},
+};
+use rcgen::KeyPair;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    cell::Cell,
+    identity::IdentityHandle,
+    images::Images,
+    journal::{Journal, of_job},
+    secrets,
+    task_dns::SUFFIX,
+};
+
+/// The secret of root that has the key of the ACME account.
+const ACCOUNT: &str = "covey-acme-account";
+/// The longest time between two looks at the domains.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause grows by this with each failure to keep the proxy.
+const RETRY_STEP: Duration = Duration::from_secs(5);
+/// The shortest time between two looks, however fast the ledger changes.
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// The parts of the agent that domains need. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Keeper {
+    pub(crate) cell: Cell,
+    pub(crate) identity: IdentityHandle,
+    pub(crate) journal: Journal,
+    pub(crate) images: Images,
+    pub(crate) services: watch::Receiver<LocalServices>,
+}
+
+impl Keeper {
+    /// Keeps the proxy's job and configuration, as long as the agent runs.
+    pub(crate) async fn keep_proxy(mut self) {
+        let (mut last, mut failures) = (Domains::default(), 0_u32);
+        loop {
+            // A failed image may be loaded at any time, which the ledger does not show.
+            let within = if failures == 0 { CHECK_INTERVAL } else { RETRY_STEP * failures.min(60) };
+            last = self.changed(&last, within).await;
+            match self.update_proxy(&last).await {
+                Ok(()) => failures = 0,
+                Err(why) => {
+                    failures = failures.saturating_add(1);
+                    self.journal.warn(format!("cannot keep the proxy of domains: {why}"));
+                }
+            }
+        }
+    }
+
+    /// Orders certificates, one at a time, as long as the agent runs.
+    pub(crate) async fn keep_certificates(mut self) {
+        let mut last = Domains::default();
+        loop {
+            last = self.changed(&last, CHECK_INTERVAL).await;
+            let Some((name, step)) = orders::next(&last, clock::now().wall_ms) else { continue };
+            if let Err(why) = self.take(&last, &name, step).await {
+                self.journal.warn(format!("cannot order a certificate for {name}: {why}"));
+            }
+        }
+    }
+
+    /// Waits until this node is the placer, and the domains differ from `last` or the time `within` has passed.
+    async fn changed(&mut self, last: &Domains, within: Duration) -> Domains {
+        let (me, due) = (self.cell.me(), Instant::now() + within);
+        let (mut role, mut applied) = (self.cell.ledger.role(), self.cell.ledger.applied_index());
+        let mut acting = self.cell.acting();
+        loop {
+            sleep(MIN_PAUSE).await;
+            let _ = role.wait_for(|role| role.is_leader()).await;
+            // Before it acts, a new leader may lack entries.
+            let _ = acting.wait_for(|acting| acting.is_some_and(|acting| acting.node == me)).await;
+            applied.mark_unchanged();
+            let list = self.services.borrow_and_update().list.clone();
+            let now = Domains::of(&self.cell.state(), &list, self.identity.identity().cell);
+            if now != *last || Instant::now() >= due {
+                return now;
+            }
+            tokio::select! {
+                _ = applied.changed() => {}
+                _ = self.services.changed(), if now.proxy.is_some() => {}
+                () = tokio::time::sleep_until(due) => {}
+            }
+        }
+    }
+
+    async fn update_proxy(&self, domains: &Domains) -> Result<(), Refusal> {
+        let change = proxy::change(domains);
+        if domains.routes.is_empty() && change.is_none() {
+            return Ok(());
+        }
+        let account = match self.account()? {
+            Some(key) => key,
+            None => {
+                let key = KeyPair::generate().map_err(failed)?;
+                secrets::store(&self.cell, &self.identity, ROOT, ACCOUNT, key.serialize_pem().as_bytes())
+                    .await?;
+                key
+            }
+        };
+        let zone = format!("{}.{SUFFIX}", self.identity.identity().cell_name);
+        let open = |key: &_| String::from_utf8(secrets::open(&self.identity, key)?).map_err(failed);
+        let text = proxy::configuration(domains, (&zone, &acme::thumbprint(&account)), open)?.to_string();
+        secrets::store(&self.cell, &self.identity, ROOT, proxy::CONFIGURATION, text.as_bytes()).await?;
+
+        let job = proxy::key();
+        let (kind, text) = match change {
+            None => return Ok(()),
+            Some(Change::Submit(document)) => {
+                let image = domains.settings.proxy_image();
+                let named =
+                    |why: Refusal| Refusal { message: format!("image `{image}`: {}", why.message), ..why };
+                let digest = self.images.resolve(image).await.map_err(named)?.to_string();
+                let text = format!("covey submitted the proxy of domains, with {image} as {digest}");
+                let expect = domains.proxy.as_ref().map_or(Expect::Absent, |it| Expect::Version {
+                    uid: it.uid,
+                    version: it.version,
+                    revision: it.revision,
+                });
+                let (job, images) = (job.clone(), [(image.to_owned(), digest)].into());
+                self.propose(Command::Submit { job, document, images, expect, again: false, force: false })
+                    .await?;
+                ("submitted", text)
+            }
+            Some(Change::Remove) => {
+                self.propose(Command::Stop { job: job.clone(), index: None }).await?;
+                self.propose(Command::Delete { job: job.clone() }).await?;
+                ("deleted", "covey deleted the proxy: no job has a domain".to_owned())
+            }
+        };
+        self.journal.add(of_job(kind, &job, text));
+        Ok(())
+    }
+
+    /// The key of the ACME account. None: there is none, or it was lost with the cell's authority.
+    fn account(&self) -> Result<Option<KeyPair>, Refusal> {
+        let pem = secrets::read(&self.cell, &self.identity, ROOT, ACCOUNT)?;
+        let parse = |pem: Vec<u8>| KeyPair::from_pem(&String::from_utf8(pem).ok()?).ok();
+        Ok(pem.and_then(parse).filter(|key| key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256)))
+    }
+
+    /// Commits the step. If it is an order, carries it out and commits the result.
+    async fn take(&self, domains: &Domains, name: &str, step: DomainStep) -> Result<(), Refusal> {
+        let job: Option<JobKey> = domains.names().get(name).map(|route| route.job.clone());
+        let (DomainStep::Order { .. }, Some(job)) = (&step, job) else {
+            return self.propose(Command::Domain(name.into(), step)).await;
+        };
+        // `keep_proxy` makes it.
+        let Some(account) = self.account()? else { return Ok(()) };
+        self.propose(Command::Domain(name.into(), step)).await?;
+        let ordered =
+            timeout(Duration::from_millis(ORDER_TIMEOUT_MS), acme::order(&domains.settings, &account, name));
+        let late = || OrderFailure {
+            text: "the ACME server did not finish it in time".into(),
+            leads_elsewhere: false,
+        };
+        let (step, kind, text) = match ordered.await.unwrap_or_else(|_| Err(late())) {
+            Ok(acme::Issued { chain, key, from_ms, until_ms }) => {
+                let (key, server) =
+                    (secrets::seal(&self.identity, key.as_bytes())?, domains.settings.acme().into());
+                let text = format!("{name} has a new certificate, until {}", clock::rfc3339(until_ms));
+                (
+                    DomainStep::Issued(Certificate { chain, key, server, from_ms, until_ms }),
+                    "certificate_issued",
+                    text,
+                )
+            }
+            Err(failure) => {
+                let text = format!("{name} got no certificate: {}", failure.text);
+                (DomainStep::Failed(failure), "certificate_failed", text)
+            }
+        };
+        self.propose(Command::Domain(name.into(), step)).await?;
+        self.journal.add(of_job(kind, &job, text));
+        Ok(())
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), Refusal> {
+        match self
+            .cell
+            .ledger
+            .propose(&Entry::new(None, clock::now().wall_ms, command))
+            .await
+            .map_err(failed)?
+        {
+            Answer::Done { .. } => Ok(()),
+            Answer::Refused(refusal) => Err(refusal),
+        }
+    }
+}
+
+fn failed(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new("failed", why, None)
+}

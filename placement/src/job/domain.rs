@@ -1,0 +1,133 @@
+//! The key `domain`: the names and paths at which the internet reaches a job (docs/domains.md).
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::fmt;
+
+use super::{
+    Job, Template,
+    field::{DocumentError, Field, Table},
+};
+
+const MAX_ROUTES: usize = 16;
+/// RFC 1035.
+pub const MAX_NAME_BYTES: usize = 253;
+/// Maximum length of a route's path.
+pub const MAX_PATH_BYTES: usize = 100;
+
+/// An item of `domain`: `NAME[/PATH][=PORT]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    /// In lower case.
+    pub name: String,
+    /// Empty, or in lower case with `/` at the beginning and none at the end. The proxy ignores the case of paths.
+    pub path: String,
+    /// The name of a port. None: see [`Route::port_of`].
+    pub port: Option<String>,
+}
+
+impl Route {
+    /// Parses `NAME[/PATH][=PORT]`.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(text: &str) -> Result<Route, &'static str> {
+        let (place, port) = text.split_once('=').map_or((text, None), |(place, port)| (place, Some(port)));
+        let place = place.trim_end_matches('/').to_ascii_lowercase();
+        let (name, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+        let is_label = |label: &str| {
+            (1..=63).contains(&label.len())
+                && label.trim_matches('-') == label
+                && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+        };
+        let is_segment = |segment: &str| {
+            !segment.trim_matches('.').is_empty()
+                && segment.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~".contains(&b))
+        };
+        let has_top_level = name.rsplit_once('.').is_some_and(|(_, last)| last.contains(char::is_alphabetic));
+        if name.contains('*') {
+            Err("covey gets no certificates for wildcards: list the names")
+        } else if name.contains(':') {
+            Err("write the name without `https://` and without a port")
+        } else if name.len() > MAX_NAME_BYTES || !has_top_level || !name.split('.').all(is_label) {
+            Err("a name has letters, digits and `-` between its dots: \"app.example.org\"")
+        } else if path.len() > MAX_PATH_BYTES || !path.split('/').skip(1).all(is_segment) {
+            Err(
+                "a path has at most 100 letters, digits and `-._~/`, and includes all below it: \"example.org/api\"",
+            )
+        } else {
+            Ok(Route { name: name.into(), path: path.into(), port: port.map(Into::into) })
+        }
+    }
+
+    /// The port of the job's service address that it leads to: the named one; else `http`, the only one, or 80.
+    pub fn port_of(&self, task: &Template) -> Option<u16> {
+        let ports = &task.service_ports;
+        let port = match &self.port {
+            Some(name) => ports.get(name),
+            None => {
+                ports.get("http").or_else(|| ports.values().find(|port| ports.len() == 1 || **port == 80))
+            }
+        };
+        port.copied()
+    }
+
+    /// Whether both have the same name and path.
+    pub fn is_same(&self, other: &Route) -> bool {
+        self.name == other.name && self.path == other.path
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.name, self.path)
+    }
+}
+
+/// Reads a route, or a list of them.
+pub(super) fn read(f: &Field<'_>) -> Result<Vec<Route>, DocumentError> {
+    let mut routes: Vec<Route> = Vec::new();
+    let mut add = |text: &str, f: &Field<'_>| {
+        let bad =
+            |hint: &str| f.error(format_args!("must be a domain, not `{text}`"), Some(hint.to_string()));
+        let route = Route::parse(text).map_err(bad)?;
+        if routes.iter().any(|other| other.is_same(&route)) {
+            return Err(f.error(format_args!("repeats `{route}`"), None));
+        }
+        routes.push(route);
+        Ok(())
+    };
+    match f.value.as_str() {
+        Some(text) => add(text, f)?,
+        None => {
+            for (text, item) in
+                f.texts("a name such as \"app.example.org\", or a list of them", MAX_ROUTES)?
+            {
+                add(text, &item)?;
+            }
+        }
+    }
+    Ok(routes)
+}
+
+/// Only for a submission: when an update goes back, the old version keeps the `domain` of the new one.
+pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    let Some(f) = table.get("domain") else { return Ok(()) };
+    if !job.kind.is_service() {
+        return Err(f.key_error("is for services and system jobs", "remove it, or `kind`"));
+    }
+    let Some(route) = job.domain.iter().find(|route| route.port_of(&job.task).is_none()) else {
+        return Ok(());
+    };
+    let hint = match (&route.port, job.task.service_ports.keys().next()) {
+        (Some(port), _) => {
+            format!("after `=` comes the name of a port with a number: ports = [\"{port}=8080\"]")
+        }
+        (None, Some(first)) => format!("name the one that speaks HTTP: \"{route}={first}\""),
+        (None, None) => "add ports = [\"http\"] below [task]".to_string(),
+    };
+    Err(f.error(format_args!("leads `{route}` to no port of the task"), Some(hint)))
+}

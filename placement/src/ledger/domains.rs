@@ -1,0 +1,278 @@
+//! Domains: who has which name, and the orders and certificates of the names (PROTOCOL 170 to 174).
+//!
+//! The jobs alone say who has a name. Certificates are the cell's: no owner sees their keys.
+
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    Answer, Ledger, ROOT, Refusal, Sealed,
+    apply::{CHANGED, Context},
+    truncate,
+};
+use crate::{ids::JobKey, job::domain::Route};
+
+/// The ledger level from which there are domains.
+pub(super) const DOMAIN_LEVEL: u32 = 6;
+/// Routes of all jobs together. The proxy's configuration, with all certificates, is one secret of at most 1 MiB.
+pub const MAX_CELL_ROUTES: usize = 100;
+/// Routes of an owner other than root.
+const MAX_OWNER_ROUTES: usize = 50;
+/// A certificate and its intermediates, as PEM. Those of Let's Encrypt have 3 to 5 KiB.
+pub const MAX_CHAIN_BYTES: usize = 8 << 10;
+const MAX_FAILURE_BYTES: usize = 400;
+
+const DEFAULT_ACME: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// It is resolved to a digest once, when the proxy is created.
+const DEFAULT_PROXY_IMAGE: &str = "caddy:2.11.2-alpine";
+
+/// The cell's settings for domains. None: the default. In a command: no change, and an empty text restores the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct DomainSettings {
+    /// The URL of the ACME server's directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme: Option<String>,
+    /// The authorities that the ACME server's own certificate is checked with, as PEM. None: those of the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_ca: Option<String>,
+    /// An image with Caddy 2.7 or newer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_image: Option<String>,
+}
+
+impl DomainSettings {
+    pub fn is_empty(&self) -> bool {
+        *self == DomainSettings::default()
+    }
+
+    /// The ACME server that counts.
+    pub fn acme(&self) -> &str {
+        self.acme.as_deref().unwrap_or(DEFAULT_ACME)
+    }
+
+    /// The image of a new proxy.
+    pub fn proxy_image(&self) -> &str {
+        self.proxy_image.as_deref().unwrap_or(DEFAULT_PROXY_IMAGE)
+    }
+
+    pub(super) fn change(&mut self, new: &DomainSettings) -> Result<(), Refusal> {
+        let is_word = |text: &str| text.bytes().all(|b| b.is_ascii_graphic());
+        let set =
+            |old: &mut Option<String>, new: &Option<String>, fits: &dyn Fn(&str) -> bool, rule: &str| {
+                match new.as_deref() {
+                    None => {}
+                    Some("") => *old = None,
+                    Some(text) if fits(text) => *old = new.clone(),
+                    Some(_) => return Err(Refusal::invalid(rule)),
+                }
+                Ok(())
+            };
+        let is_url = |text: &str| text.starts_with("https://") && is_word(text);
+        set(&mut self.acme, &new.acme, &is_url, "acme must be the URL of a directory: https://HOST/PATH")?;
+        let is_pem =
+            |text: &str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
+        set(&mut self.acme_ca, &new.acme_ca, &is_pem, "acme-ca must have certificates as PEM, and no key")?;
+        set(&mut self.proxy_image, &new.proxy_image, &is_word, "proxy-image must be the name of an image")
+    }
+}
+
+/// What the ledger has of a name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DomainRecord {
+    /// The last one.
+    pub order: Order,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Certificate>,
+}
+
+/// An order of a certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Order {
+    /// Who had the name.
+    pub owner: String,
+    /// The directory of the ACME server.
+    pub server: String,
+    /// Milliseconds since 1970.
+    pub began_ms: u64,
+    /// Orders in a row at this server without a certificate, this one included. 0: it has succeeded.
+    pub attempts: u32,
+    /// None: it has succeeded, is open, or its placer was lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<OrderFailure>,
+}
+
+/// Why an order has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderFailure {
+    pub text: String,
+    /// The ACME server did not get the cell's answer to its challenge at that name.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub leads_elsewhere: bool,
+}
+
+/// The certificate of a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// With its intermediates, as PEM.
+    pub chain: String,
+    /// Its private key, as PEM.
+    pub key: Sealed,
+    /// The directory of the ACME server that has issued it.
+    pub server: String,
+    /// When it is valid, in milliseconds since 1970.
+    pub from_ms: u64,
+    pub until_ms: u64,
+}
+
+/// What the placer does about a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DomainStep {
+    /// Begins an order. `after_ms` is `began_ms` of the last one, or 0: of two orders that follow the same one, the second is refused.
+    Order {
+        owner: String,
+        server: String,
+        after_ms: u64,
+    },
+    Issued(Certificate),
+    /// The old certificate stays.
+    Failed(OrderFailure),
+    /// Deletes the record.
+    Forget,
+}
+
+/// A route of a job in the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobRoute {
+    pub route: Route,
+    pub job: JobKey,
+    pub is_stopped: bool,
+    /// The port of the job's service address. None: the job went back to a version without it.
+    pub port: Option<u16>,
+    /// When the job was last changed or restarted, in milliseconds since 1970.
+    pub changed_ms: u64,
+}
+
+/// Read directly from the document, like its count.
+fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
+    let items =
+        document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
+    items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
+}
+
+impl Ledger {
+    /// The routes of all jobs, also of stopped ones. If a recovery has given a name to two owners, the older job has it.
+    pub fn routes(&self) -> Vec<JobRoute> {
+        let index = self.index();
+        let mut jobs: Vec<_> =
+            index.with_domain.keys().filter_map(|key| Some((key, self.jobs.get(key)?))).collect();
+        jobs.sort_by_key(|(_, record)| record.uid);
+        let mut all: Vec<JobRoute> = Vec::new();
+        for (key, record) in jobs {
+            let job = record.job().ok();
+            for route in routes_in(&record.document) {
+                if all.iter().all(|other| other.route.name != route.name || other.job.owner == key.owner) {
+                    let port = job.as_ref().and_then(|job| route.port_of(&job.task));
+                    let (is_stopped, changed_ms) = (record.stopped, record.changed_ms);
+                    all.push(JobRoute { route, job: key.clone(), is_stopped, port, changed_ms });
+                }
+            }
+        }
+        all
+    }
+
+    /// Checks that these jobs may have their routes, beside those of all other jobs.
+    pub(super) fn check_domains<'a>(
+        &self,
+        jobs: impl Iterator<Item = (&'a JobKey, &'a Value)> + Clone,
+    ) -> Result<(), Refusal> {
+        let mut new =
+            jobs.clone().flat_map(|(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
+        if new.peek().is_none() {
+            return Ok(());
+        }
+        let (index, mut taken) = (self.index(), Vec::new());
+        for key in index.with_domain.keys().filter(|key| jobs.clone().all(|(own, _)| own != *key)) {
+            let Some(record) = self.jobs.get(key) else { continue };
+            taken.extend(routes_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
+        }
+        for (key, route) in new {
+            for (other, theirs, is_stopped) in &taken {
+                if theirs.name == route.name && other.owner != key.owner {
+                    let message = format_args!("the domain {} belongs to `{}`", route.name, other.owner);
+                    let hint =
+                        format!("it is free once no job of `{}` names it, as {other} does", other.owner);
+                    return Err(Refusal::conflict(message, &hint));
+                }
+                if theirs.is_same(&route) && !is_stopped {
+                    let hint = format!("give one of them a path, or stop that job: covey stop {other}");
+                    return Err(Refusal::conflict(format_args!("{route} leads to the job {other}"), &hint));
+                }
+            }
+            let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
+            if taken.len() >= MAX_CELL_ROUTES || own >= MAX_OWNER_ROUTES && key.owner != ROOT {
+                let message = format_args!(
+                    "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
+                );
+                return Err(Refusal::new(
+                    "over_quota",
+                    message,
+                    Some("stopped jobs count too: covey rm JOB"),
+                ));
+            }
+            taken.push((key.clone(), route, false));
+        }
+        Ok(())
+    }
+
+    pub(super) fn step_domain(
+        &mut self,
+        at: &Context<'_>,
+        name: &str,
+        step: &DomainStep,
+    ) -> Result<Answer, Refusal> {
+        let domains: &mut BTreeMap<String, DomainRecord> = Arc::make_mut(&mut self.domains);
+        let mut record = domains.get(name).cloned().unwrap_or_default();
+        let order = &mut record.order;
+        match step {
+            DomainStep::Order { after_ms, .. } if *after_ms != order.began_ms => {
+                return Err(Refusal::invalid(format_args!("{name} has a newer order")));
+            }
+            DomainStep::Order { owner, server, .. } => {
+                let attempts = if order.server == *server { order.attempts.saturating_add(1) } else { 1 };
+                let (owner, server) = (owner.clone(), server.clone());
+                *order = Order { owner, server, began_ms: at.ms, attempts, failure: None };
+            }
+            DomainStep::Issued(certificate) if certificate.chain.len() > MAX_CHAIN_BYTES => {
+                return Err(Refusal::invalid(format_args!(
+                    "the chain has more than {MAX_CHAIN_BYTES} bytes"
+                )));
+            }
+            DomainStep::Issued(certificate) => {
+                (order.attempts, order.failure) = (0, None);
+                record.certificate = Some(certificate.clone());
+            }
+            DomainStep::Failed(OrderFailure { text, leads_elsewhere }) => {
+                let text = truncate(text.to_string(), MAX_FAILURE_BYTES);
+                order.failure = Some(OrderFailure { text, leads_elsewhere: *leads_elsewhere });
+            }
+            DomainStep::Forget => {
+                domains.remove(name);
+                return Ok(CHANGED);
+            }
+        }
+        domains.insert(name.into(), record);
+        Ok(CHANGED)
+    }
+}

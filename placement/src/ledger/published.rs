@@ -1,0 +1,67 @@
+//! A published port belongs to one job of the cell (PROTOCOL 181).
+
+use alloc::{collections::BTreeMap, format, vec::Vec};
+use serde_json::Value;
+
+use super::{Ledger, Refusal};
+use crate::{ids::JobKey, job::stack::Published};
+
+/// Each takes a socket and packet rules on every node.
+const MAX_PUBLISHED_IN_CELL: usize = 1_000;
+
+impl Ledger {
+    /// Refuses a submission that publishes a port of another job that has not ended.
+    pub(super) fn check_published<'a>(
+        &self,
+        jobs: impl IntoIterator<Item = (&'a JobKey, &'a Value)>,
+    ) -> Result<(), Refusal> {
+        let jobs: BTreeMap<&JobKey, &Value> = jobs.into_iter().collect();
+        if jobs.values().all(|document| document.get("publish").or(document.get("domain")).is_none()) {
+            return Ok(());
+        }
+        let mut taken = BTreeMap::new();
+        for (job, record) in
+            self.jobs.iter().filter(|(job, record)| !record.is_ended() && !jobs.contains_key(job))
+        {
+            taken.extend(published(&record.document).iter().map(|port| (port.key(), job)));
+        }
+        let has_domain = jobs.values().any(|document| document.get("domain").is_some());
+        for (&job, document) in &jobs {
+            for port in published(document) {
+                if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
+                    let message =
+                        format_args!("job {job} cannot publish the port {port}: job {other} has it");
+                    let hint = format!("use another port, or stop the other job: covey stop {other}");
+                    return Err(Refusal::conflict(message, &hint));
+                }
+            }
+        }
+        if let Some((port, job)) =
+            [80, 443].into_iter().find_map(|port| Some((port, taken.get(&(port, false))?)))
+            && (has_domain || self.index().with_domain.keys().any(|job| !jobs.contains_key(job)))
+        {
+            let message =
+                format_args!("job {job} publishes the port {port}, which the proxy of domains needs");
+            return Err(Refusal::conflict(
+                message,
+                "give that job a `domain` instead, or publish another port",
+            ));
+        }
+        match taken.len() <= MAX_PUBLISHED_IN_CELL {
+            true => Ok(()),
+            false => Err(Refusal::invalid(format_args!(
+                "a cell has at most {MAX_PUBLISHED_IN_CELL} published ports"
+            ))),
+        }
+    }
+}
+
+/// Read directly from the document: parsing all jobs would take too long.
+fn published(document: &Value) -> Vec<Published> {
+    document["publish"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|text| text.as_str()?.parse().ok())
+        .collect()
+}

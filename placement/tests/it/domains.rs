@@ -1,0 +1,163 @@
+//! Who may have which domain, and the entries about certificates.
+
+use placement::{
+    ids::{CellId, Principal},
+    job::{Job, document::is_same_version},
+    ledger::{
+        Answer, Certificate, Command, DomainSettings, DomainStep, Entry, Expect, Ledger, OrderFailure,
+        Sealed, Submission,
+    },
+};
+use serde_json::{Value, json};
+
+use crate::{
+    formats::frozen,
+    ledger::{Run, key},
+};
+
+fn document(name: &str, domain: Value) -> Value {
+    json!({"name": name, "domain": domain, "task": {"image": "hello:1", "ports": ["http"]}})
+}
+
+fn cell(level: u32) -> Ledger {
+    let mut run = Run::default();
+    run.line("found lab");
+    run.line(&format!("level {level}"));
+    run.ledger
+}
+
+/// The message of the refusal, or nothing.
+fn apply(ledger: &mut Ledger, command: Command) -> String {
+    match ledger.apply(ledger.applied + 1, &Entry::new(None, 1_000, command)) {
+        Answer::Refused(refusal) => refusal.message,
+        Answer::Done { .. } => String::new(),
+    }
+}
+
+fn submit(ledger: &mut Ledger, jobs: &[(&str, Value)]) -> String {
+    let new = |(job, domain): &(&str, Value)| Submission {
+        job: key(job),
+        document: document(&key(job).name, domain.clone()),
+        images: [("hello:1".into(), "sha256:1".into())].into(),
+        expect: Expect::Any,
+        origin: None,
+    };
+    let (jobs, again, force) = (jobs.iter().map(new).collect::<Vec<_>>(), false, false);
+    let command = match <[_; 1]>::try_from(jobs) {
+        Ok([Submission { job, document, images, expect, .. }]) => {
+            Command::Submit { job, document, images, expect, again, force }
+        }
+        Err(jobs) => Command::SubmitAll { jobs, again, force },
+    };
+    apply(ledger, command)
+}
+
+#[test]
+fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
+    let (ledger, taken) = (&mut cell(6), "the domain a.org belongs to `ann`");
+    assert_eq!(submit(ledger, &[("ann/web", json!("A.org"))]), "");
+    assert_eq!(submit(ledger, &[("bob/web", json!("a.org/bob"))]), taken);
+    assert_eq!(submit(ledger, &[("ann/api", json!("a.org/"))]), "a.org leads to the job ann/web");
+    assert_eq!(submit(ledger, &[("ann/api", json!("a.org")), ("ann/web", json!("b.org"))]), "");
+    assert_eq!(
+        submit(ledger, &[("bob/a", json!("c.org")), ("bob/b", json!("c.org"))]),
+        "c.org leads to the job bob/a"
+    );
+    apply(ledger, Command::Stop { job: key("ann/api"), index: None });
+    // After eight days only the summary of the job is left.
+    ledger.apply(ledger.applied + 1, &Entry::new(None, 8 * 24 * 3_600_000, Command::Rebalancing(false)));
+    assert!(ledger.jobs[&key("ann/api")].summary.is_some());
+    assert_eq!(submit(ledger, &[("bob/web", json!("a.org"))]), taken);
+    apply(ledger, Command::Delete { job: key("ann/api") });
+    assert_eq!(submit(ledger, &[("bob/web", json!("a.org"))]), "");
+    let routes: Vec<String> = ledger.routes().iter().map(|it| format!("{} {}", it.route, it.job)).collect();
+    assert_eq!(routes, ["b.org ann/web", "a.org bob/web"]);
+    assert!(submit(&mut cell(5), &[("ann/web", json!("a.org"))]).contains("needs ledger level 6"));
+}
+
+#[test]
+fn no_job_publishes_a_port_of_the_proxy() {
+    let publish = |ledger: &mut Ledger| {
+        let document =
+            json!({"name": "own", "publish": ["443:80"], "task": {"image": "hello:1", "ports": ["http"]}});
+        let (job, images) = (key("bob/own"), [("hello:1".into(), "sha256:1".into())].into());
+        apply(
+            ledger,
+            Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false },
+        )
+    };
+    let (first, second) = (&mut cell(6), &mut cell(6));
+    let refused = "job bob/own publishes the port 443, which the proxy of domains needs";
+    assert_eq!([publish(first), submit(first, &[("ann/web", json!("a.org"))])], ["", refused]);
+    assert_eq!([submit(second, &[("ann/web", json!("a.org"))]), publish(second)], ["", refused]);
+}
+
+#[test]
+fn routes_are_bounded_for_owners_and_for_the_cell() {
+    let ledger = &mut cell(6);
+    let mut fill = |owner: &str| {
+        let mut one = |n| submit(ledger, &[(&format!("{owner}/j{n}"), json!(format!("{n}.{owner}.org")))]);
+        (0..200).take_while(|n| one(*n).is_empty()).count()
+    };
+    assert_eq!([fill("ann"), fill("root"), fill("bob")], [50, 50, 0]);
+}
+
+#[test]
+fn a_domain_is_checked_and_makes_no_new_version() {
+    let error = |document: &Value| Job::from_submission(document).unwrap_err().to_string();
+    for bad in
+        ["org", "*.a.org", "https://a.org", "a.org:80", "10.0.0.1", "a..org", "-a.org", "ü.org", "{a}.org"]
+    {
+        assert!(error(&document("web", json!(bad))).contains("must be a domain"), "{bad}");
+    }
+    for bad in ["a.org/*", "a.org/../b", "a.org//b", "a.org/{env.A}"] {
+        assert!(error(&document("web", json!([bad]))).contains("must be a domain"), "{bad}");
+    }
+    assert!(error(&document("web", json!(["a.org", "a.org=http"]))).contains("repeats"));
+    let port = |domain: &str, ports: Value| {
+        let mut document = document("web", json!(domain));
+        document["task"]["ports"] = ports;
+        Job::from_submission(&document).ok().and_then(|job| job.domain[0].port_of(&job.task))
+    };
+    assert_eq!(port("a.org", json!(["a=80", "http=81"])), Some(81));
+    assert_eq!(port("a.org", json!(["a=79", "b=80"])), Some(80));
+    assert_eq!(port("a.org", json!(["a", "b=8"])), Some(8));
+    assert_eq!(port("a.org/x=b", json!(["http", "b=8"])), Some(8));
+    assert_eq!((port("a.org", json!(["a=7", "b=8"])), port("a.org=b", json!(["http", "b"]))), (None, None));
+    let mut batch = document("web", json!("a.org"));
+    assert!(is_same_version(&batch, &document("web", json!("b.org"))));
+    batch["kind"] = json!("batch");
+    assert!(error(&batch).contains("is for services"));
+}
+
+#[test]
+fn entries_about_domains() {
+    let step = |step| Command::Domain("a.org".into(), step);
+    let (server, key) =
+        ("https://acme".to_string(), Sealed { authority: CellId("c".into()), text: "k".into() });
+    let order = |after_ms| step(DomainStep::Order { owner: "ann".into(), server: server.clone(), after_ms });
+    let set = |acme: &str| {
+        let domains =
+            DomainSettings { acme: Some(acme.into()), proxy_image: Some("mine:1".into()), acme_ca: None };
+        Command::Set { lost_after_ms: None, host_network: None, node_loss: Default::default(), domains }
+    };
+    let certificate =
+        Certificate { chain: "pem".into(), key, server: server.clone(), from_ms: 1, until_ms: 2 };
+    let failure = OrderFailure { text: "refused".into(), leads_elsewhere: true };
+    let entries = [
+        set(&server),
+        order(0),
+        step(DomainStep::Issued(certificate)),
+        order(1_000),
+        step(DomainStep::Failed(failure)),
+    ];
+    let ledger = &mut cell(6);
+    entries.iter().for_each(|entry| assert_eq!(apply(ledger, entry.clone()), ""));
+    frozen("domains", &json!({"entries": entries, "domains": ledger.domains, "settings": ledger.settings}));
+    assert_eq!(apply(ledger, order(0)), "a.org has a newer order");
+    assert!(apply(ledger, set("http://acme")).starts_with("acme must be"));
+    assert!(entries.iter().all(|entry| entry.level() == 6));
+    let user = json!({"role": "user", "created_ms": 0});
+    ledger.principals.insert(Principal("ann".into()), serde_json::from_value(user).unwrap());
+    assert!(entries.iter().all(|entry| ledger.authorize(&Principal("ann".into()), entry).is_err()));
+}

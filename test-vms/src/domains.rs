@@ -1,0 +1,118 @@
+//! What domains need in a lab: Debian's `pebble` as the ACME server, and an image with Debian's Caddy.
+
+use std::fmt::Display;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread::{sleep, spawn};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::Error;
+use crate::debian::{PackageSet, with_dependencies};
+use crate::error::output_of;
+use crate::https::Client;
+use crate::image::ImageBuilder;
+use crate::lab::{self, Lab, Result};
+use crate::steady_load::enter_network;
+
+/// The image that covey takes for the proxy by default.
+const CADDY: &str = "caddy:2.11.2-alpine";
+/// The host on which the ACME server runs.
+pub const ACME_HOST: &str = "h1";
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Loads the Caddy of trixie-backports into the cell, under the name of the official image. Debian 12's is too old.
+///
+/// # Errors
+/// When the package is not available, or the cell refuses the image.
+pub fn load_caddy(lab: &Lab) -> Result<()> {
+    let set = PackageSet::of_suite("caddy-1", &[("caddy", "version")], "trixie-backports", &["caddy"])?;
+    let root = tempfile::tempdir().map_err(failed)?;
+    let copy = r#"cd "$1"; chmod 755 .; install -D "$0" usr/bin/caddy; cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') ."#;
+    output_of(Command::new("sh").args(["-ec", copy]).arg(set.root.join("usr/bin/caddy")).arg(root.path()))?;
+    let image = ImageBuilder::new(CADDY, json!({})).dir(root.path()).finish();
+    lab.covey(ACME_HOST, &["image", "load", &image.path().display().to_string(), "--name", CADDY]).map(drop)
+}
+
+/// The address of a port on a host.
+///
+/// # Errors
+/// When the lab has no such host.
+pub fn address(lab: &Lab, host: &str, port: u16) -> Result<SocketAddr> {
+    let addr = lab.state()?.hosts.get(host).map(|host| host.addr);
+    Ok((addr.ok_or_else(|| failed(format!("there is no host {host}")))?, port).into())
+}
+
+/// A running ACME server; it ends when dropped.
+#[derive(Debug)]
+pub struct Pebble(Child);
+
+impl Pebble {
+    /// Starts it, and makes it the cell's. `names`: the host that each name leads to. Also returns a client that trusts the
+    /// certificates that it issues.
+    ///
+    /// # Errors
+    /// When the package is not available, or the server does not start.
+    pub fn start(lab: &Lab, names: &[(&str, &str)]) -> Result<(Self, Client)> {
+        let set = PackageSet::get("pebble-1", &[], &|| with_dependencies("pebble"))?;
+        let (dir, at) = (lab::directory(lab.name()), address(lab, ACME_HOST, 14000)?);
+        let write = |name: &str, text: &str| {
+            let path = dir.join(name);
+            fs::write(&path, text).map_err(Error::file("write", &path)).map(|()| path)
+        };
+        let own = rcgen::generate_simple_self_signed([at.ip().to_string()]).map_err(failed)?;
+        let (certificate, management) =
+            (write("pebble.pem", &own.cert.pem())?, SocketAddr::new(at.ip(), 15000));
+        let config = json!({"pebble": {
+            "listenAddress": at, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
+            "certificate": certificate, "privateKey": write("pebble.key", &own.signing_key.serialize_pem())?,
+        }});
+        let line = |(name, host): &(&str, &str)| Ok(format!("{} {name}\n", address(lab, host, 0)?.ip()));
+        let hosts = write("pebble.hosts", &names.iter().map(line).collect::<Result<String>>()?)?;
+        let mut pebble = lab.exec(ACME_HOST, "unshare")?;
+        pebble.args(["--mount", "sh", "-ec", r#"mount --bind "$0" /etc/hosts; exec "$1" -config "$2""#]);
+        pebble.args([hosts, set.root.join("usr/bin/pebble"), write("pebble.json", &config.to_string())?]);
+        // By default it waits, and refuses requests, at random.
+        pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
+        let running = Self(pebble.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(failed)?);
+        let client = root(lab, management, &own.cert.pem())?;
+        set_acme(lab, at, &certificate)?;
+        Ok((running, client))
+    }
+}
+
+fn set_acme(lab: &Lab, at: SocketAddr, certificate: &Path) -> Result<()> {
+    let settings = [format!("acme=https://{at}/dir"), format!("acme-ca={}", certificate.display())];
+    lab.covey(ACME_HOST, &["cell", "set", &settings[0], &settings[1]]).map(drop)
+}
+
+/// Waits until the server answers, and returns a client that trusts its root.
+fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
+    let (inside, client) = (lab.agent_pid(ACME_HOST)?.unwrap_or(0), Client::trusting(own).map_err(failed)?);
+    let asked = spawn(move || {
+        enter_network(inside)?;
+        let until = Instant::now() + START_TIMEOUT;
+        loop {
+            match client.get(at, &at.ip().to_string(), "/roots/0") {
+                Err(_) if Instant::now() < until => sleep(Duration::from_millis(50)),
+                answer => return answer.and_then(|answer| Client::trusting(&answer.body)).map_err(failed),
+            }
+        }
+    });
+    Ok(asked.join().unwrap_or_else(|_| Err(failed("the client panicked")))?)
+}
+
+impl Drop for Pebble {
+    fn drop(&mut self) {
+        // It may have ended with its host.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn failed(why: impl Display) -> Error {
+    Error::Missing(format!("cannot prepare the lab for domains: {why}"))
+}
