@@ -1,0 +1,107 @@
+//! Converts Compose files into job documents (docs/compose.md). Pure: [`Disk`] reads the files, and what only a cell knows comes
+//! as [`Facts`]. Whether a document is a valid job is not checked here; [`Job::place_of`] finds the line of such an error.
+//!
+//! `yaml` and `variables` read a file into a tree, `load` merges the trees, `service` converts the keys of one service, and
+//! `stack` what concerns several.
+
+mod load;
+mod merge;
+mod message;
+mod service;
+mod stack;
+mod units;
+mod variables;
+mod yaml;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use serde_json::Value;
+
+pub use self::{
+    message::{Message, Place, Source},
+    stack::convert,
+};
+
+/// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.
+pub trait Disk {
+    /// The content of a file. It must fail for one that is too large to be a configuration.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+    /// None: it does not exist.
+    fn is_directory(&self, path: &Path) -> Option<bool>;
+    /// The entries of `task.files` that show a file or a directory at `target`. The error is a sentence.
+    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String>;
+}
+
+/// What to convert.
+#[derive(Debug, Clone, Default)]
+pub struct Input {
+    /// Later ones override earlier ones.
+    pub files: Vec<PathBuf>,
+    /// The name of the directory of the first file: the stack's, unless another is given.
+    pub directory: String,
+    /// Overrides all other names of the stack.
+    pub stack: Option<String>,
+    pub profiles: Vec<String>,
+    /// Read instead of `.env`.
+    pub env_files: Vec<PathBuf>,
+    /// The client's environment.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// What the cell knows.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// The ports that images expose, by the name in the file.
+    pub exposed: BTreeMap<String, BTreeSet<u16>>,
+    /// The owner's volumes: job and name.
+    pub volumes: BTreeSet<(String, String)>,
+}
+
+/// What the files describe.
+#[derive(Debug, Default)]
+pub struct Stack {
+    pub name: String,
+    /// Each comes after those on which it depends.
+    pub jobs: Vec<Job>,
+    /// To be set before the jobs run, by name.
+    pub secrets: BTreeMap<String, Vec<u8>>,
+    /// What covey does otherwise than Compose, or not at all.
+    pub notes: Vec<Message>,
+}
+
+/// The job of one service.
+#[derive(Debug)]
+pub struct Job {
+    pub name: String,
+    pub image: String,
+    pub document: Value,
+    pub build: Option<Build>,
+    /// What is worth saying when the job is new.
+    pub remarks: Vec<Message>,
+    /// Where the service begins.
+    pub place: Place,
+    /// Where the parts of the document come from, by paths such as `task.volumes.2`.
+    places: BTreeMap<String, Place>,
+}
+
+/// How to build the image of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Build {
+    /// A directory, or a URL.
+    pub context: PathBuf,
+    /// None: `Dockerfile` in the context.
+    pub dockerfile: Option<PathBuf>,
+    pub target: Option<String>,
+    pub arguments: BTreeMap<String, String>,
+}
+
+impl Job {
+    /// The place in a file from which this part of the document comes. `path`: keys and positions.
+    pub fn place_of(&self, path: &[String]) -> &Place {
+        (1..=path.len()).rev().find_map(|n| self.places.get(&path[..n].join("."))).unwrap_or(&self.place)
+    }
+}

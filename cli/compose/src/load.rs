@@ -1,0 +1,187 @@
+//! Reads all files into one tree: variables, `extends`, `include`, and later files over earlier ones.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use crate::{
+    Disk, Input,
+    merge::{merge, normalize, remove_resets},
+    message::{Place, Result, Source},
+    variables::Variables,
+    yaml::{self, Data, Node},
+};
+
+/// Of all files that are read for `include`, and of a chain of `extends`.
+const MAX_FILES: usize = 64;
+pub(crate) const MAX_SERVICES: usize = 500;
+
+struct Loader<'a> {
+    disk: &'a dyn Disk,
+    variables: Variables,
+    /// The files that `extends` names.
+    extended: BTreeMap<PathBuf, Node>,
+    included: Vec<PathBuf>,
+}
+
+/// The tree of all files, and the variables.
+pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> {
+    let first = input.files.first().map_or(Path::new(""), |file| file);
+    let base = directory(first);
+    let variables = Variables::new(input.variables.clone());
+    let mut loader = Loader { disk, variables, extended: BTreeMap::new(), included: Vec::new() };
+    let usual = Some(base.join(".env"))
+        .filter(|path| input.env_files.is_empty() && disk.is_directory(path) == Some(false));
+    // The environment counts most, then the last file.
+    for path in input.env_files.iter().chain(&usual) {
+        let values = loader.variables.read_file(&read(disk, path, base, None)?, false)?;
+        loader
+            .variables
+            .values
+            .extend(values.into_iter().filter(|(name, _)| !input.variables.contains_key(name)));
+    }
+    let name = input.stack.as_ref().unwrap_or(&input.directory);
+    let is_named = loader.variables.values.contains_key("COMPOSE_PROJECT_NAME");
+    loader.variables.values.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_lowercase());
+    let beside =
+        override_of(first).filter(|path| input.files.len() == 1 && disk.is_directory(path) == Some(false));
+    let mut all = loader.file(first, base, None)?;
+    for path in input.files.iter().skip(1).chain(&beside) {
+        merge("", &mut all, loader.file(path, base, None)?);
+    }
+    remove_resets(&mut all);
+    if !is_named && let Some(name) = all.text_of("name")? {
+        loader.variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.into());
+    }
+    Ok((all, loader.variables))
+}
+
+/// `compose.override.yaml` for `compose.yaml`.
+fn override_of(file: &Path) -> Option<PathBuf> {
+    let stem = file.file_stem()?.to_str().filter(|stem| ["compose", "docker-compose"].contains(stem))?;
+    Some(file.with_file_name(format!("{stem}.override.{}", file.extension()?.to_str()?)))
+}
+
+fn directory(file: &Path) -> &Path {
+    file.parent().unwrap_or(Path::new(""))
+}
+
+/// Reads a text. `base`: for its relative paths. `named_at`: None for the command line.
+pub(crate) fn read(
+    disk: &dyn Disk,
+    path: &Path,
+    base: &Path,
+    named_at: Option<&Place>,
+) -> Result<Arc<Source>> {
+    let source = |text| Arc::new(Source { path: path.into(), text, base: base.into() });
+    let text = disk.read(path).map_err(|why| why.to_string());
+    match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| "it is not text in UTF-8".into())) {
+        Ok(text) => Ok(source(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())),
+        Err(why) => {
+            let nowhere = Place { source: source(String::new()), span: 0..0 };
+            Err(named_at.unwrap_or(&nowhere).says(format!("cannot read {}: {why}", path.display())))
+        }
+    }
+}
+
+fn services(file: &mut Node) -> &mut [(String, Node)] {
+    let Data::Map(entries) = &mut file.data else { return &mut [] };
+    match entries.iter_mut().find(|(key, _)| key == "services") {
+        Some((_, Node { data: Data::Map(services), .. })) => services,
+        _ => &mut [],
+    }
+}
+
+impl Loader<'_> {
+    /// One file as it is written, with its variables filled in.
+    fn parse(&mut self, path: &Path, base: &Path, named_at: Option<&Place>) -> Result<Node> {
+        let mut file = yaml::parse(&read(self.disk, path, base, named_at)?)?;
+        let place = file.at.clone();
+        drop(
+            file.entries()
+                .map_err(|_| place.says("this is not a Compose file, which begins with `services:`"))?,
+        );
+        self.variables.fill(&mut file)?;
+        if services(&mut file).len() > MAX_SERVICES {
+            return Err(place.says(format!("a file may have {MAX_SERVICES} services")));
+        }
+        services(&mut file).iter_mut().for_each(|(_, service)| normalize(service));
+        Ok(file)
+    }
+
+    /// One file with what it extends and includes.
+    fn file(&mut self, path: &Path, base: &Path, named_at: Option<&Place>) -> Result<Node> {
+        let written = self.parse(path, base, named_at)?;
+        self.extended.insert(path.into(), written.clone());
+        let mut file = written.with(Data::Map(Vec::new()));
+        for item in written.items_of("include")? {
+            if let Some((key, node)) = item.keys().into_iter().flatten().find(|(key, _)| *key != "path") {
+                return Err(node
+                    .at
+                    .says(format!("covey cannot include with `{key}`"))
+                    .hint("name only the path"));
+            }
+            for path in item.get("path").unwrap_or(item).items()? {
+                merge("", &mut file, self.include(path)?);
+            }
+        }
+        let mut own = written;
+        for (name, service) in services(&mut own) {
+            *service = self.extend(service.clone(), &mut vec![(path.into(), name.clone())])?;
+        }
+        if file.entries()?.next().is_none() {
+            return Ok(own);
+        }
+        merge("", &mut file, own);
+        Ok(file)
+    }
+
+    fn include(&mut self, item: &Node) -> Result<Node> {
+        let path = item.at.resolve(item.text()?);
+        if self.included.contains(&path) || self.included.len() >= MAX_FILES {
+            return Err(item
+                .at
+                .says(format!("{} is included twice, or more than {MAX_FILES} files are", path.display())));
+        }
+        self.included.push(path.clone());
+        let (base, outer) = (directory(&path), self.variables.values.clone());
+        if self.disk.is_directory(&base.join(".env")) == Some(false) {
+            let own = self.variables.read_file(&read(self.disk, &base.join(".env"), base, None)?, false)?;
+            self.variables.values = own.into_iter().chain(outer.clone()).collect();
+        }
+        let mut file = self.file(&path, base, Some(&item.at))?;
+        self.variables.values = outer;
+        if let Data::Map(entries) = &mut file.data {
+            entries.retain(|(key, _)| key != "name");
+        }
+        Ok(file)
+    }
+
+    /// The service with what it extends. `chain`: the files and names that have led to it, its own last.
+    fn extend(&mut self, service: Node, chain: &mut Vec<(PathBuf, String)>) -> Result<Node> {
+        let Some(extends) = service.get("extends") else { return Ok(service) };
+        let name = extends.as_text().map_or_else(|| extends.need("service")?.text(), Ok)?;
+        let own = &extends.at.source.path;
+        let path = extends.text_of("file")?.map_or_else(|| own.clone(), |file| extends.at.resolve(file));
+        let link = (path.clone(), name.to_owned());
+        if chain.contains(&link) || chain.len() >= MAX_FILES {
+            let names: Vec<&str> = chain.iter().map(|(_, name)| name.as_str()).collect();
+            return Err(extends
+                .at
+                .says(format!("`extends` goes in a circle: {} → {name}", names.join(" → "))));
+        }
+        chain.push(link);
+        if !self.extended.contains_key(&path) {
+            let file = self.parse(&path, directory(&path), Some(&extends.at))?;
+            self.extended.insert(path.clone(), file);
+        }
+        let found = self.extended.get(&path).and_then(|file| file.get("services")?.declared(name)).cloned();
+        let found =
+            found.ok_or_else(|| extends.at.says(format!("{} has no service `{name}`", path.display())))?;
+        let mut base = Node { at: service.at.clone(), ..self.extend(found, chain)? };
+        merge("", &mut base, service);
+        Ok(base)
+    }
+}

@@ -1,0 +1,75 @@
+//! Errors and notes, each with its place in a file.
+
+use std::{
+    fmt,
+    ops::Range,
+    path::{Component, Path, PathBuf},
+    sync::Arc,
+};
+
+/// A file that was read.
+#[derive(Debug, Default)]
+pub struct Source {
+    pub path: PathBuf,
+    /// Empty if it could not be read.
+    pub text: String,
+    /// Where its relative paths begin.
+    pub(crate) base: PathBuf,
+}
+
+/// A part of a file.
+#[derive(Debug, Clone, Default)]
+pub struct Place {
+    pub source: Arc<Source>,
+    /// In bytes.
+    pub span: Range<usize>,
+}
+
+/// An error or a note.
+#[derive(Debug, Clone)]
+pub struct Message {
+    pub place: Place,
+    pub text: String,
+    /// What the user can do.
+    pub hint: Option<String>,
+}
+
+pub(crate) type Result<T = ()> = std::result::Result<T, Message>;
+
+impl Place {
+    /// From 1.
+    pub fn line(&self) -> usize {
+        self.source.text.bytes().take(self.span.start).filter(|byte| *byte == b'\n').count() + 1
+    }
+
+    pub(crate) fn says(&self, text: impl fmt::Display) -> Message {
+        Message { place: self.clone(), text: text.to_string(), hint: None }
+    }
+
+    /// A path that is written here, without `.` and, where possible, `..`.
+    pub(crate) fn resolve(&self, path: &str) -> PathBuf {
+        let mut clean = PathBuf::new();
+        for part in self.source.base.join(path).components() {
+            match part {
+                Component::CurDir => {}
+                Component::ParentDir if clean.file_name().is_some() => _ = clean.pop(),
+                other => clean.push(other),
+            }
+        }
+        if clean == Path::new("") { ".".into() } else { clean }
+    }
+}
+
+impl Message {
+    pub(crate) fn hint(self, hint: impl fmt::Display) -> Message {
+        Message { hint: Some(hint.to_string()), ..self }
+    }
+}
+
+/// `FILE:LINE: text; hint`.
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}: {}", self.place.source.path.display(), self.place.line(), self.text)?;
+        self.hint.iter().try_for_each(|hint| write!(f, "; {hint}"))
+    }
+}

@@ -1,0 +1,317 @@
+//! Converts one service into a job. Each key is converted, named in a note, or refused.
+
+mod deploy;
+mod mounts;
+mod ports;
+mod process;
+mod unsupported;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value, json};
+
+use crate::{
+    Build, Disk, Facts, Job,
+    message::{Message, Place, Result},
+    units::{self, label},
+    variables::Variables,
+    yaml::{Data, Node},
+};
+
+/// What all services have in common.
+pub(crate) struct Project<'a> {
+    pub(crate) name: String,
+    /// The merged files.
+    pub(crate) top: &'a Node,
+    pub(crate) disk: &'a dyn Disk,
+    pub(crate) facts: &'a Facts,
+    pub(crate) variables: Variables,
+    pub(crate) notes: Vec<Message>,
+    pub(crate) secrets: BTreeMap<String, Vec<u8>>,
+}
+
+/// A service, and what has become of it so far.
+pub(crate) struct Service<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) node: &'a Node,
+    pub(crate) job: Job,
+    /// In lower case.
+    pub(crate) aliases: BTreeMap<String, Place>,
+    pub(crate) needs: Vec<Need<'a>>,
+    pub(crate) published: Vec<ports::Published>,
+    /// Those of `ports` and `expose`, inside the container.
+    ports: BTreeSet<u16>,
+    /// The names of its volumes in covey.
+    pub(crate) volumes: BTreeSet<String>,
+    /// Another service depends on it; and waits until it has ended.
+    pub(crate) is_needed: bool,
+    pub(crate) must_succeed: bool,
+}
+
+/// An entry of `depends_on` or `links`.
+pub(crate) struct Need<'a> {
+    pub(crate) service: &'a str,
+    /// As in a job's `depends_on`.
+    pub(crate) condition: &'static str,
+    pub(crate) is_required: bool,
+    pub(crate) alias: Option<&'a str>,
+    pub(crate) at: Place,
+}
+
+impl Project<'_> {
+    /// Names the keys of a map that are not among the known ones.
+    fn name_others(&mut self, what: &str, node: &Node, known: &[&str]) -> Result {
+        for (key, node) in node.keys()?.filter(|(key, _)| !known.contains(key)) {
+            self.notes.push(node.at.says(format!("`{what}.{key}` has no effect here")));
+        }
+        Ok(())
+    }
+
+    /// The entry of `volumes`, `secrets` or `configs` at the top level.
+    fn definition<'a>(top: &'a Node, kind: &str, name: &str, at: &Place) -> Result<&'a Node> {
+        let found = top.get(kind).and_then(|all| all.declared(name));
+        found.ok_or_else(|| {
+            at.says(format!("`{name}` is not defined"))
+                .hint(format!("add it below `{kind}:` at the top level"))
+        })
+    }
+}
+
+impl<'a> Service<'a> {
+    /// Converts the keys that need no other service.
+    pub(crate) fn read(
+        name: &'a str,
+        node: &'a Node,
+        project: &mut Project<'a>,
+        errors: &mut Vec<Message>,
+    ) -> Self {
+        let job = label(&format!("{}-{name}", project.name));
+        // Compose does not wait for a container either; one that ends at once is still noticed.
+        let task = json!({"network": "private", "settle": "1s"});
+        let mut service = Service {
+            name,
+            node,
+            job: Job {
+                document: json!({"name": job, "stack": project.name, "task": task}),
+                image: format!("{job}:latest"),
+                name: job,
+                build: None,
+                remarks: Vec::new(),
+                place: node.at.clone(),
+                places: BTreeMap::new(),
+            },
+            aliases: BTreeMap::from([(name.to_lowercase(), node.at.clone())]),
+            needs: Vec::new(),
+            published: Vec::new(),
+            ports: BTreeSet::new(),
+            volumes: BTreeSet::new(),
+            is_needed: false,
+            must_succeed: false,
+        };
+        match node.keys() {
+            Ok(keys) => errors.extend(keys.filter_map(|(key, node)| service.key(key, node, project).err())),
+            Err(error) => errors.push(error),
+        }
+        service
+    }
+
+    fn key(&mut self, key: &str, node: &'a Node, project: &mut Project<'a>) -> Result {
+        let at = &node.at;
+        match key {
+            // `load`, `stack` and `finish` read these.
+            "extends" | "profiles" | "restart" | "command" | "entrypoint" | "environment" | "env_file" => {}
+            // What is left of variables that are not set.
+            "container_name" | "hostname" | "user" | "stop_signal" | "working_dir"
+                if node.text()?.trim_matches(':').is_empty() => {}
+            "image" => self.job.image = node.text()?.to_owned(),
+            "build" => self.build(node, project)?,
+            "container_name" => _ = self.aliases.insert(node.text()?.to_lowercase(), at.clone()),
+            "hostname" => {
+                self.aliases.insert(node.text()?.to_lowercase(), at.clone());
+                self.set(&["task", key], node.text()?, at);
+            }
+            "user" | "stop_signal" => self.set(&["task", key], node.text()?, at),
+            "working_dir" => self.set(&["task", "workdir"], node.text()?, at),
+            "stop_grace_period" => self.set(&["task", "grace"], units::time(node)?, at),
+            "init" | "read_only" => self.set(&["task", key], node.flag()?, at),
+            "healthcheck" => self.healthcheck(node, project)?,
+            "depends_on" => self.depends_on(node, project)?,
+            "links" => {
+                for item in node.items()? {
+                    let text = item.text()?;
+                    let (service, alias) =
+                        text.split_once(':').map_or((text, None), |(to, alias)| (to, Some(alias)));
+                    self.needs.push(Need {
+                        service,
+                        condition: "started",
+                        is_required: true,
+                        alias,
+                        at: item.at.clone(),
+                    });
+                }
+            }
+            "ports" => node.items()?.iter().try_for_each(|item| self.port(item, project))?,
+            "expose" => node.items()?.iter().try_for_each(|item| self.expose(item))?,
+            "networks" => self.networks(node, project)?,
+            "network_mode" => self.network_mode(node)?,
+            "extra_hosts" => self.extra_hosts(node, project)?,
+            "sysctls" => {
+                for (name, value) in node.entries()? {
+                    self.set(&["task", key, name], value.text()?, &value.at);
+                }
+            }
+            "volumes" => node.items()?.iter().try_for_each(|item| self.mount(item, project))?,
+            "tmpfs" => node.items()?.iter().try_for_each(|item| self.tmpfs(item, project))?,
+            "shm_size" => {
+                let size = units::show_size(units::size(node)?);
+                self.push(&["task", "volumes"], json!({"path": "/dev/shm", "tmpfs": size}), at);
+            }
+            "secrets" | "configs" => {
+                node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
+            }
+            "devices" => node.items()?.iter().try_for_each(|item| self.device(item))?,
+            "cap_add" => node.items()?.iter().try_for_each(|item| self.capability(item, project))?,
+            "userns_mode" if node.text()? == "host" => {
+                self.set(&["task", "privileges", "host_users"], true, at)
+            }
+            "labels" => self.labels(node, project)?,
+            "logging" => self.logging(node, project)?,
+            "deploy" => self.deploy(node, project)?,
+            "scale" => self.set(&["count"], node.whole()?, at),
+            "cpus" | "mem_limit" | "pids_limit" => self.limit(key, node)?,
+            "gpus" => self.gpus(node)?,
+            _ => project.notes.extend(unsupported::judge(key, node)?),
+        }
+        Ok(())
+    }
+
+    /// Converts what depends on several keys, or on other services.
+    pub(crate) fn finish(mut self, project: &mut Project<'a>) -> Result<Job> {
+        let node = self.node;
+        let Some(named) = node.get("image").or(node.get("build")) else {
+            return Err(node.at.says(format!("the service `{}` has neither `image` nor `build`", self.name)));
+        };
+        self.set(&["task", "image"], self.job.image.clone(), &named.at);
+        self.command()?;
+        self.environment(project)?;
+        self.restart(project)?;
+        let own: Vec<&Node> =
+            [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
+        own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
+        self.finish_ports(project)?;
+        self.default_limits();
+        self.names();
+        Ok(self.job)
+    }
+
+    /// `x-covey` holds keys of a job file.
+    fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node) -> Result {
+        for (key, node) in keys.entries()? {
+            path.push(key);
+            match &node.data {
+                _ if ["name", "stack"].contains(&path[0]) || path[..] == ["task", "image"] => {
+                    return Err(node.at.says(format!("`x-covey` cannot change `{key}`")));
+                }
+                Data::Map(_) => self.override_keys(path, node)?,
+                _ => self.set(path, plain(node, path.contains(&"env") || path.contains(&"labels")), &node.at),
+            }
+            path.pop();
+        }
+        Ok(())
+    }
+
+    /// Sets a value in the document.
+    pub(crate) fn set(&mut self, path: &[&str], value: impl Into<Value>, at: &Place) {
+        *self.slot(path) = value.into();
+        for n in 2..path.len() {
+            self.job.places.entry(path[..n].join(".")).or_insert_with(|| at.clone());
+        }
+        self.job.places.insert(path.join("."), at.clone());
+    }
+
+    /// Adds a value to a list in the document, unless it is there.
+    pub(crate) fn push(&mut self, path: &[&str], value: impl Into<Value>, at: &Place) {
+        let (slot, value) = (self.slot(path), value.into());
+        let mut items = if let Value::Array(items) = slot.take() { items } else { Vec::new() };
+        let position = items.iter().position(|known| *known == value).unwrap_or(items.len());
+        if position == items.len() {
+            items.push(value);
+        }
+        *slot = Value::Array(items);
+        self.job.places.entry(path.join(".")).or_insert_with(|| at.clone());
+        self.job.places.insert(format!("{}.{position}", path.join(".")), at.clone());
+    }
+
+    fn slot(&mut self, path: &[&str]) -> &mut Value {
+        path.iter().fold(&mut self.job.document, |table, key| {
+            if !table.is_object() {
+                *table = Value::Object(Map::new());
+            }
+            &mut table[*key]
+        })
+    }
+
+    /// Says something when the job is new.
+    pub(crate) fn remark(&mut self, at: &Place, text: String) {
+        self.job.remarks.push(at.says(text));
+    }
+
+    fn build(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        for key in ["dockerfile_inline", "secrets", "ssh", "additional_contexts"] {
+            if let Some(node) = node.get(key) {
+                let hint =
+                    "build the image yourself, load it with `covey image load`, and name it in `image`";
+                return Err(node.at.says(format!("covey cannot build with `{key}`")).hint(hint));
+            }
+        }
+        project.name_others("build", node, &["context", "dockerfile", "target", "args"])?;
+        let context = node.text_of("context")?.unwrap_or(".");
+        let is_url = context.contains("://") || context.starts_with("git@");
+        let at = &node.get("context").unwrap_or(node).at;
+        let context = if is_url { context.into() } else { at.resolve(context) };
+        let dockerfile =
+            node.text_of("dockerfile")?.map(|file| if is_url { file.into() } else { context.join(file) });
+        let arguments = node.get("args").map(|args| process::pairs(args, &project.variables)).transpose()?;
+        let arguments =
+            arguments.into_iter().flatten().map(|(name, value, _)| (name.to_owned(), value)).collect();
+        let target = node.text_of("target")?.map(str::to_owned);
+        self.job.build = Some(Build { context, dockerfile, target, arguments });
+        Ok(())
+    }
+
+    fn depends_on(&mut self, node: &'a Node, project: &mut Project<'_>) -> Result {
+        for (service, need) in node.entries()? {
+            project.name_others("depends_on", need, &["condition", "required"])?;
+            let condition = match need.text_of("condition")? {
+                None | Some("service_started") => "started",
+                Some("service_healthy") => "ready",
+                Some("service_completed_successfully") => "succeeded",
+                Some(other) => {
+                    let hint = "use service_started, service_healthy or service_completed_successfully";
+                    return Err(need.at.says(format!("`{other}` is not a condition")).hint(hint));
+                }
+            };
+            let is_required = need.flag_of("required")?.unwrap_or(true);
+            self.needs.push(Need { service, condition, is_required, alias: None, at: need.at.clone() });
+        }
+        Ok(())
+    }
+}
+
+/// A value of `x-covey`. Numbers and `true` are what they look like, unless texts are wanted. So are the items of a list.
+fn plain(node: &Node, as_text: bool) -> Value {
+    match &node.data {
+        Data::Null => Value::Null,
+        Data::Text(text) => {
+            let typed = text
+                .parse()
+                .ok()
+                .filter(|value: &Value| !as_text && (value.is_number() || value.is_boolean()));
+            typed.unwrap_or_else(|| text.as_str().into())
+        }
+        Data::List(items) => items.iter().map(|item| plain(item, as_text)).collect(),
+        Data::Map(entries) => {
+            entries.iter().map(|(key, node)| (key.clone(), plain(node, key == "mode"))).collect()
+        }
+    }
+}

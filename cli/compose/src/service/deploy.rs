@@ -1,0 +1,222 @@
+//! How many tasks run, where, and with which limits.
+
+use serde_json::Value;
+
+use super::{Project, Service};
+use crate::{
+    message::Result,
+    units::{self, show_size},
+    yaml::Node,
+};
+
+/// Every task has limits. Those of a job file are too low for most images.
+const DEFAULT_CPU: &str = "500m";
+const DEFAULT_MEMORY_BYTES: u64 = 512 << 20;
+/// The limits of a job's labels.
+const MAX_LABELS: usize = 16;
+const MAX_LABEL_BYTES: usize = 256;
+
+impl Service<'_> {
+    pub(super) fn deploy(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        let known = ["replicas", "mode", "labels", "resources", "placement", "update_config"];
+        project.name_others("deploy", node, &known)?;
+        for (key, node) in node.keys()? {
+            match key {
+                "replicas" => self.set(&["count"], node.whole()?, &node.at),
+                "mode" => match node.text()? {
+                    "replicated" => {}
+                    "global" => self.set(&["kind"], "system", &node.at),
+                    "replicated-job" => self.set(&["kind"], "batch", &node.at),
+                    other => {
+                        let error = node.at.says(format!("covey has no mode `{other}`"));
+                        return Err(error.hint("use replicated, global or replicated-job"));
+                    }
+                },
+                "labels" => self.labels(node, project)?,
+                "resources" => self.resources(node, project)?,
+                "placement" => self.placement(node, project)?,
+                "update_config" => self.update(node, project)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn resources(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        project.name_others("resources", node, &["limits", "reservations"])?;
+        if let Some(limits) = node.get("limits") {
+            project.name_others("limits", limits, &["cpus", "memory", "pids"])?;
+            limits.keys()?.try_for_each(|(key, node)| self.limit(key, node))?;
+        }
+        let Some(reservations) = node.get("reservations") else { return Ok(()) };
+        project.name_others("reservations", reservations, &["devices"])?;
+        reservations.items_of("devices")?.iter().try_for_each(|device| self.gpu(device))
+    }
+
+    /// 0 and -1 mean no limit.
+    pub(super) fn limit(&mut self, key: &str, node: &Node) -> Result {
+        match key {
+            _ if node.text()?.parse().is_ok_and(|number: f64| number <= 0.0) => {}
+            "cpus" => self.set(&["task", "cpu"], node.text()?, &node.at),
+            "memory" | "mem_limit" => self.set(&["task", "memory"], show_size(units::size(node)?), &node.at),
+            "pids" | "pids_limit" => self.set(&["task", "pids"], node.whole()?, &node.at),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn gpus(&mut self, node: &Node) -> Result {
+        node.items()?.iter().try_for_each(|item| self.gpu(item))
+    }
+
+    fn gpu(&mut self, node: &Node) -> Result {
+        let count = match node.get("count").map(Node::whole) {
+            Some(Ok(count)) => count,
+            _ => node.items_of("device_ids")?.len().max(1) as u64,
+        };
+        self.set(&["task", "resources", "gpu"], count, &node.at);
+        self.remark(
+            &node.at,
+            format!("`{}` gets {count} of a node's GPUs for itself, which covey chooses", self.name),
+        );
+        Ok(())
+    }
+
+    pub(super) fn default_limits(&mut self) {
+        let (at, task) = (&self.node.at, &self.job.document["task"]);
+        // Java needs about as much again as its heap.
+        let values =
+            task["env"].as_object().into_iter().flat_map(|env| env.values()).filter_map(Value::as_str);
+        let heap = values
+            .flat_map(str::split_whitespace)
+            .filter_map(|word| units::bytes(word.strip_prefix("-Xmx")?))
+            .max();
+        let memory = show_size(DEFAULT_MEMORY_BYTES.max(heap.unwrap_or(0).saturating_mul(2)));
+        let missing = [("cpu", Value::from(DEFAULT_CPU)), ("memory", memory)];
+        let missing: Vec<_> = missing.into_iter().filter(|(key, _)| task[key].is_null()).collect();
+        let limits: Vec<String> = missing
+            .iter()
+            .map(|(key, value)| format!("{key} {}", value.to_string().trim_matches('"')))
+            .collect();
+        if !limits.is_empty() {
+            self.remark(
+                at,
+                format!(
+                    "`{}` is limited to {}; `cpus` and `mem_limit` change that",
+                    self.name,
+                    limits.join(", ")
+                ),
+            );
+        }
+        missing.into_iter().for_each(|(key, value)| self.set(&["task", key], value, at));
+    }
+
+    fn placement(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        project.name_others("placement", node, &["constraints", "preferences", "max_replicas_per_node"])?;
+        for item in node.items_of("constraints")? {
+            let text = item.text()?;
+            let split = ["==", "!="]
+                .into_iter()
+                .find_map(|op| Some((text.split_once(op)?, op.strip_prefix('=').unwrap_or(op))));
+            let Some(((field, value), op)) = split else {
+                return Err(item.at.says("a constraint needs == or !="));
+            };
+            match node_label(field.trim()) {
+                Some(label) => self.push(&["require"], format!("{label}{op}{}", value.trim()), &item.at),
+                None => project
+                    .notes
+                    .push(item.at.says(format!("`{text}` has no effect here: use node.labels.NAME"))),
+            }
+        }
+        for item in node.items_of("preferences")? {
+            let field = item.need("spread")?.text()?;
+            self.push(&["spread"], node_label(field).unwrap_or(field), &item.at);
+        }
+        if let Some(most) = node.get("max_replicas_per_node") {
+            self.set(&["max_per", "node"], most.whole()?, &most.at);
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        project.name_others("update_config", node, &["parallelism", "order", "monitor", "failure_action"])?;
+        for (key, node) in node.keys()? {
+            let at = &node.at;
+            match (key, node.as_text()) {
+                ("parallelism", Some("0")) => self.set(&["max_unavailable"], "100%", at),
+                ("parallelism", _) => self.set(&["max_unavailable"], node.whole()?, at),
+                ("order", order) => self.set(&["update", "start_first"], order == Some("start-first"), at),
+                ("monitor", _) => self.set(&["update", "watch"], units::time(node)?, at),
+                ("failure_action", Some("continue")) => {
+                    project.notes.push(at.says("`continue`: a failed update goes back here"))
+                }
+                ("failure_action", action) => self.set(&["update", "rollback"], action != Some("pause"), at),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Those that fit become the job's labels.
+    pub(super) fn labels(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        let is_word = |text: &str| {
+            !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-/:+".contains(&b))
+        };
+        let mut dropped = Vec::new();
+        for (name, value) in node.entries()? {
+            let text = value.as_text().unwrap_or_default();
+            let known = self.job.document["labels"].as_object().into_iter().flatten();
+            let sizes: Vec<usize> =
+                known.map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).collect();
+            let fits = sizes.len() < MAX_LABELS
+                && sizes.iter().sum::<usize>() + name.len() + text.len() < MAX_LABEL_BYTES;
+            let is_reserved = ["owner", "kind", "band", "state", "stack"].contains(&name);
+            match fits && is_word(name) && is_word(text) && !is_reserved && !name.starts_with("traefik.") {
+                true => self.set(&["labels", name], text, &value.at),
+                false => dropped.push(name),
+            }
+        }
+        if !dropped.is_empty() {
+            let note = node.at.says(format!("these `labels` have no effect here: {}", dropped.join(", ")));
+            let is_proxy = dropped.iter().any(|name| name.starts_with("traefik."));
+            project.notes.push(if is_proxy {
+                note.hint("`x-covey: { domain: NAME }` gives HTTPS")
+            } else {
+                note
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn logging(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        let options = node.get("options");
+        if let Some(size) = options.and_then(|options| options.get("max-size")) {
+            let files = options.and_then(|options| options.get("max-file")).map_or(Ok(1), Node::whole)?;
+            self.set(
+                &["task", "logs"],
+                show_size(units::size(size)?.saturating_mul(files).max(1 << 20)),
+                &size.at,
+            );
+        }
+        if let Some(driver) =
+            node.text_of("driver")?.filter(|driver| !["json-file", "local"].contains(driver))
+        {
+            project.notes.push(node.at.says(format!(
+                "the `logging` driver {driver} has no effect here: `covey logs` shows the output"
+            )));
+            return Ok(());
+        }
+        options.map_or(Ok(()), |options| {
+            project.name_others("logging.options", options, &["max-size", "max-file"])
+        })
+    }
+}
+
+/// The label of a covey node for an attribute of a Swarm node.
+fn node_label(field: &str) -> Option<&str> {
+    match field {
+        "node.hostname" => Some("node"),
+        "node.platform.arch" => Some("arch"),
+        _ => field.strip_prefix("node.labels."),
+    }
+}

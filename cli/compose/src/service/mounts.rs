@@ -1,0 +1,380 @@
+//! `volumes`, `tmpfs`, `secrets` and `configs`.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::{Project, Service};
+use crate::{
+    message::{Place, Result},
+    units::{self, label, show_size},
+    yaml::Node,
+};
+
+/// A new volume begins with the files below its name in this directory.
+const FILL: &str = "/.covey/fill";
+const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
+/// Every node has these, and no task should change them.
+const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];
+/// A missing path with such an ending is meant to be a file.
+const FILE_ENDINGS: &str =
+    "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
+
+/// An item of `volumes`.
+struct Mount<'a> {
+    /// None: an anonymous volume.
+    source: Option<&'a str>,
+    target: &'a str,
+    is_path: bool,
+    read_only: bool,
+    at: &'a Place,
+}
+
+impl<'a> Mount<'a> {
+    fn read(item: &'a Node) -> Result<Mount<'a>> {
+        let at = &item.at;
+        let Some(text) = item.as_text() else {
+            let (source, target) = (item.text_of("source")?, item.need("target")?.text()?);
+            let is_path = item.text_of("type")? == Some("bind");
+            return Ok(Mount {
+                source,
+                target,
+                is_path,
+                read_only: item.flag_of("read_only")? == Some(true),
+                at,
+            });
+        };
+        let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
+            [target] => (None, target, ""),
+            ["", ..] => {
+                return Err(at
+                    .says(format!("`{text}` names nothing to mount"))
+                    .hint("is a variable not set?"));
+            }
+            [source, target] => (Some(source), target, ""),
+            [source, target, options] => (Some(source), target, options),
+            _ => return Err(at.says(format!("`{text}` must be SOURCE:TARGET[:OPTIONS]"))),
+        };
+        let is_path = source.is_some_and(|source| source.starts_with(['.', '/', '~']));
+        Ok(Mount { source, target, is_path, read_only: options.split(',').any(|option| option == "ro"), at })
+    }
+
+    /// The client's path, if it is relative.
+    fn beside(&self) -> Option<PathBuf> {
+        self.source
+            .filter(|source| self.is_path && !source.starts_with(['/', '~']))
+            .map(|path| self.at.resolve(path))
+    }
+}
+
+/// The paths beside the file to which any service may write.
+fn written_paths(top: &Node) -> Vec<PathBuf> {
+    let services = top.get("services").and_then(|all| all.entries().ok()).into_iter().flatten();
+    let items = services.flat_map(|(_, service)| service.items_of("volumes").unwrap_or_default());
+    items.filter_map(|item| Mount::read(item).ok().filter(|mount| !mount.read_only)?.beside()).collect()
+}
+
+/// The name of a volume in covey. Of a long one the end is kept.
+fn volume_name(text: &str) -> String {
+    let name = label(text);
+    match name.starts_with(|c: char| c.is_ascii_lowercase()) && name.len() <= 63 {
+        true => name,
+        false => label(&format!("v-{}", &name[name.len().saturating_sub(60)..])),
+    }
+}
+
+impl Service<'_> {
+    pub(super) fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+        let mount = Mount::read(item)?;
+        if let Some(part) = item.get("volume").and_then(|options| options.get("subpath")) {
+            return Err(part
+                .at
+                .says("covey cannot mount a part of a volume")
+                .hint("use a volume of its own"));
+        }
+        match item.text_of("type")? {
+            None => {
+                let options = item.text()?.split(':').skip(2).flat_map(|options| options.split(','));
+                for option in options.filter(|option| !["ro", "rw"].contains(option)) {
+                    project
+                        .notes
+                        .push(item.at.says(format!("the option `{option}` of a mount has no effect here")));
+                }
+            }
+            Some("bind" | "volume") => {
+                project.name_others("volumes", item, &["type", "source", "target", "read_only"])?
+            }
+            Some("tmpfs") => {
+                let options = item.get("tmpfs");
+                options.map_or(Ok(()), |options| project.name_others("tmpfs", options, &["size"]))?;
+                let size = options.and_then(|options| options.get("size")).map(units::size).transpose()?;
+                self.in_memory(mount.target, size, mount.at);
+                return Ok(());
+            }
+            Some(other) => {
+                return Err(item
+                    .at
+                    .says(format!("covey cannot mount the type {other}"))
+                    .hint("use bind, volume or tmpfs"));
+            }
+        }
+        match (mount.source, mount.beside()) {
+            (_, Some(path)) => self.beside(&mount, &path, project),
+            (Some(path), None) if mount.is_path => self.of_node(&mount, path, project),
+            (Some(name), None) => self.named(&mount, name, project),
+            (None, None) => {
+                self.volume(&mount, &format!("{}{}", self.name, mount.target), mount.target).map(drop)
+            }
+        }
+    }
+
+    /// Mounts a volume that is named after `text`, and returns its name. `shown`: for people.
+    fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str) -> Result<String> {
+        let name = volume_name(text);
+        if !self.volumes.insert(name.clone()) {
+            let error = mount.at.says(format!("`{}` mounts the volume {name} twice", self.name));
+            return Err(error.hint("mount it once, or rename one of them"));
+        }
+        let mut volume = json!({"name": name, "path": mount.target});
+        if mount.read_only {
+            volume["read_only"] = true.into();
+        }
+        self.push(&["task", "volumes"], volume, mount.at);
+        self.remark(
+            mount.at,
+            format!("{shown} is the volume {name}, which stays on its node and keeps `{}` there", self.name),
+        );
+        Ok(name)
+    }
+
+    fn named(&mut self, mount: &Mount<'_>, name: &str, project: &mut Project<'_>) -> Result {
+        let definition = Project::definition(project.top, "volumes", name, mount.at)?;
+        let all = project.top.need("volumes")?.entries()?;
+        if let Some((other, _)) =
+            all.into_iter().find(|(other, _)| *other != name && volume_name(other) == volume_name(name))
+        {
+            return Err(definition
+                .at
+                .says(format!("`{name}` and `{other}` would be the same volume"))
+                .hint("rename one of them"));
+        }
+        let driver = definition.get("driver").filter(|driver| driver.as_text() != Some("local"));
+        if let Some(options) = driver.or(definition.get("driver_opts")) {
+            let is_bind = options.text_of("o")?.is_some_and(|o| o.split(',').any(|option| option == "bind"));
+            return match options.text_of("device")? {
+                Some(path) if is_bind && path.starts_with('/') => self.of_node(mount, path, project),
+                Some("tmpfs") => {
+                    let size = options.text_of("o")?.and_then(|o| {
+                        o.split(',').find_map(|option| units::bytes(option.strip_prefix("size=")?))
+                    });
+                    self.in_memory(mount.target, size, mount.at);
+                    Ok(())
+                }
+                _ => {
+                    let hint = "mount it on the nodes, and name that absolute path in the service";
+                    Err(options.at.says("covey has no drivers for volumes").hint(hint))
+                }
+            };
+        }
+        if let Some(external) = definition.get("external").filter(|external| external.flag().unwrap_or(true))
+        {
+            let note = external
+                .at
+                .says(format!("`external`: the volume {name} is the stack's own here, and begins empty"));
+            project.notes.push(note.hint("`covey cp` fills it"));
+        }
+        project.name_others("volumes", definition, &["driver", "external"])?;
+        self.volume(mount, name, name).map(drop)
+    }
+
+    /// An absolute path.
+    fn of_node(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
+        let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
+        let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
+        if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
+            let hint =
+                "`covey ui` shows and changes what runs, and `x-covey: { domain: NAME }` replaces a proxy";
+            return Err(mount
+                .at
+                .says(format!("covey runs containers without Docker, so there is no {path}"))
+                .hint(hint));
+        }
+        if path.starts_with("/dev/") && path != "/dev/shm" {
+            project.notes.push(
+                mount.at.says("a device cannot be opened through a mount").hint("name it in `devices`"),
+            );
+        }
+        let mut volume = json!({"host": path, "path": mount.target});
+        let text = if ON_EVERY_NODE.iter().any(|usual| Path::new(&path).starts_with(usual)) {
+            format!("{path} is that of the task's node, read-only")
+        } else {
+            volume["stay"] = true.into();
+            if !mount.read_only {
+                volume["write"] = true.into();
+            }
+            format!(
+                "{path} is the node's own, and `{}` stays on the node of its first start; `x-covey: {{ require: [node=NAME] }}` chooses it",
+                self.name
+            )
+        };
+        self.push(&["task", "volumes"], volume, mount.at);
+        self.remark(mount.at, text);
+        Ok(())
+    }
+
+    /// A relative path.
+    fn beside(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
+        let (source, at, is_directory) =
+            (mount.source.unwrap_or_default(), mount.at, project.disk.is_directory(path));
+        let ending = path.extension().and_then(|ending| ending.to_str());
+        if is_directory.is_none() && FILE_ENDINGS.split(' ').any(|known| ending == Some(known)) {
+            return Err(at.says(format!("the file {} does not exist", path.display())));
+        }
+        let entries = |target: &str| {
+            match is_directory {
+            None => Ok(vec![json!({"path": target, "directory": true})]),
+            Some(_) => project.disk.entries(path, target).map_err(|why| {
+                let hint = "put it into the image; or copy it to a node and name that absolute path; or use a named volume and `covey cp`";
+                at.says(format!("cannot send {source}: {why}")).hint(hint)
+            }),
+        }
+        };
+        let written = written_paths(project.top);
+        if is_directory == Some(false) || mount.read_only && !written.iter().any(|other| other == path) {
+            self.send(entries(mount.target.trim_end_matches('/'))?, at);
+            let read_only = if mount.read_only { "" } else { ", and the task cannot change it" };
+            self.remark(at, format!("{source} is sent anew with each `covey run`{read_only}"));
+            return Ok(());
+        }
+        let base = project.top.at.resolve(".");
+        let relative = path.strip_prefix(&base).unwrap_or(path).display().to_string();
+        let shown = format!("{source}, filled once,");
+        let name = self.volume(mount, &format!("dir-{}", relative.replace("..", "up")), &shown)?;
+        let prefix = format!("{}-", project.name);
+        let exists =
+            project.facts.volumes.iter().any(|(job, volume)| job.starts_with(&prefix) && *volume == name);
+        match entries(&format!("{FILL}/{name}")) {
+            Ok(seed) if seed.len() > 1 => {
+                seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))
+            }
+            Err(error) if !exists => return Err(error),
+            _ => {}
+        }
+        if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
+            project.notes.push(
+                at.says(format!("{source} is a volume of its own here, and no part of {}", outer.display())),
+            );
+        }
+        Ok(())
+    }
+
+    /// Programs read such files at their start.
+    fn send(&mut self, entries: Vec<Value>, at: &Place) {
+        for mut entry in entries {
+            if entry.get("directory").is_none() {
+                entry["restart"] = true.into();
+            }
+            self.push(&["task", "files"], entry, at);
+        }
+    }
+
+    /// `PATH[:OPTIONS]`.
+    pub(super) fn tmpfs(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+        let text = item.text()?;
+        let (path, options) = text.split_once(':').unwrap_or((text, ""));
+        let mut size = None;
+        for option in options
+            .split(',')
+            .filter(|option| !["", "rw", "exec", "nosuid", "nodev", "mode=1777"].contains(option))
+        {
+            match option.strip_prefix("size=").and_then(units::bytes) {
+                None => project
+                    .notes
+                    .push(item.at.says(format!("the option `{option}` of `tmpfs` has no effect here"))),
+                bytes => size = bytes,
+            }
+        }
+        self.in_memory(path, size, &item.at);
+        Ok(())
+    }
+
+    fn in_memory(&mut self, path: &str, bytes: Option<u64>, at: &Place) {
+        if bytes.is_none() {
+            self.remark(
+                at,
+                format!("{path} holds {} MiB unless a `size` is given", DEFAULT_TMPFS_BYTES >> 20),
+            );
+        }
+        self.push(
+            &["task", "volumes"],
+            json!({"path": path, "tmpfs": show_size(bytes.unwrap_or(DEFAULT_TMPFS_BYTES))}),
+            at,
+        );
+    }
+
+    /// An item of `secrets` or `configs`.
+    pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
+        let (at, name) = (&item.at, item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?);
+        let definition = Project::definition(project.top, kind, name, at)?;
+        project.name_others(kind, definition, &["file", "environment", "content", "external", "name"])?;
+        let directory = Path::new(if kind == "secrets" { "/run/secrets" } else { "/" });
+        let path = directory.join(item.text_of("target")?.unwrap_or(name)).display().to_string();
+        let mut entry = json!({"path": path, "restart": true});
+        for (key, node) in item.keys().into_iter().flatten() {
+            match key {
+                "uid" | "gid" => entry[key] = node.whole()?.into(),
+                "mode" => entry[key] = format!("{:0>4}", node.text()?.trim_start_matches("0o")).into(),
+                "source" | "target" => {}
+                _ => project.notes.push(node.at.says(format!("`{kind}.{key}` has no effect here"))),
+            }
+        }
+        let file =
+            definition.get("file").map(|file| file.text().map(|path| file.at.resolve(path))).transpose()?;
+        let text = match (definition.text_of("content")?, definition.text_of("environment")?) {
+            (None, Some(variable)) => {
+                let unset = || definition.at.says(format!("the variable {variable} is not set"));
+                Some(project.variables.values.get(variable).ok_or_else(unset)?.clone())
+            }
+            (content, _) => content.map(str::to_owned),
+        };
+        let unreadable = |why: String| definition.at.says(format!("cannot read the file of `{name}`: {why}"));
+        match (kind, file, text) {
+            ("secrets", None, None) => {
+                let outside = definition.get("external").and_then(|external| external.get("name"));
+                let name = outside.or(definition.get("name")).map_or(Ok(name), Node::text)?;
+                entry["name"] = name.into();
+                self.remark(
+                    at,
+                    format!("`{}` waits until the secret exists: covey secret set {name} < FILE", self.name),
+                );
+            }
+            ("secrets", file, text) => {
+                let read =
+                    file.map(|file| project.disk.read(&file).map_err(|why| unreadable(why.to_string())));
+                let name = format!("{}.{name}", project.name);
+                entry["name"] = name.as_str().into();
+                project
+                    .secrets
+                    .insert(name, read.transpose()?.unwrap_or(text.unwrap_or_default().into_bytes()));
+            }
+            (_, None, Some(text)) => entry["content"] = text.into(),
+            (_, Some(file), _) => {
+                let mut entries = project.disk.entries(&file, &path).map_err(unreadable)?;
+                if let [Value::Object(only)] = &mut entries[..] {
+                    only.remove("mode");
+                    only.extend(entry.as_object().cloned().unwrap_or_default());
+                }
+                self.send(entries, at);
+                return Ok(());
+            }
+            (_, None, None) => {
+                return Err(definition
+                    .at
+                    .says("covey has no external configs")
+                    .hint("use `file` or `content`"));
+            }
+        }
+        self.push(&["task", if kind == "secrets" { kind } else { "files" }], entry, at);
+        Ok(())
+    }
+}

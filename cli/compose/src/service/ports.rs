@@ -1,0 +1,237 @@
+//! Ports, networks and names.
+
+use std::{net::Ipv4Addr, ops::RangeInclusive};
+
+use serde_json::{Value, json};
+
+use super::{Project, Service};
+use crate::{
+    message::{Place, Result},
+    yaml::Node,
+};
+
+/// Of a job.
+const MAX_PORTS: usize = 32;
+
+/// A port of every node.
+pub(crate) struct Published {
+    address: Option<Ipv4Addr>,
+    pub(crate) outside: u16,
+    inside: u16,
+    pub(crate) udp: bool,
+    pub(crate) at: Place,
+}
+
+/// `80`, or `8000-8010`.
+fn range(text: &str, at: &Place) -> Result<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
+        (Ok(first @ 1..), Ok(last)) if (first..=last).len() > MAX_PORTS => Err(at
+            .says(format!("a job has at most {MAX_PORTS} ports"))
+            .hint("for more, use `network_mode: host`")),
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
+        _ => Err(at.says(format!("`{text}` is not a port from 1 to 65535, nor a range of them"))),
+    }
+}
+
+impl Service<'_> {
+    /// `[[ADDRESS:]OUTSIDE:]INSIDE[/PROTOCOL]`, or a map.
+    pub(super) fn port(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+        let at = &item.at;
+        let (address, outside, inside, protocol) = match item.as_text() {
+            Some(text) => {
+                let (text, protocol) =
+                    text.split_once('/').map_or((text, None), |(text, name)| (text, Some(name)));
+                let mut parts = text.rsplitn(3, ':');
+                let (inside, outside) = (parts.next().unwrap_or(text), parts.next());
+                (parts.next(), outside, inside, protocol)
+            }
+            None => {
+                project.name_others("ports", item, &["host_ip", "published", "target", "protocol"])?;
+                (
+                    item.text_of("host_ip")?,
+                    item.text_of("published")?,
+                    item.need("target")?.text()?,
+                    item.text_of("protocol")?,
+                )
+            }
+        };
+        let udp = match protocol.map(str::to_ascii_lowercase).as_deref() {
+            None | Some("tcp") => false,
+            Some("udp") => true,
+            Some(other) => return Err(at.says(format!("covey publishes tcp and udp, not {other}"))),
+        };
+        let inside = range(inside, at)?;
+        self.ports.extend(inside.clone());
+        let address = match address.map(|text| (text, text.parse::<Ipv4Addr>())) {
+            None | Some(("", _)) => None,
+            Some((_, Ok(address))) => Some(address).filter(|address| !address.is_unspecified()),
+            Some((text, _)) if text.contains(':') => {
+                project.notes.push(
+                    at.says(format!("nothing is published at {text}: covey publishes ports for IPv4 only")),
+                );
+                return Ok(());
+            }
+            Some((text, _)) => return Err(at.says(format!("`{text}` is not an address"))),
+        };
+        let Some(outside) = outside.filter(|text| !["", "0"].contains(text)) else {
+            let note = at.says(format!("{} gets a free port on the task's node only", inside.start()));
+            project.notes.push(note.hint(format!("`covey endpoints {}` shows it", self.job.name)));
+            return Ok(());
+        };
+        let outside = range(outside, at)?;
+        // Of a range for one port, the first is enough: it leads to all tasks.
+        if outside.len() != inside.len() && inside.len() != 1 {
+            return Err(at.says("the two ranges of ports differ in their length"));
+        }
+        for (outside, inside) in outside.zip(inside) {
+            let is_it = |port: &Published| {
+                (port.address, port.outside, port.inside, port.udp) == (address, outside, inside, udp)
+            };
+            if !self.published.iter().any(is_it) {
+                self.published.push(Published { address, outside, inside, udp, at: at.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn expose(&mut self, item: &Node) -> Result {
+        self.ports.extend(range(item.text()?.split('/').next().unwrap_or_default(), &item.at)?);
+        Ok(())
+    }
+
+    pub(super) fn networks(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        for (_, network) in node.entries()? {
+            if let Some(fixed) = network.get("ipv4_address").or(network.get("ipv6_address")) {
+                let hint = format!("remove it, and let the others use the name {}", self.name);
+                return Err(fixed.at.says("covey cannot give a task a fixed address").hint(hint));
+            }
+            project.name_others("networks", network, &["aliases"])?;
+            for alias in network.items_of("aliases")? {
+                self.aliases.insert(alias.text()?.to_lowercase(), alias.at.clone());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn network_mode(&mut self, node: &Node) -> Result {
+        match node.text()? {
+            "bridge" | "default" => {}
+            mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
+            other => {
+                let hint = "remove it, and reach the other service by its name; `[[task.process]]` runs several programs in one task";
+                return Err(node
+                    .at
+                    .says(format!("covey cannot share a network: `network_mode: {other}`"))
+                    .hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn extra_hosts(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        for (name, value) in node.entries()? {
+            let address = match value.text()? {
+                "host-gateway" => {
+                    let text = format!(
+                        "{name} is the task's node, of whose own ports it reaches only those that the agent opens"
+                    );
+                    project.notes.push(value.at.says(text));
+                    "node"
+                }
+                address => address.trim_matches(['[', ']']),
+            };
+            self.set(&["task", "hosts", name], address, &value.at);
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish_ports(&mut self, project: &mut Project<'_>) -> Result {
+        let (service, name) = (self.node, self.name);
+        let at = &service.get("ports").or(service.get("expose")).unwrap_or(service).at;
+        let exposed = project.facts.exposed.get(&self.job.image);
+        if self.job.document["task"]["network"] != "private" {
+            if !self.ports.is_empty() {
+                project.notes.push(at.says("`ports` and `expose` have no effect with this `network_mode`"));
+            }
+            let low = self.ports.iter().chain(exposed.into_iter().flatten()).find(|port| **port < 1024);
+            if let Some(port) = low.copied().filter(|_| self.job.document["task"]["network"] == "host") {
+                self.set(&["task", "privileges", "host_users"], true, at);
+                project.notes.push(at.says(format!(
+                    "`{name}` runs without a user namespace, so that it may listen on port {port}"
+                )));
+            }
+            return Ok(());
+        }
+        self.lead_domains(project);
+        let is_batch = self.job.document["kind"] == "batch";
+        let more = exposed.into_iter().flatten().filter(|port| !is_batch && !self.ports.contains(port));
+        let room = MAX_PORTS.saturating_sub(self.ports.len());
+        let more: Vec<u16> = more.copied().collect();
+        if let Some(port) = more.get(room) {
+            project.notes.push(at.says(format!(
+                "a job has at most {MAX_PORTS} ports: the image's from {port} on are left out"
+            )));
+        }
+        self.ports.extend(more.into_iter().take(room));
+        for port in self.ports.clone() {
+            self.push(&["task", "ports"], format!("p{port}={port}"), at);
+        }
+        if self.ports.is_empty() && self.is_needed && !is_batch {
+            let known = if exposed.is_some() { "nor has its image" } else { "and its image was not read" };
+            let note = at.says(format!(
+                "others depend on `{name}`, but cannot connect to it: it has no port, {known}"
+            ));
+            project.notes.push(note.hint("add `expose: [PORT]` to it"));
+        }
+        for Published { address, outside, inside, udp, at } in std::mem::take(&mut self.published) {
+            let address = address.map_or(String::new(), |address| format!("{address}:"));
+            self.push(
+                &["publish"],
+                format!("{address}{outside}:{inside}{}", if udp { "/udp" } else { "" }),
+                &at,
+            );
+        }
+        Ok(())
+    }
+
+    /// The ports 80 and 443 of the nodes are the proxy's. It gets the port that was published at 80, or the only one of the file.
+    fn lead_domains(&mut self, project: &mut Project<'_>) {
+        let routes = match self.job.document.get("domain") {
+            None => return,
+            Some(Value::Array(routes)) => routes.clone(),
+            Some(route) => vec![route.clone()],
+        };
+        let at_80 = self.published.iter().find(|port| port.outside == 80).map(|port| port.inside);
+        let usual = at_80.or(self.ports.first().copied().filter(|_| self.ports.len() == 1));
+        let mut with_port = |route: Value| {
+            let Some(text) = route.as_str() else { return route };
+            let (name, port) =
+                text.split_once('=').map_or((text, usual), |(name, port)| (name, port.parse().ok()));
+            self.ports.extend(port);
+            port.map_or(route.clone(), |port| json!(format!("{name}=p{port}")))
+        };
+        let routes: Vec<Value> = routes.into_iter().map(&mut with_port).collect();
+        self.job.document["domain"] = routes.into();
+        for port in self.published.extract_if(.., |port| [80, 443].contains(&port.outside)) {
+            project.notes.push(port.at.says(format!(
+                "the port {} is not published: covey's proxy answers there for the domain",
+                port.outside
+            )));
+        }
+    }
+
+    /// Programs listen on their own name, and checks ask it; the service address would not do for either.
+    pub(super) fn names(&mut self) {
+        let document = &self.job.document;
+        let is_alone =
+            document["count"].as_u64().is_none_or(|count| count <= 1) && document["kind"] != "system";
+        let is_private = document["task"]["network"] == "private";
+        for (alias, at) in std::mem::take(&mut self.aliases) {
+            if is_alone && is_private && self.job.document["task"]["hosts"][&alias].is_null() {
+                self.set(&["task", "hosts", &alias], "self", &at);
+            }
+            self.push(&["aliases"], alias, &at);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! What runs in the container: its command, environment, health check and rights, and whether it is restarted.
+
+use serde_json::json;
+
+use super::{Project, Service};
+use crate::{
+    load,
+    message::{Place, Result},
+    units::{self, literal},
+    variables::Variables,
+    yaml::{Data, Node},
+};
+
+/// What every container of covey has.
+const USUAL_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP SETFCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT AUDIT_WRITE";
+/// Those that have their effect in a user namespace too.
+const NAMESPACED_CAPABILITIES: [&str; 4] = ["SYS_PTRACE", "DAC_READ_SEARCH", "IPC_OWNER", "SYS_ADMIN"];
+
+/// The variables of `environment` or `build.args`. One without a value is the client's, if that has it.
+pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a str, String, &'a Place)>> {
+    let mut all = Vec::new();
+    for (name, value) in node.entries()? {
+        let text =
+            if value.is_null() { client.values.get(name).cloned() } else { Some(value.text()?.to_owned()) };
+        all.extend(text.map(|text| (name, text, &value.at)));
+    }
+    Ok(all)
+}
+
+/// A list, or a text that is split as a shell would.
+fn words(node: &Node) -> Result<Vec<String>> {
+    let words = match &node.data {
+        Data::Text(text) => shlex::split(text).ok_or_else(|| node.at.says("a quote is not closed"))?,
+        _ => node.items()?.iter().map(|item| item.text().map(str::to_owned)).collect::<Result<_>>()?,
+    };
+    Ok(words.iter().map(|word| literal(word)).collect())
+}
+
+impl Service<'_> {
+    pub(super) fn command(&mut self) -> Result {
+        let (service, mut key) = (self.node, "args");
+        if let Some(node) = service.get("entrypoint") {
+            match words(node)? {
+                // Without the image's entry point, `command` begins with the program.
+                words if words.iter().all(String::is_empty) => key = "command",
+                words => self.set(&["task", "command"], words, &node.at),
+            }
+        }
+        match service.get("command") {
+            Some(node) => self.set(&["task", key], words(node)?, &node.at),
+            None if key == "command" => {
+                return Err(service.at.says("without an `entrypoint` the service needs a `command`"));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn environment(&mut self, project: &mut Project<'_>) -> Result {
+        let service = self.node;
+        for item in service.items_of("env_file")? {
+            let path = item.at.resolve(item.get("path").unwrap_or(item).text()?);
+            if item.flag_of("required")? == Some(false) && project.disk.is_directory(&path).is_none() {
+                continue;
+            }
+            let source = load::read(project.disk, &path, &path, Some(&item.at))?;
+            for (name, value) in
+                project.variables.read_file(&source, item.text_of("format")? == Some("raw"))?
+            {
+                self.set(&["task", "env", &name], literal(&value), &item.at);
+            }
+        }
+        let Some(node) = service.get("environment") else { return Ok(()) };
+        for (name, value, at) in pairs(node, &project.variables)? {
+            self.set(&["task", "env", name], literal(&value), at);
+        }
+        Ok(())
+    }
+
+    /// As with Compose, a container whose check fails is not restarted.
+    pub(super) fn healthcheck(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        if node.flag_of("disable")? == Some(true) {
+            return Ok(());
+        }
+        let Some(test) = node.get("test") else {
+            project.notes.push(
+                node.at.says("`healthcheck` has no effect without `test`: an image's own check is not run"),
+            );
+            return Ok(());
+        };
+        let shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
+        let command = match test.as_text() {
+            Some(line) => shell(literal(line)),
+            None => match words(test)?.split_first().map(|(kind, rest)| (kind.as_str(), rest)) {
+                Some(("NONE", _)) => return Ok(()),
+                Some(("CMD", rest)) => rest.to_vec(),
+                Some(("CMD-SHELL", rest)) => shell(rest.join(" ")),
+                _ => return Err(test.at.says("`test` must begin with CMD, CMD-SHELL or NONE")),
+            },
+        };
+        let check = json!({"command": command, "interval": "30s", "timeout": "30s", "start": "0s"});
+        self.set(&["task", "ready"], check, &test.at);
+        project.name_others(
+            "healthcheck",
+            node,
+            &["test", "disable", "interval", "timeout", "start_period", "retries"],
+        )?;
+        for (key, node) in node.keys()? {
+            match key {
+                "interval" | "timeout" => self.set(&["task", "ready", key], units::time(node)?, &node.at),
+                "start_period" => self.set(&["task", "ready", "start"], units::time(node)?, &node.at),
+                "retries" => self.set(&["task", "ready", "failures"], node.whole()?.max(1), &node.at),
+                _ => {}
+            }
+        }
+        self.remark(&node.at, format!("`{}` gets no connections while its `healthcheck` fails", self.name));
+        Ok(())
+    }
+
+    /// A service that is meant to end becomes a batch job. All others are restarted whenever they end.
+    pub(super) fn restart(&mut self, project: &mut Project<'_>) -> Result {
+        let service = self.node;
+        let (text, at) = (service.text_of("restart")?, &service.get("restart").unwrap_or(service).at);
+        let (policy, tries) =
+            text.map_or(("", None), |text| text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b))));
+        let retries = match (policy, tries.map(str::parse::<u32>)) {
+            ("" | "no" | "false" | "always" | "unless-stopped", None) => 0,
+            ("on-failure", None) => 1000,
+            ("on-failure", Some(Ok(tries))) => tries,
+            _ => return Err(at.says("`restart` must be no, always, on-failure[:N] or unless-stopped")),
+        };
+        let runs_once = ["no", "false"].contains(&policy) && self.ports.is_empty() && !self.is_needed;
+        if self.must_succeed || runs_once || self.job.document["kind"] == "batch" {
+            self.set(&["kind"], "batch", at);
+            self.set(&["retries"], retries, at);
+            self.remark(
+                at,
+                format!(
+                    "`{}` is a batch job: once it has succeeded, it runs again only after a change",
+                    self.name
+                ),
+            );
+        } else if !["", "always", "unless-stopped"].contains(&policy) {
+            let note = at.says(format!("`restart: {policy}`: covey restarts a service whenever it ends"));
+            project.notes.push(note.hint("if it is meant to end, add `x-covey: { kind: batch }`"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn capability(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+        let text = item.text()?.to_ascii_uppercase();
+        let name = text.strip_prefix("CAP_").unwrap_or(&text);
+        if name == "ALL" {
+            return Err(item
+                .at
+                .says("covey cannot add all capabilities")
+                .hint("name those that the program needs"));
+        }
+        if USUAL_CAPABILITIES.split(' ').any(|usual| usual == name) {
+            return Ok(());
+        }
+        self.push(&["task", "privileges", "capabilities"], name, &item.at);
+        if !NAMESPACED_CAPABILITIES.contains(&name) {
+            self.set(&["task", "privileges", "host_users"], true, &item.at);
+            let text = format!(
+                "{name} has no effect in a user namespace, so `{}` runs without one, as with Docker",
+                self.name
+            );
+            project.notes.push(item.at.says(text));
+        }
+        Ok(())
+    }
+
+    pub(super) fn device(&mut self, item: &Node) -> Result {
+        let (source, target) = match item.as_text() {
+            Some(text) => (
+                text.split(':').next().unwrap_or(text),
+                text.split(':').nth(1).filter(|to| to.starts_with('/')),
+            ),
+            None => (item.need("source")?.text()?, item.text_of("target")?),
+        };
+        if target.is_some_and(|target| target != source) {
+            return Err(item
+                .at
+                .says("covey cannot give a device another path")
+                .hint(format!("write {source}")));
+        }
+        if ["/dev/dri", "/dev/snd", "/dev/dvb", "/dev/bus/usb"].contains(&source.trim_end_matches('/')) {
+            let hint = "name each device in it, such as /dev/dri/renderD128";
+            return Err(item.at.says(format!("{source} is a directory of devices")).hint(hint));
+        }
+        self.push(&["task", "privileges", "devices"], source, &item.at);
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! The keys of a service for which a job has nothing.
+
+use crate::{
+    message::{Message, Result},
+    yaml::Node,
+};
+
+/// Keys without which a container still does its work, and what covey does instead.
+const NO_EFFECT: [(&str, &str); 12] = [
+    ("dns dns_search dns_opt", "names outside the cell are answered by the node's resolver"),
+    ("cap_drop", "a task has Docker's usual capabilities, in a user namespace"),
+    ("security_opt", "every task has no-new-privileges and covey's seccomp filter"),
+    ("ulimits", "a task may open as many files as its node allows"),
+    ("tty stdin_open attach", "`covey exec -t` opens a terminal"),
+    ("pull_policy pull_refresh_after", "an image is pulled if no node has it, or by `covey image pull`"),
+    ("platform", "a task runs the image for its node"),
+    ("group_add", "`user: USER:GROUP` sets one group"),
+    ("external_links", "other jobs are reached by their names"),
+    (
+        "mem_reservation memswap_limit mem_swappiness oom_kill_disable oom_score_adj cpu_shares cpu_count cpu_percent cpu_period \
+         cpu_quota cpu_rt_runtime cpu_rt_period cpuset blkio_config storage_opt",
+        "covey has `cpus` and `mem_limit`, and measures what a task needs",
+    ),
+    ("develop", "`covey run` again sends what has changed"),
+    (
+        "annotations label_file domainname mac_address cgroup cgroup_parent isolation credential_spec userns_mode",
+        "",
+    ),
+];
+
+/// Keys on which a container relies, and covey's way.
+const IMPOSSIBLE: [(&str, &str); 8] = [
+    ("privileged", "name what it needs with `cap_add` and `devices`"),
+    ("pid ipc uts", "every task has its own; `[[task.process]]` runs several programs in one task"),
+    ("volumes_from", "mount the same named volume in both services"),
+    ("runtime", "covey is its own runtime; `gpus` asks for a GPU"),
+    (
+        "post_start pre_stop",
+        "`x-covey: { task: { process: [...] } }` runs programs before, beside and after the main one",
+    ),
+    ("device_cgroup_rules", "name the devices in `devices`"),
+    ("use_api_socket", "covey runs containers without Docker"),
+    ("provider models", "run it as a service with an `image`"),
+];
+
+/// A note for a key that has no effect; none if its value is what covey does anyway.
+///
+/// # Errors
+/// covey cannot do what the key says, or does not know it.
+pub(super) fn judge(key: &str, node: &Node) -> Result<Option<Message>> {
+    let find = |table: &[(&str, &'static str)]| {
+        table.iter().find(|(keys, _)| keys.split_whitespace().any(|known| known == key)).map(|(_, way)| *way)
+    };
+    let is_usual = matches!(node.as_text(), Some("false" | "" | "private" | "runc"));
+    match (find(&NO_EFFECT), find(&IMPOSSIBLE)) {
+        (None, None) => {
+            let hint = "keys of a job file belong below `x-covey:`";
+            Err(node.at.says(format!("`{key}` is not a key of a Compose service")).hint(hint))
+        }
+        _ if is_usual => Ok(None),
+        (Some(""), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here")))),
+        (Some(way), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here: {way}")))),
+        (_, Some(way)) => Err(node.at.says(format!("covey cannot do `{key}`")).hint(way)),
+    }
+}

@@ -1,0 +1,248 @@
+//! What concerns several services: their names, their order, and the volumes that they share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+
+use crate::{
+    Disk, Facts, Input, Stack,
+    load::{MAX_SERVICES, load},
+    message::{Message, Result},
+    service::{Project, Service},
+    units::label,
+    yaml::Node,
+};
+
+/// Of a job's name.
+const MAX_NAME: usize = 63;
+
+/// Converts the files.
+///
+/// # Errors
+/// What is wrong in them, and what covey cannot do; in the order of their lines.
+pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> std::result::Result<Stack, Vec<Message>> {
+    let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
+    let name = input.stack.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME")).map(|name| label(name));
+    let name = name.unwrap_or_default();
+    let mut project =
+        Project { name, top: &top, disk, facts, variables, notes: Vec::new(), secrets: BTreeMap::new() };
+    let active = active_services(input, &mut project).map_err(|error| vec![error])?;
+    let mut errors = Vec::new();
+    let mut services: Vec<Service<'_>> =
+        active.iter().map(|(name, node)| Service::read(name, node, &mut project, &mut errors)).collect();
+    let steps = [check_names, link, order, share_volumes];
+    errors.extend(steps.iter().find_map(|step| step(&mut services, &mut project).err()));
+    let mut finished = Vec::new();
+    for service in services {
+        finished.extend(service.finish(&mut project).map_err(|error| errors.push(error)).ok());
+    }
+    if !errors.is_empty() {
+        return Err(sorted(errors));
+    }
+    let notes = sorted(project.notes.into_iter().chain(project.variables.warnings).collect());
+    Ok(Stack { name: project.name, jobs: finished, secrets: project.secrets, notes })
+}
+
+/// By line, and each once: several services may have a key from the same anchor.
+fn sorted(mut messages: Vec<Message>) -> Vec<Message> {
+    let key = |message: &Message| {
+        (message.place.source.path.clone(), message.place.span.start, message.text.clone())
+    };
+    messages.sort_by_cached_key(key);
+    messages.dedup_by_key(|message| key(message));
+    messages
+}
+
+/// Checks the top level. Returns the services without a profile, and those with one that is selected.
+fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(&'a str, &'a Node)>> {
+    let top = project.top;
+    for (key, node) in top.keys()? {
+        match key {
+            "version" | "name" | "services" | "include" | "volumes" | "secrets" | "configs" => {}
+            "networks" => project.notes.push(node.at.says(
+                "`networks` does not separate tasks here: every task of the cell reaches every job; only aliases count",
+            )),
+            _ => {
+                let hint = "services are below `services:`, and keys of your own begin with x-";
+                return Err(node.at.says(format!("covey does not know `{key}` at the top of a file")).hint(hint));
+            }
+        }
+    }
+    if !project.name.starts_with(|c: char| c.is_ascii_lowercase()) {
+        let error = top.get("name").unwrap_or(top).at.says(format!("`{}` cannot name a stack", project.name));
+        return Err(error.hint("add `name: NAME` or --stack NAME, with a letter first"));
+    }
+    let named = project.variables.values.get("COMPOSE_PROFILES").filter(|_| input.profiles.is_empty());
+    let selected =
+        named.into_iter().flat_map(|names| names.split(',')).chain(input.profiles.iter().map(String::as_str));
+    let selected: BTreeSet<&str> = selected.map(str::trim).collect();
+    let (all, mut active) = (top.need("services")?, Vec::new());
+    for (name, node) in all.entries()? {
+        let profiles = node.items_of("profiles")?;
+        let is_selected = |profile: &Node| selected.contains(profile.as_text().unwrap_or_default());
+        if profiles.is_empty() || selected.contains("*") || profiles.iter().any(is_selected) {
+            active.push((name, node));
+        }
+    }
+    match active.len() {
+        0 => Err(all.at.says("no service is to run").hint("--profile NAME selects those with a profile")),
+        1..=MAX_SERVICES => Ok(active),
+        _ => Err(all.at.says(format!("a stack may have {MAX_SERVICES} services"))),
+    }
+}
+
+/// Jobs, published ports and names belong to one service each.
+fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
+    let (mut jobs, mut ports) = (BTreeMap::new(), BTreeMap::new());
+    let mut aliases: BTreeMap<String, &str> =
+        services.iter().map(|s| (s.name.to_lowercase(), s.name)).collect();
+    for service in services {
+        let (name, job, at) = (service.name, &service.job.name, &service.node.at);
+        if let Some(other) = jobs.insert(job.clone(), name) {
+            let error = at.says(format!("the services `{other}` and `{name}` would both be the job {job}"));
+            return Err(error.hint("rename one of them"));
+        }
+        if job.len() > MAX_NAME {
+            let error = at.says(format!("the job's name {job} has more than {MAX_NAME} characters"));
+            return Err(error.hint("shorten the service's name, or the stack's with --stack NAME"));
+        }
+        for port in &service.published {
+            if let Some(other) = ports.insert((port.outside, port.udp), name) {
+                return Err(port
+                    .at
+                    .says(format!("the port {} is published by `{other}` already", port.outside)));
+            }
+        }
+        service.aliases.retain(|alias, at| {
+            let first = *aliases.entry(alias.clone()).or_insert(name);
+            if first != name {
+                project
+                    .notes
+                    .push(at.says(format!("the name {alias} means `{first}`, and not `{name}` too")));
+            }
+            first == name
+        });
+    }
+    Ok(())
+}
+
+/// Tells each service what those that depend on it need.
+fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
+    for from in 0..services.len() {
+        for need in std::mem::take(&mut services[from].needs) {
+            let Some(to) = services.iter_mut().find(|other| other.name == need.service) else {
+                let is_written = project.top.need("services")?.declared(need.service).is_some();
+                let why = if is_written { "has a profile that is not selected" } else { "does not exist" };
+                let message = need.at.says(format!("the service `{}` {why}", need.service));
+                if need.is_required {
+                    return Err(message);
+                }
+                project.notes.push(message.hint("nothing waits for it"));
+                continue;
+            };
+            to.is_needed = true;
+            to.must_succeed |= need.condition == "succeeded";
+            to.aliases.extend(need.alias.map(|alias| (alias.to_lowercase(), need.at.clone())));
+            if need.condition == "ready" && to.job.document["task"]["ready"].is_null() {
+                let text = format!(
+                    "`{}` has no `healthcheck` here: it is healthy once one of its ports is open",
+                    to.name
+                );
+                project.notes.push(need.at.says(text));
+            }
+            let job = to.job.name.clone();
+            let service = &mut services[from];
+            // A link does not weaken a condition.
+            if need.condition != "started" || service.job.document["depends_on"][&job].is_null() {
+                service.set(&["depends_on", &job], need.condition, &need.at);
+            }
+            if need.condition == "succeeded" {
+                service.push(&["after"], job, &need.at);
+            }
+            service.needs.push(need);
+        }
+    }
+    Ok(())
+}
+
+/// Puts each service after those on which it depends.
+fn order(services: &mut [Service<'_>], _: &mut Project<'_>) -> Result {
+    let mut done = BTreeSet::new();
+    for first in 0..services.len() {
+        let is_free = |service: &Service<'_>| service.needs.iter().all(|need| done.contains(need.service));
+        let Some(next) = services[first..].iter().position(is_free) else {
+            return Err(circle(&services[first..]));
+        };
+        services[first..=first + next].rotate_right(1);
+        done.insert(services[first].name);
+    }
+    Ok(())
+}
+
+/// Each of these services depends on one of them.
+fn circle(services: &[Service<'_>]) -> Message {
+    let (mut path, mut service, mut at) = (Vec::new(), &services[0], &services[0].node.at);
+    while !path.contains(&service.name) {
+        path.push(service.name);
+        let next = service
+            .needs
+            .iter()
+            .find_map(|need| Some((services.iter().find(|s| s.name == need.service)?, &need.at)));
+        (service, at) = next.unwrap_or((service, at));
+    }
+    let circle: Vec<&str> =
+        path.into_iter().skip_while(|name| *name != service.name).chain([service.name]).collect();
+    at.says(format!("`depends_on` goes in a circle: {}", circle.join(" → ")))
+        .hint("remove one of these dependencies")
+}
+
+/// Services that share a volume use the volumes of one of them: of the one that has data, else of the first to start.
+fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
+    let mut groups: Vec<(BTreeSet<usize>, BTreeSet<String>)> = Vec::new();
+    for (n, service) in services.iter().enumerate().filter(|(_, service)| !service.volumes.is_empty()) {
+        let mut own = (BTreeSet::from([n]), service.volumes.clone());
+        for (members, names) in groups.extract_if(.., |(_, names)| !names.is_disjoint(&service.volumes)) {
+            own.0.extend(members);
+            own.1.extend(names);
+        }
+        groups.push(own);
+    }
+    for (members, names) in groups {
+        let jobs: Vec<String> = members.iter().map(|n| services[*n].job.name.clone()).collect();
+        let (prefix, at) =
+            (format!("{}-", project.name), members.first().map(|n| services[*n].node.at.clone()));
+        let at = at.unwrap_or_default();
+        let mut holders = BTreeSet::new();
+        for (job, name) in project
+            .facts
+            .volumes
+            .iter()
+            .filter(|(job, name)| job.starts_with(&prefix) && names.contains(name))
+        {
+            match jobs.contains(job) {
+                true => _ = holders.insert(job),
+                false => project
+                    .notes
+                    .push(at.says(format!("the data in the volume {name} of the job {job} is not used"))),
+            }
+        }
+        if let [one, other, ..] = holders.iter().collect::<Vec<_>>()[..] {
+            let error =
+                at.says(format!("{one} and {other} are to share volumes, and both have data already"));
+            return Err(error.hint("save one's data with `covey cp`, and delete it with `covey volume rm`"));
+        }
+        let Some(holder) = holders.first().copied().or(jobs.first()) else { continue };
+        for n in members {
+            let service = &mut services[n];
+            if jobs.len() > 1 || service.job.document["count"].as_u64() > Some(1) {
+                let at = service.node.at.clone();
+                service.set(&["task", "volumes_of"], json!(holder), &at);
+                service.remark(
+                    &at,
+                    format!("`{}` shares volumes, so it runs on the node of {holder}/0", service.name),
+                );
+            }
+        }
+    }
+    Ok(())
+}

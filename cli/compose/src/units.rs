@@ -1,0 +1,57 @@
+//! Times, sizes and names of Compose, as job files write them.
+
+use serde_json::Value;
+
+use crate::{message::Result, yaml::Node};
+
+/// Splits `1.5g` into its number, its unit and the rest.
+fn quantity(text: &str) -> Option<(f64, &str, &str)> {
+    let (number, rest) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
+    Some((number.trim().parse().ok().filter(|number| *number >= 0.0)?, unit, rest))
+}
+
+/// `1m30s` becomes `90s`.
+pub(crate) fn time(node: &Node) -> Result<Value> {
+    let text = node.text()?;
+    let wrong = || node.at.says(format!("this must be a time such as 1m30s, not `{text}`"));
+    let (mut ms, mut rest) = (0.0, text);
+    while !rest.is_empty() && rest != "0" {
+        let (number, unit, tail) = quantity(rest).ok_or_else(wrong)?;
+        let units = [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6)];
+        ms += number * units.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?.1;
+        rest = tail;
+    }
+    let ms = ms.ceil() as u64;
+    Ok(if ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }.into())
+}
+
+/// In bytes. `1.5g`, `512MB` and `64MiB` all have the base 1024.
+pub(crate) fn bytes(text: &str) -> Option<u64> {
+    let (number, unit, "") = quantity(text)? else { return None };
+    let unit = unit.to_ascii_lowercase();
+    let power =
+        ["", "k", "m", "g", "t"].iter().position(|name| *name == unit.trim_end_matches(['b', 'i']))?;
+    Some((number * (1u64 << (10 * power)) as f64) as u64)
+}
+
+pub(crate) fn size(node: &Node) -> Result<u64> {
+    let text = node.text()?;
+    bytes(text).ok_or_else(|| node.at.says(format!("this must be a size such as 512m, not `{text}`")))
+}
+
+pub(crate) fn show_size(bytes: u64) -> Value {
+    if bytes.is_multiple_of(1 << 20) { format!("{}MiB", bytes >> 20).into() } else { bytes.into() }
+}
+
+/// The letters and digits of a name, in lower case, with `-` for all that is between them.
+pub(crate) fn label(name: &str) -> String {
+    let words: Vec<&str> =
+        name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    words.join("-").to_ascii_lowercase()
+}
+
+/// A text in which covey fills in no variable.
+pub(crate) fn literal(text: &str) -> String {
+    text.replace('$', "$$")
+}

@@ -1,0 +1,183 @@
+//! `${VAR}` in its forms, and files such as `.env`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    message::{Message, Place, Result, Source},
+    yaml::{Data, Node},
+};
+
+/// Of all values that are filled in: a short file can name a long variable many times.
+const MAX_FILLED_BYTES: usize = 8 << 20;
+/// Of `${A:-${B:-…}}`.
+const MAX_DEPTH: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct Variables {
+    pub(crate) values: BTreeMap<String, String>,
+    /// One for each variable that is used and not set.
+    pub(crate) warnings: Vec<Message>,
+    unset: BTreeSet<String>,
+    filled_bytes: usize,
+}
+
+/// Variables that count if the others lack a name.
+type More = BTreeMap<String, String>;
+
+impl Variables {
+    pub(crate) fn new(values: BTreeMap<String, String>) -> Variables {
+        Variables { values, ..Variables::default() }
+    }
+
+    /// Fills in the variables in all values of a tree.
+    pub(crate) fn fill(&mut self, node: &mut Node) -> Result {
+        match &mut node.data {
+            Data::Null => Ok(()),
+            Data::Text(text) => self.expand(text, &node.at, &More::new(), 0).map(|filled| *text = filled),
+            Data::List(items) => items.iter_mut().try_for_each(|item| self.fill(item)),
+            Data::Map(entries) => entries.iter_mut().try_for_each(|(_, value)| self.fill(value)),
+        }
+    }
+
+    fn expand(&mut self, text: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
+        let (mut out, mut rest) = (String::new(), text);
+        while let Some((before, after)) = rest.split_once('$') {
+            out.push_str(before);
+            let length = match after.strip_prefix('{') {
+                Some(_) => closing_brace(after).filter(|_| depth < MAX_DEPTH).ok_or_else(|| {
+                    at.says("`${` has no `}`, or is nested too deeply").hint("write $$ for a dollar")
+                })?,
+                None => name_length(after),
+            };
+            let (inside, tail) = after.split_at(length);
+            if inside.is_empty() {
+                out.push('$');
+                rest = tail.strip_prefix('$').unwrap_or(tail);
+                continue;
+            }
+            let inside =
+                inside.strip_prefix('{').and_then(|inside| inside.strip_suffix('}')).unwrap_or(inside);
+            let value = self.value(inside, at, more, depth)?;
+            self.filled_bytes += value.len();
+            if self.filled_bytes > MAX_FILLED_BYTES {
+                return Err(at.says(format!("the variables add more than {} MiB", MAX_FILLED_BYTES >> 20)));
+            }
+            out.push_str(&value);
+            rest = tail;
+        }
+        Ok(out + rest)
+    }
+
+    /// `inside`: `NAME`, `NAME:-DEFAULT` and so on.
+    fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
+        let (name, operation) = inside.split_at(name_length(inside));
+        let value = self.values.get(name).or(more.get(name)).cloned();
+        let (value, rest) = match operation.strip_prefix(':') {
+            Some(rest) => (value.filter(|value| !value.is_empty()), rest),
+            None => (value, operation),
+        };
+        let way = "set it in the environment, or in the file .env";
+        let invalid = || at.says(format!("`${{{inside}}}` is not a variable")).hint("write $$ for a dollar");
+        match (rest.split_at_checked(1), value) {
+            _ if name.is_empty() => Err(invalid()),
+            (None, None) if operation.is_empty() => {
+                if self.unset.insert(name.to_owned()) {
+                    self.warnings.push(at.says(format!("the variable {name} is not set, so it is empty")));
+                }
+                Ok(String::new())
+            }
+            (None, Some(value)) if operation.is_empty() => Ok(value),
+            (Some(("-" | "?", _)), Some(value)) => Ok(value),
+            (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => {
+                self.expand(other, at, more, depth + 1)
+            }
+            (Some(("+", _)), None) => Ok(String::new()),
+            (Some(("?", "")), None) => Err(at.says(format!("the variable {name} is required")).hint(way)),
+            (Some(("?", why)), None) => {
+                Err(at.says(format!("the variable {name} is required: {why}")).hint(way))
+            }
+            _ => Err(invalid()),
+        }
+    }
+
+    /// Reads lines such as `NAME=value`, `export NAME="two\nlines" # comment` and `NAME='$literal'`. `raw`: quotes and dollars
+    /// have no meaning.
+    pub(crate) fn read_file(&mut self, source: &Arc<Source>, raw: bool) -> Result<BTreeMap<String, String>> {
+        let (mut all, mut rest) = (More::new(), source.text.trim_start());
+        while !rest.is_empty() {
+            let (start, line) = (source.text.len() - rest.len(), rest.lines().next().unwrap_or(rest));
+            let at = Place { source: source.clone(), span: start..start };
+            let mut end = line.len();
+            let (name, value) = line.split_at(line.find(['=', ':']).unwrap_or(end));
+            let name = name.strip_prefix("export ").unwrap_or(name).trim();
+            let value = value.get(1..).map(str::trim_start);
+            let value = match value {
+                _ if line.starts_with('#') => None,
+                _ if name.is_empty() || name.contains(char::is_whitespace) => {
+                    return Err(at.says("this line must be NAME=value"));
+                }
+                None => self.values.get(name).cloned(),
+                Some(value) if raw => Some(value.to_owned()),
+                Some(value) if value.starts_with(['"', '\'']) => {
+                    let opening = line.len() - value.len();
+                    let (text, length) =
+                        unquote(&rest[opening..]).ok_or_else(|| at.says("a quote is not closed"))?;
+                    end = opening + length;
+                    end += rest[end..].find('\n').unwrap_or(rest.len() - end);
+                    Some(if value.starts_with('"') { self.expand(&text, &at, &all, 0)? } else { text })
+                }
+                Some(value) => {
+                    let is_comment =
+                        value.starts_with('#') && line[..line.len() - value.len()].ends_with(' ');
+                    let value = if is_comment { "" } else { value.split(" #").next().unwrap_or(value) };
+                    Some(self.expand(value.trim_end(), &at, &all, 0)?)
+                }
+            };
+            all.extend(value.map(|value| (name.to_owned(), value)));
+            rest = rest[end..].trim_start();
+        }
+        Ok(all)
+    }
+}
+
+/// The text in the quotes with which `text` begins, and the length with them.
+fn unquote(text: &str) -> Option<(String, usize)> {
+    let (mut out, mut characters) = (String::new(), text.char_indices());
+    let (_, quote) = characters.next()?;
+    loop {
+        match characters.next()? {
+            (at, c) if c == quote => return Some((out, at + 1)),
+            (_, '\\') => match (characters.next()?.1, quote) {
+                (c, _) if c == quote => out.push(c),
+                ('n', '"') => out.push('\n'),
+                ('r', '"') => out.push('\r'),
+                ('t', '"') => out.push('\t'),
+                ('\\', '"') => out.push('\\'),
+                ('$', '"') => out.push_str("$$"),
+                (c, _) => out.extend(['\\', c]),
+            },
+            (_, c) => out.push(c),
+        }
+    }
+}
+
+/// Of the name with which the text begins.
+fn name_length(text: &str) -> usize {
+    match text.starts_with(|c: char| c.is_ascii_digit()) {
+        true => 0,
+        false => text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()),
+    }
+}
+
+/// The length of `{…}` at the start of the text.
+fn closing_brace(text: &str) -> Option<usize> {
+    let mut open = 0;
+    let last = text.bytes().position(|byte| {
+        open += i32::from(byte == b'{') - i32::from(byte == b'}');
+        open == 0
+    });
+    last.map(|at| at + 1)
+}

@@ -1,0 +1,359 @@
+//! Compose files in, documents and messages out.
+#![allow(clippy::unwrap_used)]
+
+use std::{io, path::Path};
+
+use compose::{Build, Disk, Facts, Input, Stack, convert};
+use serde_json::{Value, json};
+
+/// Paths and texts.
+struct Files<'a>(&'a [(&'a str, &'a str)]);
+
+impl Disk for Files<'_> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let found = self.0.iter().find(|(name, _)| Path::new(name) == path);
+        found.map(|(_, text)| text.as_bytes().to_vec()).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn is_directory(&self, path: &Path) -> Option<bool> {
+        self.0
+            .iter()
+            .find(|(name, _)| Path::new(name).starts_with(path))
+            .map(|(name, _)| Path::new(name) != path)
+    }
+
+    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String> {
+        let below = self.0.iter().filter_map(|(name, text)| Some((name.strip_prefix(path.to_str()?)?, text)));
+        let files = below.map(|(rest, text)| json!({"path": format!("{target}{rest}"), "content": text}));
+        let directory =
+            self.is_directory(path).ok_or("missing")?.then(|| json!({"path": target, "directory": true}));
+        Ok(directory.into_iter().chain(files).collect())
+    }
+}
+
+/// Converts the first file, in the directory `shop`.
+fn with(files: &[(&str, &str)], facts: &Facts, change: impl FnOnce(&mut Input)) -> Result<Stack, String> {
+    let variables = [("SET", "1"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into())).into();
+    let mut input =
+        Input { files: vec![files[0].0.into()], directory: "Shop".into(), variables, ..Input::default() };
+    change(&mut input);
+    convert(&input, &Files(files), facts).map_err(|errors| errors.iter().map(|e| format!("{e}\n")).collect())
+}
+
+fn stack(files: &[(&str, &str)]) -> Stack {
+    with(files, &Facts::default(), |_| {}).unwrap()
+}
+
+fn job<'a>(stack: &'a Stack, name: &str) -> &'a Value {
+    &stack.jobs.iter().find(|job| job.name == name).unwrap().document
+}
+
+fn notes(stack: &Stack) -> String {
+    stack.notes.iter().map(|note| format!("{note}\n")).collect()
+}
+
+/// A file whose line 3 has these keys of the service `a`.
+fn one(keys: &str) -> String {
+    format!("services:\n  a:\n    {{ image: i, {keys} }}\n")
+}
+
+#[test]
+fn keys_become_those_of_a_job() {
+    let check = |command| json!({"command": command, "interval": "90s", "timeout": "30s", "start": "0s", "failures": 5});
+    let cases = [
+        (r#"command: sh -c 'echo $$A "b"'"#, "/task/args", json!(["sh", "-c", "echo $$A \"b\""])),
+        ("entrypoint: [/e], command: [x]", "/task/command", json!(["/e"])),
+        ("entrypoint: '', command: [x, 1]", "/task/command", json!(["x", "1"])),
+        ("environment: [A=b=c, SET, UNSET]", "/task/env", json!({"A": "b=c", "SET": "1"})),
+        (
+            "environment: {V: 1.10, B: true, N: no, O: 022}",
+            "/task/env",
+            json!({"V": "1.10", "B": "true", "N": "no", "O": "022"}),
+        ),
+        (
+            "ports: ['8080:80', '127.0.0.1:53:53/udp', 22:22]",
+            "/publish",
+            json!(["8080:80", "127.0.0.1:53:53/udp", "22:22"]),
+        ),
+        ("ports: ['81-82:91-92', {target: 5, published: 6}]", "/publish", json!(["81:91", "82:92", "6:5"])),
+        ("ports: [80, '1:80/udp'], expose: [5432/tcp]", "/task/ports", json!(["p80=80", "p5432=5432"])),
+        (
+            "container_name: My_A, hostname: h, networks: {n: {aliases: [x.y]}}",
+            "/aliases",
+            json!(["a", "h", "my_a", "x.y"]),
+        ),
+        (
+            "extra_hosts: ['x:1.2.3.4', 'y=host-gateway']",
+            "/task/hosts",
+            json!({"a": "self", "x": "1.2.3.4", "y": "node"}),
+        ),
+        ("scale: 2", "/task/hosts", Value::Null),
+        (
+            "healthcheck: {test: a b, interval: 1m30s, retries: 5}",
+            "/task/ready",
+            check(json!(["/bin/sh", "-c", "a b"])),
+        ),
+        (
+            "healthcheck: {test: [CMD, a, b], interval: 1.5m, retries: 5}",
+            "/task/ready",
+            check(json!(["a", "b"])),
+        ),
+        ("healthcheck: {test: [NONE]}", "/task/ready", Value::Null),
+        ("deploy: {resources: {limits: {memory: 1.5G}}}", "/task/memory", json!("1536MiB")),
+        ("environment: {OPTS: -Xms1g -Xmx1g}", "/task/memory", json!("2048MiB")),
+        ("deploy: {mode: global}", "/kind", json!("system")),
+        (
+            "deploy: {placement: {constraints: [node.labels.disk == ssd, node.hostname != h1]}}",
+            "/require",
+            json!(["disk=ssd", "node!=h1"]),
+        ),
+        ("restart: 'no'", "/kind", json!("batch")),
+        ("restart: 'no', expose: [80]", "/kind", Value::Null),
+        (
+            "cap_add: [CHOWN, net_admin]",
+            "/task/privileges",
+            json!({"capabilities": ["NET_ADMIN"], "host_users": true}),
+        ),
+        ("sysctls: [net.core.somaxconn=9]", "/task/sysctls", json!({"net.core.somaxconn": "9"})),
+        ("stop_grace_period: 1m, stop_signal: SIGINT", "/task/grace", json!("60s")),
+        ("tmpfs: '/t:size=1m'", "/task/volumes", json!([{"path": "/t", "tmpfs": "1MiB"}])),
+        (
+            "volumes: ['/srv:/s']",
+            "/task/volumes",
+            json!([{"host": "/srv", "path": "/s", "stay": true, "write": true}]),
+        ),
+        (
+            "volumes: ['/etc/localtime:/l']",
+            "/task/volumes",
+            json!([{"host": "/etc/localtime", "path": "/l"}]),
+        ),
+        ("labels: {team: shop, text: two words}", "/labels", json!({"team": "shop"})),
+        ("x-covey: {count: 3, task: {memory: 1GiB}}", "/task/memory", json!("1GiB")),
+        (
+            "ports: ['80:3000', '443:3001', '22:22'], x-covey: {domain: a.org}",
+            "/domain",
+            json!(["a.org=p3000"]),
+        ),
+        ("ports: ['80:3000', '443:3001', '22:22'], x-covey: {domain: a.org}", "/publish", json!(["22:22"])),
+    ];
+    for (keys, pointer, wanted) in cases {
+        let stack = stack(&[("c.yaml", &one(keys))]);
+        assert_eq!(job(&stack, "shop-a").pointer(pointer).unwrap_or(&Value::Null), &wanted, "{keys}");
+    }
+}
+
+#[test]
+fn what_has_no_effect_is_named_with_its_line() {
+    for (keys, named) in [
+        ("dns: 1.1.1.1", "`dns`"),
+        ("ulimits: {nofile: 9}", "`ulimits`"),
+        ("restart: on-failure", "`restart: on-failure`"),
+        ("labels: [traefik.enable=true]", "traefik.enable"),
+        ("deploy: {rollback_config: {order: x}}", "`deploy.rollback_config`"),
+        ("healthcheck: {test: a, start_interval: 1s}", "`healthcheck.start_interval`"),
+        ("volumes: ['/a:/b:Z']", "`Z`"),
+        ("ports: ['[::1]:1:2']", "IPv4 only"),
+        ("ports: ['80:80'], x-covey: {domain: a.org}", "80 is not published"),
+        ("user: '${UNSET}'", "UNSET is not set"),
+    ] {
+        let notes = notes(&stack(&[("c.yaml", &one(keys))]));
+        assert!(notes.starts_with("c.yaml:3: ") && notes.contains(named), "{keys}: {notes}");
+    }
+}
+
+#[test]
+fn bad_input_is_refused_with_its_line() {
+    let aliases = format!("x-a: &a 1\nx-b: [{}]\n", "*a, ".repeat(10_000));
+    let laughs: String =
+        (0..20).map(|n| format!("x-{}: &a{} [{}]\n", n + 1, n + 1, format!("*a{n},").repeat(9))).collect();
+    let copies = format!("x-a: &a {}\nx-b: [{}]\n", "x".repeat(500_000), "*a, ".repeat(1_000));
+    let two = |a: &str, b: &str| format!("services:\n  a_b: {{ image: i, {a} }}\n  c: {{ image: i, {b} }}\n");
+    let cases = [
+        ("services:\n  a:\n    image: i\n    image: j\n".into(), ":4: the key `image` is there twice"),
+        ("services:\n\ta:\n\t\timage: i\n".into(), ":2: the line is indented with a tab"),
+        (aliases, ":2: the file is too large"),
+        (format!("x-0: &a0 1\n{laughs}"), "the file is too large"),
+        (copies, "the file is too large"),
+        (format!("x: {}", "[".repeat(100_000)), ":1: "),
+        (String::new(), "`services` is missing"),
+        ("just text".into(), "not a Compose file"),
+        (two("depends_on: [c]", "depends_on: [a_b]"), ":3: `depends_on` goes in a circle: a_b → c → a_b"),
+        (two("extends: c", "extends: {service: a_b}"), ":3: `extends` goes in a circle: a_b → c → a_b"),
+        (two("ports: ['80:1']", "ports: ['80:2']"), ":3: the port 80 is published by `a_b`"),
+        (
+            two("", "") + "  a-b: { image: i }\n",
+            ":4: the services `a_b` and `a-b` would both be the job shop-a-b",
+        ),
+        (two("depends_on: [c]", "profiles: [p]"), ":2: the service `c` has a profile that is not selected"),
+        ("include: [c.yaml]\n".into(), ":1: c.yaml is included twice"),
+        (one("user: '${UNSET:?say who}'"), ":3: the variable UNSET is required: say who"),
+        (one("user: '${A'"), ":3: `${` has no `}`"),
+        (one("imgae: x"), ":3: `imgae` is not a key"),
+        (one("privileged: true"), ":3: covey cannot do `privileged`; name what it needs"),
+        (one("network_mode: 'service:b'"), ":3: covey cannot share a network"),
+        (one("networks: {n: {ipv4_address: 10.0.0.2}}"), ":3: covey cannot give a task a fixed address"),
+        (one("volumes: ['/var/run/docker.sock:/s']"), ":3: covey runs containers without Docker"),
+        (one("volumes: ['data:/d']"), ":3: `data` is not defined"),
+        (one("volumes: ['./a.conf:/a.conf']"), ":3: the file a.conf does not exist"),
+        (one("ports: ['1-1000:1-1000']"), ":3: a job has at most 32 ports"),
+        (one("ports: [70000]"), ":3: `70000` is not a port"),
+        (one("env_file: none"), ":3: cannot read none"),
+    ];
+    for (text, wanted) in cases {
+        let error = with(&[("c.yaml", &text)], &Facts::default(), |_| {}).map(drop).unwrap_err();
+        assert!(error.contains(wanted), "{wanted}: {error}");
+    }
+}
+
+#[test]
+fn variables_come_from_the_environment_and_from_files() {
+    let env = "# comment\nSET=2\nexport A=a # comment\nB=\"${A}\\n\\$x\"\nC='$A\nb'\n";
+    let values = "$SET ${A} ${EMPTY:-d} ${EMPTY-d}. ${UNSET-${A}} ${A:+x}${UNSET+y} $$A $ 5$";
+    let text = one(&format!("env_file: .env, environment: {{V: '{values}', A: own}}"));
+    let stack = stack(&[("app/compose.yaml", &text), ("app/.env", env)]);
+    let wanted = json!({"SET": "2", "A": "own", "B": "a\n$$x", "C": "$$A\nb", "V": "1 a d . a x $$A $$ 5$$"});
+    assert_eq!((&job(&stack, "shop-a")["task"]["env"], notes(&stack)), (&wanted, String::new()));
+}
+
+#[test]
+fn files_are_merged_as_compose_does() {
+    let first = "
+name: My_Site
+x-common: &common { init: true, environment: [A=1, B=1] }
+services:
+  web:
+    <<: *common
+    extends: { file: lib/base.yaml, service: base }
+    command: [a, b]
+    ports: ['1:1']
+    expose: [7]
+    volumes: ['/a:/data', '/b:/b']
+  debug: { image: i, profiles: [debug] }
+";
+    let second = "
+services:
+  web:
+    environment: { B: 2 }
+    command: [c]
+    ports: ['2:2']
+    expose: !override [8]
+    init: !reset null
+    volumes: ['/c:/data:ro']
+";
+    let base = "services:\n  base: { build: { context: ., args: [SET], target: t }, user: ann }\n";
+    let files = [
+        ("compose.yaml", first),
+        ("compose.override.yaml", second),
+        ("lib/base.yaml", base),
+        ("other.yaml", "{}"),
+    ];
+    let stack = stack(&files);
+    let task = &job(&stack, "my-site-web")["task"];
+    assert_eq!((&task["env"], &task["args"]), (&json!({"A": "1", "B": "2"}), &json!(["c"])));
+    assert_eq!((&task["ports"], &task["init"]), (&json!(["p1=1", "p2=2", "p8=8"]), &Value::Null));
+    assert_eq!((&task["volumes"][0]["host"], &task["volumes"][1]["host"]), (&json!("/c"), &json!("/b")));
+    assert_eq!(
+        (&task["user"], &task["image"], stack.jobs.len()),
+        (&json!("ann"), &json!("my-site-web:latest"), 1)
+    );
+    let arguments = [("SET".into(), "1".into())].into();
+    assert_eq!(
+        stack.jobs[0].build,
+        Some(Build { context: "lib".into(), dockerfile: None, target: Some("t".into()), arguments })
+    );
+    let place = stack.jobs[0].place_of(&["task".into(), "env".into(), "B".into()]);
+    assert_eq!((place.source.path.to_str(), place.line()), (Some("compose.override.yaml"), 4));
+
+    let named = with(&files, &Facts::default(), |input| {
+        input.files.push("other.yaml".into());
+        (input.profiles, input.stack) = (vec!["debug".into()], Some("s".into()));
+    });
+    let named = named.unwrap();
+    assert_eq!((&job(&named, "s-web")["task"]["init"], named.jobs.len()), (&json!(true), 2));
+}
+
+#[test]
+fn dependencies_order_the_jobs_and_need_ports() {
+    let text = "
+services:
+  web:
+    image: i
+    links: ['my_db:sql']
+    depends_on: { my_db: { condition: service_healthy }, migrate: { condition: service_completed_successfully }, cache: }
+  migrate: { image: exposes, restart: 'on-failure:2' }
+  my_db: { image: exposes, healthcheck: { test: ok } }
+  cache: { image: i }
+";
+    let facts = Facts {
+        exposed: [("exposes".into(), [5432].into()), ("i".into(), [].into())].into(),
+        ..Facts::default()
+    };
+    let stack = with(&[("c.yaml", text)], &facts, |_| {}).unwrap();
+    let names: Vec<&str> = stack.jobs.iter().map(|job| job.name.as_str()).collect();
+    assert_eq!(names, ["shop-migrate", "shop-my-db", "shop-cache", "shop-web"]);
+    let [web, migrate, db] = ["shop-web", "shop-migrate", "shop-my-db"].map(|name| job(&stack, name));
+    assert_eq!(
+        web["depends_on"],
+        json!({"shop-my-db": "ready", "shop-migrate": "succeeded", "shop-cache": "started"})
+    );
+    assert_eq!(
+        (&web["after"], &migrate["kind"], &migrate["retries"]),
+        (&json!(["shop-migrate"]), &json!("batch"), &json!(2))
+    );
+    assert_eq!((&db["aliases"], &db["task"]["ports"]), (&json!(["my_db", "sql"]), &json!(["p5432=5432"])));
+    let note = "c.yaml:9: others depend on `cache`, but cannot connect to it: it has no port, nor has its image; add `expose: [PORT]` to it\n";
+    assert_eq!(notes(&stack), note);
+}
+
+#[test]
+fn paths_beside_the_file_are_sent_or_become_volumes() {
+    let text = "
+services:
+  web:
+    image: i
+    volumes: ['./a.conf:/etc/a.conf', './html:/html:ro', './data:/data:ro']
+    secrets: [token, { source: outside, target: key, mode: 0400 }]
+    configs: [inline]
+  writer: { image: i, volumes: ['./data:/d', 'db_data:/db'] }
+volumes: { db_data: }
+secrets: { token: { file: a.conf }, outside: { external: true } }
+configs: { inline: { content: 'is ${SET}' } }
+";
+    let files = [("c.yaml", text), ("a.conf", "a"), ("html/index", "i"), ("data/seed", "s")];
+    let stack = stack(&files);
+    let web = &job(&stack, "shop-web")["task"];
+    let wanted = json!([
+        {"path": "/etc/a.conf", "content": "a", "restart": true},
+        {"path": "/html", "directory": true},
+        {"path": "/html/index", "content": "i", "restart": true},
+        {"path": "/.covey/fill/dir-data", "directory": true},
+        {"path": "/.covey/fill/dir-data/seed", "content": "s"},
+        {"path": "/inline", "content": "is 1", "restart": true},
+    ]);
+    assert_eq!(
+        (&web["files"], &web["volumes"]),
+        (&wanted, &json!([{"name": "dir-data", "path": "/data", "read_only": true}]))
+    );
+    let wanted = json!([
+        {"name": "shop.token", "path": "/run/secrets/token", "restart": true},
+        {"name": "outside", "path": "/run/secrets/key", "mode": "0400", "restart": true},
+    ]);
+    assert_eq!((&web["secrets"], &stack.secrets), (&wanted, &[("shop.token".into(), b"a".to_vec())].into()));
+    assert_eq!(stack.jobs[0].remarks.iter().filter(|remark| remark.place.line() == 5).count(), 3);
+
+    // Shared volumes are those of the first job, unless another one has data already.
+    let holder = |held: &[(&str, &str)]| {
+        let volumes = held.iter().map(|(job, name)| (job.to_string(), name.to_string())).collect();
+        let stack = with(&files, &Facts { volumes, ..Facts::default() }, |_| {})?;
+        Ok::<_, String>(
+            stack.jobs.iter().map(|job| job.document["task"]["volumes_of"].clone()).collect::<Vec<_>>(),
+        )
+    };
+    assert_eq!(holder(&[]).unwrap(), ["shop-web", "shop-web"]);
+    assert_eq!(holder(&[("shop-writer", "db-data")]).unwrap(), ["shop-writer", "shop-writer"]);
+    assert!(
+        holder(&[("shop-writer", "db-data"), ("shop-web", "dir-data")])
+            .unwrap_err()
+            .contains("both have data")
+    );
+}

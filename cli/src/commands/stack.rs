@@ -1,0 +1,143 @@
+//! `covey stack`, `covey compose convert`, and what `covey run` does before it submits a Compose file.
+
+use std::collections::BTreeMap;
+
+use placement::{job::stack::STACK_LABEL, ledger::Refusal};
+use serde_json::json;
+use wire::{
+    Call, ChangeCall, JobName, ReadCall,
+    documents::{
+        List,
+        change::Changed,
+        job::{JobState, JobSummary, StackSummary},
+    },
+};
+
+use super::{render, secret, update};
+use crate::{
+    args::stack::{Compose, Stack},
+    compose_file::{self, Purpose, Request},
+    configuration::{self, Described},
+    document,
+    failure::Failure,
+    names::JobDisplay,
+    output::{self, Output, current_user, printable},
+    session::Session,
+};
+
+/// The jobs of Compose files. Unless it is a dry run, their images are built and their secrets set.
+pub(super) async fn prepare(
+    request: &Request<'_>,
+    dry_run: bool,
+    session: &Session,
+) -> Result<Vec<Described>, Failure> {
+    let mut converted =
+        compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
+    let (secrets, owner) = (std::mem::take(&mut converted.secrets), request.owner.cloned());
+    let jobs = configuration::of_stack(converted);
+    if !dry_run && !secrets.is_empty() {
+        // No secret changes for jobs that will be refused.
+        update::changes(&jobs, owner.clone(), session).await?;
+        for (name, value) in secrets {
+            secret::set(session, JobName { owner: owner.clone(), name }, &value).await?;
+        }
+    }
+    Ok(jobs)
+}
+
+pub(super) async fn convert(args: Compose, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let Compose::Convert { files, options } = args;
+    let request = Request { files: &files, options: &options, owner: None, sets: &[] };
+    let converted = compose_file::read(&request, Purpose::Show, session).await?;
+    for name in converted.secrets.keys() {
+        say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));
+    }
+    let jobs: Vec<_> = converted.files.iter().filter_map(|file| file.document.as_object().cloned()).collect();
+    render::print_jobs(&jobs, out)
+}
+
+pub(super) fn describe(args: &Stack) -> String {
+    match args {
+        Stack::Ls => "list stacks".into(),
+        Stack::Stop { stack } => format!("stop the stack {}", JobDisplay(stack)),
+        Stack::Rm { stack } => format!("remove the stack {}", JobDisplay(stack)),
+    }
+}
+
+pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let List { as_of, coverage, items } = document::read(&session.ask(Call::Read(ReadCall::Jobs)).await?)?;
+    let items = stacks(items);
+    let (stack, removes) = match args {
+        Stack::Ls => return out.print(&json!(List { as_of, coverage, items }), output::stacks),
+        Stack::Stop { stack } => (stack, false),
+        Stack::Rm { stack } => (stack, true),
+    };
+    let (owner, shown) = (stack.owner.as_deref().unwrap_or(current_user()), JobDisplay(&stack));
+    let Some(found) = items.into_iter().find(|other| other.owner == owner && other.name == stack.name) else {
+        return Err(
+            Refusal::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")).into()
+        );
+    };
+    let named = |name: &str| JobName { owner: stack.owner.clone(), name: name.to_owned() };
+    let mut changed = removes;
+    for job in &found.jobs {
+        let done = session.ask(Call::Change(ChangeCall::Stop { job: named(job), index: None })).await?;
+        changed |= document::read::<Changed>(&done)?.changed;
+    }
+    let jobs = found.jobs.join(", ");
+    let mut text =
+        format!("the stack {shown} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
+    if removes {
+        // Before the jobs: the command can then be repeated after a failure.
+        let secrets = session.ask(Call::SecretLs).await?;
+        let of_owner =
+            secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
+        let prefix = format!("{}.", stack.name);
+        for name in
+            of_owner.filter_map(|secret| secret["name"].as_str()).filter(|name| name.starts_with(&prefix))
+        {
+            match session.ask(Call::Change(ChangeCall::RemoveSecret { secret: named(name) })).await {
+                Err(Failure::Refused(why)) => {
+                    say!("the secret {} stays: {}", printable(name), printable(&why.message))
+                }
+                other => drop(other?),
+            }
+        }
+        for job in &found.jobs {
+            session.ask(Call::Change(ChangeCall::Delete { job: named(job) })).await?;
+        }
+        text = format!(
+            "the stack {shown} is removed: {jobs}\nits volumes are deleted after a day, unless it runs again"
+        );
+    }
+    match out.is_json() {
+        true => out
+            .print_json(&json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed})),
+        false => out.print_text(&text),
+    }
+}
+
+fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {
+    use JobState::*;
+    let mut by_stack = BTreeMap::<_, Vec<JobSummary>>::new();
+    // The runs of a schedule go with it.
+    for job in jobs.into_iter().filter(|job| !job.name.contains('.')) {
+        let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
+        by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);
+    }
+    let summary = |((owner, name), jobs): ((String, String), Vec<JobSummary>)| {
+        let by_urgency = [Failed, Blocked, Halted, Waiting, Paused, Updating, Running, Stopped, Succeeded];
+        let state = by_urgency.into_iter().find(|state| jobs.iter().any(|job| job.state.is(*state)));
+        let active =
+            || jobs.iter().filter(|job| ![Stopped, Succeeded].iter().any(|state| job.state.is(*state)));
+        StackSummary {
+            name,
+            owner,
+            state: state.unwrap_or(Running).into(),
+            count: active().map(|job| job.count).sum(),
+            running: active().map(|job| job.running).sum(),
+            jobs: jobs.iter().map(|job| job.name.clone()).collect(),
+        }
+    };
+    by_stack.into_iter().map(summary).collect()
+}

@@ -1,0 +1,257 @@
+//! Jobs from Compose files. The crate `compose` converts them; this reads the disk, asks the cell and builds images.
+
+mod build;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{self, Path, PathBuf},
+};
+
+use compose::{Disk, Facts, Input, Message, Place, Stack};
+use futures_util::{StreamExt as _, stream};
+use placement::{
+    job::{Job, PathSegment, stack::STACK_LABEL},
+    ledger::Origin,
+};
+use serde_json::Value;
+use wire::{
+    Call, ReadCall,
+    documents::{
+        List,
+        image::ImagePorts,
+        job::{JobState, JobSummary},
+        volume::{Volumes, volumes_of},
+    },
+};
+
+use crate::{
+    args::stack::ComposeOptions,
+    document,
+    failure::Failure,
+    jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError, MAX_SIZE},
+    output::{current_user, printable},
+    session::Session,
+};
+
+/// More errors are not shown.
+const MAX_ERRORS: usize = 20;
+/// How many images are looked up at a time.
+const PARALLEL_IMAGES: usize = 4;
+
+pub(crate) struct Request<'a> {
+    pub(crate) files: &'a [String],
+    pub(crate) options: &'a ComposeOptions,
+    /// None: the user.
+    pub(crate) owner: Option<&'a String>,
+    /// They apply to each job.
+    pub(crate) sets: &'a [DocumentOverride],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Nothing is built, and the cell need not answer.
+    Show,
+    Run,
+}
+
+pub(crate) struct Converted {
+    pub(crate) files: Vec<JobFile>,
+    pub(crate) origin: Origin,
+    /// The values of the secrets that the files define, by name.
+    pub(crate) secrets: BTreeMap<String, Vec<u8>>,
+}
+
+/// Whether these are Compose files.
+///
+/// # Errors
+/// Only some of them are.
+pub(crate) fn is_compose(paths: &[String]) -> Result<bool, Failure> {
+    match paths.iter().filter(|path| path.ends_with(".yaml") || path.ends_with(".yml")).count() {
+        0 => Ok(false),
+        count if count == paths.len() => Ok(true),
+        _ => Err(Failure::Arguments(
+            "Compose files cannot be mixed with job files: run them one after the other".into(),
+        )),
+    }
+}
+
+/// Converts the files, and prints the notes.
+pub(crate) async fn read(
+    request: &Request<'_>,
+    purpose: Purpose,
+    session: &Session,
+) -> Result<Converted, Failure> {
+    let (input, first) = input(request)?;
+    let owner = request.owner.map_or(current_user(), String::as_str);
+    let cell = ask_cell(owner, session).await;
+    let mut facts = Facts::default();
+    facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
+    // The files are checked before anything is built. The port of a domain may still come from the image.
+    let draft = compose::convert(&input, &RealDisk, &facts).map_err(failure)?;
+    check(&draft, |key| key != "domain")?;
+    let jobs = match cell {
+        Ok((jobs, _)) => {
+            check_names(&draft, &jobs)?;
+            if purpose == Purpose::Run {
+                build::all(&draft, session).await?;
+            }
+            facts.exposed = exposed_ports(&draft, purpose, session).await?;
+            jobs
+        }
+        Err(why) if purpose == Purpose::Run => return Err(why),
+        Err(why) => {
+            say!("note: the ports that the images expose are missing: {}", printable(&why.to_string()));
+            Vec::new()
+        }
+    };
+    let stack = compose::convert(&input, &RealDisk, &facts).map_err(failure)?;
+    check(&stack, |_| true)?;
+    let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
+    let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();
+    notes.sort_by_key(|note| (&note.place.source.path, note.place.span.start));
+    notes.iter().for_each(|note| say!("{}", printable(&note.to_string())));
+    let documents: Vec<Value> = stack.jobs.into_iter().map(|job| job.document).collect();
+    let origin = Origin {
+        file: first.display().to_string(),
+        digest: oci::digest::Digest::of(Value::from(documents.clone()).to_string().as_bytes()).hex(),
+        arguments: [(STACK_LABEL.to_owned(), stack.name)].into(),
+        selectors: vec![STACK_LABEL.to_owned()],
+    };
+    let files = documents.into_iter().map(|document| jobfile::from_document(document, "--set", request.sets));
+    Ok(Converted { files: files.collect::<Result<_, _>>()?, origin, secrets: stack.secrets })
+}
+
+/// With the absolute path of the first file.
+fn input(request: &Request<'_>) -> Result<(Input, PathBuf), Failure> {
+    let first = request.files.first().map_or("", String::as_str);
+    let unreadable = |source| JobFileError::Read { file: first.to_owned(), source };
+    let absolute = path::absolute(first).map_err(unreadable)?;
+    // Not the file's own link: its directory names the stack.
+    let directory = absolute.parent().unwrap_or(&absolute).canonicalize().map_err(unreadable)?;
+    let variables =
+        env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let input = Input {
+        files: request.files.iter().map(PathBuf::from).collect(),
+        directory: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        stack: request.options.stack.clone(),
+        profiles: request.options.profile.clone(),
+        env_files: request.options.env_file.clone(),
+        variables: variables.collect(),
+    };
+    Ok((input, directory.join(absolute.file_name().unwrap_or_default())))
+}
+
+/// The owner's jobs, and his volumes by job and name.
+async fn ask_cell(
+    owner: &str,
+    session: &Session,
+) -> Result<(Vec<JobSummary>, Vec<(String, String)>), Failure> {
+    let jobs: List<JobSummary> = document::read(&session.ask(Call::Read(ReadCall::Jobs)).await?)?;
+    let held: List<Volumes> = document::read(&volumes_of(session.ask(Call::Read(ReadCall::Nodes)).await?))?;
+    let held = held.items.into_iter().map(|item| item.volumes).filter(|volumes| volumes.owner == owner);
+    let volumes = held.flat_map(|of| of.names.into_iter().map(move |name| (of.job.clone(), name)));
+    Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), volumes.collect()))
+}
+
+/// No job of another stack, or of none, is replaced.
+fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
+    for job in &stack.jobs {
+        let Some(other) = jobs.iter().find(|other| other.name == job.name) else { continue };
+        let whose = match other.labels.get(STACK_LABEL) {
+            Some(name) if *name == stack.name => continue,
+            Some(name) => format!("belongs to the stack {name}"),
+            None if other.state.is(JobState::Stopped) => continue,
+            None => "belongs to no stack".to_owned(),
+        };
+        let hint = "rename the service, or the stack with --stack NAME".to_owned();
+        return Err(at(&job.place, format!("the job {} exists, and {whose}", job.name), Some(hint)).into());
+    }
+    Ok(())
+}
+
+async fn exposed_ports(
+    stack: &Stack,
+    purpose: Purpose,
+    session: &Session,
+) -> Result<BTreeMap<String, BTreeSet<u16>>, Failure> {
+    let named = stack.jobs.iter().filter(|job| !job.image.starts_with("file://"));
+    let images: BTreeMap<&String, &compose::Job> = named.map(|job| (&job.image, job)).collect();
+    let ask = |(image, job): (&String, &compose::Job)| {
+        let (image, place) = (image.clone(), job.place_of(&["task".into(), "image".into()]).clone());
+        async move { (image.clone(), place, session.ask(Call::ImagePorts { reference: image }).await) }
+    };
+    let answers: Vec<_> = stream::iter(images.into_iter().map(ask)).buffered(PARALLEL_IMAGES).collect().await;
+    let (mut all, mut errors) = (BTreeMap::new(), Vec::new());
+    for (image, place, answer) in answers {
+        match (answer, purpose) {
+            (Ok(answer), _) => _ = all.insert(image, document::read::<ImagePorts>(&answer)?.ports),
+            (Err(Failure::Refused(why)), Purpose::Run) => errors.push(at(&place, why.message, why.hint)),
+            (Err(why), Purpose::Run) => return Err(why),
+            (Err(why), Purpose::Show) => {
+                say!(
+                    "note: the ports that {} exposes are missing: {}",
+                    printable(&image),
+                    printable(&why.to_string())
+                );
+            }
+        }
+    }
+    if errors.is_empty() { Ok(all) } else { Err(Failure::Configuration(errors)) }
+}
+
+/// Checks the documents as a node would. `counts`: whether an error in this key of a job does.
+fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    let invalid = |job: &compose::Job| {
+        let error = Job::from_submission(&job.document).err()?;
+        let step = |step: &PathSegment| match step {
+            PathSegment::Key(key) => key.clone(),
+            PathSegment::Index(index) => index.to_string(),
+        };
+        let path: Vec<String> = error.path.iter().map(step).collect();
+        let message = format!("as the job {}: {}", job.name, error.message);
+        path.first().is_none_or(|key| counts(key)).then(|| at(job.place_of(&path), message, error.hint))
+    };
+    let errors: Vec<JobFileError> = stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect();
+    if errors.is_empty() { Ok(()) } else { Err(Failure::Configuration(errors)) }
+}
+
+fn failure(errors: Vec<Message>) -> Failure {
+    let errors = errors.into_iter().take(MAX_ERRORS).map(|error| at(&error.place, error.text, error.hint));
+    Failure::Configuration(errors.collect())
+}
+
+fn at(Place { source, span }: &Place, message: String, hint: Option<String>) -> JobFileError {
+    let file = source.path.display().to_string();
+    match source.text.is_empty() {
+        true => JobFileError::Argument { argument: file, message, hint },
+        false => JobFileError::InText {
+            file,
+            excerpt: Box::new(Excerpt::of(&source.text, span.clone())),
+            message,
+            hint,
+        },
+    }
+}
+
+struct RealDisk;
+
+impl Disk for RealDisk {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        match File::open(path)?.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64 {
+            0..=MAX_SIZE => Ok(bytes),
+            _ => Err(io::Error::other(format!("it has more than {} MiB", MAX_SIZE >> 20))),
+        }
+    }
+
+    fn is_directory(&self, path: &Path) -> Option<bool> {
+        fs::metadata(path).ok().map(|found| found.is_dir())
+    }
+
+    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String> {
+        jobfile::files::entries(path, target)
+    }
+}

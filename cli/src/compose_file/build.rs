@@ -1,0 +1,92 @@
+//! `build:`: a builder of this machine writes an archive, and the node loads it.
+
+use std::{
+    io,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use compose::{Build, Job, Stack};
+use wire::Call;
+
+use super::at;
+use crate::{failure::Failure, output::printable, session::Session};
+
+/// The builders, each with arguments that succeed if it can work.
+const BUILDERS: [(&str, &[&str]); 3] =
+    [("docker", &["info"]), ("podman", &["info"]), ("buildctl", &["debug", "workers"])];
+
+/// Builds and loads the images of all services with `build`.
+pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure> {
+    let mut builds: Vec<(&Job, &Build)> =
+        stack.jobs.iter().filter_map(|job| Some((job, job.build.as_ref()?))).collect();
+    builds.sort_by_key(|(job, _)| &job.image);
+    builds.dedup_by_key(|(job, build)| (job.image.clone(), build.clone()));
+    let Some((first, _)) = builds.first() else { return Ok(()) };
+    let failed = |job: &Job, why: String, hint: &str| {
+        let message = format!("cannot build the image {}: {why}", job.image);
+        Failure::from(at(job.place_of(&["task".into(), "image".into()]), message, Some(hint.to_owned())))
+    };
+    let way = "or push the image to a registry, and replace `build` by `image`";
+    if !session.is_local() {
+        return Err(failed(
+            first,
+            "only a node's own machine can load one".into(),
+            &format!("run this on a node, {way}"),
+        ));
+    }
+    let works = |(program, args): &(&str, &[&str])| {
+        let quiet = Command::new(program).args(*args).stdin(Stdio::null()).output();
+        quiet.is_ok_and(|output| output.status.success())
+    };
+    let Some((builder, _)) = BUILDERS.into_iter().find(works) else {
+        let why = "neither docker, podman nor buildctl works on this machine".into();
+        return Err(failed(first, why, &format!("install one and start its daemon, {way}")));
+    };
+    for (job, build) in builds {
+        say!("building {} with {builder}", printable(&job.image));
+        let scratch = tempfile::tempdir()
+            .map_err(|source| Failure::System { what: "create a temporary directory", source })?;
+        let archive = scratch.path().join("image.tar").display().to_string();
+        for args in steps(builder, build, &job.image, &archive) {
+            // Standard output is for covey's own result.
+            let status = Command::new(builder).args(args).stdin(Stdio::null()).stdout(io::stderr()).status();
+            let why = match status {
+                Ok(status) if status.success() => continue,
+                Ok(status) => format!("{builder} ended with {status}"),
+                Err(why) => format!("{builder} did not start: {why}"),
+            };
+            return Err(failed(job, why, "its output is above; nothing was started"));
+        }
+        session
+            .ask_with_progress(Call::ImageLoad { path: archive, name: Some(job.image.clone()) }, |_, _, _| {})
+            .await?;
+    }
+    Ok(())
+}
+
+/// The arguments of each call of the builder.
+fn steps(builder: &str, build: &Build, image: &str, archive: &str) -> Vec<Vec<String>> {
+    let (context, mut args) = (build.context.display().to_string(), vec!["build".to_owned()]);
+    let arguments = build.arguments.iter().map(|(name, value)| format!("{name}={value}"));
+    if builder == "buildctl" {
+        let file = build.dockerfile.clone().unwrap_or_else(|| build.context.join("Dockerfile"));
+        let directory = file.parent().filter(|path| *path != Path::new("")).unwrap_or(Path::new("."));
+        args.extend([
+            "--frontend=dockerfile.v0".to_owned(),
+            format!("--local=context={context}"),
+            format!("--local=dockerfile={}", directory.display()),
+            format!("--opt=filename={}", file.file_name().unwrap_or_default().display()),
+            format!("--output=type=oci,dest={archive}"),
+        ]);
+        args.extend(build.target.iter().map(|target| format!("--opt=target={target}")));
+        args.extend(arguments.map(|argument| format!("--opt=build-arg:{argument}")));
+        return vec![args];
+    }
+    args.push(format!("--tag={image}"));
+    args.extend(build.dockerfile.iter().map(|file| format!("--file={}", file.display())));
+    args.extend(build.target.iter().map(|target| format!("--target={target}")));
+    args.extend(arguments.map(|argument| format!("--build-arg={argument}")));
+    args.extend(["--".to_owned(), context]);
+    vec![args, vec!["save".to_owned(), format!("--output={archive}"), image.to_owned()]]
+}

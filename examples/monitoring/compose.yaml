@@ -1,0 +1,20 @@
+# Prometheus finds each task of `app` by covey's names, wherever it runs: covey run compose.yaml --wait
+services:
+  prometheus:
+    image: prom/prometheus
+    ports: ["${LISTEN:-127.0.0.1:9090}:9090"]
+    volumes:
+      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - data:/prometheus
+
+  app:
+    image: hello:1
+    command: --listen :8080
+    expose: [8080]
+    cpus: 0.1
+    mem_limit: 64m
+    deploy:
+      replicas: 3
+
+volumes:
+  data:
