@@ -6,6 +6,7 @@
 
 mod dns;
 pub(crate) mod health;
+mod published;
 mod stored;
 
 use std::{
@@ -26,7 +27,7 @@ use agent_core::{
     },
 };
 use host::clock;
-use oci::network::{self, Monitor, Networks, Service, ServiceNetwork, ServicePort, Subnet};
+use oci::network::{self, Monitor, Networks, PublicPort, Service, ServiceNetwork, ServicePort, Subnet};
 use placement::ids::NodeId;
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
@@ -34,8 +35,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::dns::{Dns, DnsChange};
 pub(crate) use self::stored::read;
+use self::{dns::{Dns, DnsChange}, published::PublishedPorts};
 use crate::{
     accept_queue::AcceptQueue, cell::Cell, journal::Journal, node_handle::NodeHandle, runner::Containers,
     task_dns::DnsState,
@@ -69,6 +70,9 @@ pub(crate) struct Discovery {
     settings: Settings,
     dns: Dns,
     routes: Routes,
+    published: PublishedPorts,
+    /// The published ports in the packet rules. None: not known.
+    public: Option<Vec<PublicPort>>,
     /// Changes that are in the packet rules, for [`end_connections`].
     applied: mpsc::Sender<RouteChanges>,
     /// The range in use, once packet rules and DNS work.
@@ -99,6 +103,8 @@ impl Discovery {
             settings,
             dns,
             routes,
+            published: PublishedPorts::default(),
+            public: None,
             applied,
             range: None,
             problem: None,
@@ -155,7 +161,9 @@ impl Discovery {
             let wait = at.saturating_sub(clock::now().mono_ms);
             now + Duration::from_millis(wait)
         });
-        [waits, self.retry, self.dns.next_write()].into_iter().flatten().min().unwrap_or(now + IDLE)
+        // While names do not work, nothing is tried before `retry`.
+        let ports = self.published.retry.filter(|_| self.retry.is_none());
+        [waits, self.retry, ports, self.dns.next_write()].into_iter().flatten().min().unwrap_or(now + IDLE)
     }
 
     async fn update(&mut self, services: LocalServices) {
@@ -194,13 +202,20 @@ impl Discovery {
         }
         let nodes = self.nodes(&services);
         let changes = self.routes.update(services, nodes, clock::now().mono_ms);
-        if first || !changes.is_empty() {
+        let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
+        let new_ports = (self.public.take().as_ref() != Some(&public)).then(|| public.clone());
+        if first || !changes.is_empty() || new_ports.is_some() {
             let containers = self.containers.clone();
-            let written =
-                spawn_blocking(move || apply(&containers.networks, range, &changes, first).map(|()| changes));
+            let written = spawn_blocking(move || {
+                apply(&containers.networks, range, &changes, first)?;
+                new_ports
+                    .map_or(Ok(()), |ports| containers.networks.set_public_ports(&ports))
+                    .map(|()| changes)
+            });
             let changes = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
             let _ = self.applied.send(changes);
         }
+        self.public = Some(public);
         self.range = Some(range);
         self.dns.set_state(DnsState::On(range));
         Ok(())

@@ -181,6 +181,23 @@ pub async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> 
     }
 }
 
+/// Waits until one of these ports is in use, but no longer than [`ALL_PORTS_TIMEOUT`].
+pub async fn until_one_listens(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
+    let begun = Instant::now();
+    let one = async {
+        loop {
+            for &port in &ports {
+                let accepts = TcpStream::connect((addr, port)).await.is_ok();
+                if accepts || pid().is_some_and(|pid| has_udp_socket(pid, port)) {
+                    return;
+                }
+            }
+            sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, MAX_CONNECT_INTERVAL)).await;
+        }
+    };
+    let _ = timeout(ALL_PORTS_TIMEOUT, one).await;
+}
+
 /// Whether a UDP socket has this local port in the network of a process (proc_net(5)).
 fn has_udp_socket(pid: i32, port: u16) -> bool {
     let end = format!(":{port:04X}");

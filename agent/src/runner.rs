@@ -5,6 +5,7 @@ mod arguments;
 mod containers;
 mod devices;
 mod fetch;
+mod files;
 mod leases;
 mod network;
 pub(crate) mod prepare;
@@ -36,6 +37,7 @@ use tokio::{
 };
 
 pub use self::containers::{Containers, Storage};
+pub use self::files::TaskFiles;
 pub use self::leases::Deadlines;
 pub(crate) use self::watch::oom_cause;
 use self::watch::{Watched, ended, main_begins};
@@ -139,6 +141,7 @@ impl Runner {
                     .or_insert_with(|| FoundRun::Ended(ContainerExit::without_record(clock::now().wall_ms)));
             }
         }
+        self.containers.files.remove_others(|run| found.contains_key(run));
         Ok(found)
     }
 
@@ -149,6 +152,7 @@ impl Runner {
                 self.watch(run, bundle.clone(), live.shim_pidfd, state.is_some());
                 let Some(state) = state else { return Ok(FoundRun::Starting) };
                 self.remember(run, state.init);
+                self.containers.follow_files(run, state.init);
                 let pid = state.init.pid.unsigned_abs();
                 let mut ran_ms = clock::process_age_ms(state.init.start_time);
                 if bundle.config().is_ok_and(|config| config.init_processes) {
@@ -288,12 +292,15 @@ impl Runner {
     }
 
     /// Waits until all ports of a run accept connections.
-    pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>) {
+    pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, optional: bool) {
         let (node, addr) = (self.node.clone(), self.containers.reach(run));
         let inits = self.inits.clone();
         let pid = move || Some(inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run)?.pid);
         let task = tokio::spawn(async move {
-            probe::until_listening(addr, ports, pid).await;
+            match optional {
+                true => probe::until_one_listens(addr, ports, pid).await,
+                false => probe::until_listening(addr, ports, pid).await,
+            }
             node.tell(Event::Run { run, event: RunEvent::Listening });
         });
         self.awaited.retain(|_, task| !task.is_finished());

@@ -42,11 +42,11 @@ impl TaskDns {
     }
 
     /// The DNS server of the owner's tasks on the node's network. None: names do not work on this node.
-    pub(crate) async fn server(&self, owner: &str) -> Option<Ipv4Addr> {
+    pub(crate) async fn server(&self, owner: &str, stack: Option<&str>) -> Option<Ipv4Addr> {
         let mut state = self.state.subscribe();
         let known = timeout(START_TIMEOUT, state.wait_for(|state| *state != DnsState::Starting)).await;
         let on = known.is_ok_and(|state| state.is_ok_and(|state| matches!(*state, DnsState::On(_))));
-        if on { self.address(owner).await.ok() } else { None }
+        if on { self.address(owner, stack).await.ok() } else { None }
     }
 
     /// The range of service addresses. None: they do not work on this node.
@@ -70,8 +70,10 @@ impl TaskDns {
         names::resolv_conf(host, server, owner, &self.cell_name, SUFFIX)
     }
 
-    pub(crate) async fn address(&self, owner: &str) -> Result<Ipv4Addr, String> {
-        let number = self.store.owner_id_range(owner.to_string()).await?;
+    /// Each owner has one, and so has each stack.
+    pub(crate) async fn address(&self, owner: &str, stack: Option<&str>) -> Result<Ipv4Addr, String> {
+        let name = stack.map_or_else(|| owner.to_string(), |stack| format!("{owner}/{stack}"));
+        let number = self.store.owner_id_range(name).await?;
         // 0 is the network's address.
         Ok(self.addresses.address(u16::try_from(number + 1).unwrap_or(u16::MAX)))
     }

@@ -10,9 +10,11 @@ mod overview;
 pub(crate) mod recover;
 mod render;
 mod run;
+pub(crate) mod secret;
 mod select;
 pub(crate) mod simulate;
 pub(crate) mod snapshot;
+pub(crate) mod stack;
 mod ui;
 pub(crate) mod update;
 pub(crate) mod usage;
@@ -92,6 +94,12 @@ pub(crate) enum Verb {
     Dev,
     Run(Run),
     Render(Render),
+    /// Work with Compose files; `covey run compose.yaml` runs one
+    #[command(subcommand, after_help = "Example: covey compose convert compose.yaml")]
+    Compose(stack::Compose),
+    /// List, stop and remove the jobs of a Compose file together
+    #[command(subcommand, after_help = "Examples:\n  covey stack ls\n  covey stack stop shop")]
+    Stack(stack::Stack),
     /// Print the JSON Schema of job files, with which editors complete and check them
     #[command(after_help = "Examples:\n  covey schema > job.schema.json\n  covey schema --markdown | less")]
     Schema {
@@ -280,6 +288,9 @@ pub(crate) enum Verb {
     /// List and remove the volumes of tasks
     #[command(subcommand, after_help = "Example: covey volume ls")]
     Volume(Volume),
+    /// Set, list and delete the secrets that jobs use
+    #[command(subcommand, after_help = "Example: covey secret set db-password < password.txt")]
+    Secret(secret::Secret),
     /// Run simulations offline, without an agent
     #[command(subcommand)]
     Simulate(simulate::Simulate),

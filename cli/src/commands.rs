@@ -22,10 +22,12 @@ mod recover;
 mod render;
 mod run;
 mod schema;
+pub(crate) mod secret;
 mod set;
 mod show;
 pub(crate) mod simulate;
 mod snapshot;
+mod stack;
 mod task;
 mod token;
 mod top;
@@ -123,6 +125,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Schema { .. } => Ok(()),
         Verb::Run(args) => run::run(args, session, out).await,
         Verb::Render(args) => render::render(args, session, out).await,
+        Verb::Compose(args) => stack::convert(args, session, out).await,
+        Verb::Stack(args) => stack::stack(args, session, out).await,
         Verb::Logs(args) => logs::logs(args, session, out).await,
         Verb::Exec(args) => attach::exec(args, session).await,
         Verb::Cp(args) => attach::cp(args, session, out).await,
@@ -131,6 +135,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Endpoints(args) => endpoints::endpoints(args, session, out).await,
         Verb::Image(args) => image::image(args, session, out).await,
         Verb::Volume(args) => volume::volume(args, session, out).await,
+        Verb::Secret(args) => secret::secret(args, session, out).await,
         Verb::Jobs { all, selector } => show::jobs(all, selector, session, out).await,
         Verb::Job { job, show_env } => show::job(job, show_env, session, out).await,
         Verb::Tasks(args) => show::tasks(args, session, out).await,
@@ -186,6 +191,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Run(args) if args.sources == ["-"] => "run the job on standard input".into(),
         Verb::Run(args) => format!("run {}", args.sources.join(", ")),
         Verb::Render(args) => format!("render {}", args.file),
+        Verb::Compose(args::stack::Compose::Convert { files, .. }) => format!("convert {}", files.join(", ")),
+        Verb::Stack(args) => stack::describe(args),
         Verb::Schema { .. } => "print the schema of job files".into(),
         Verb::Jobs { .. } => "list jobs".into(),
         Verb::Job { job, .. } => format!("show job {}", JobDisplay(job)),
@@ -254,6 +261,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Simulate(args::simulate::Simulate::Overcommit(_)) => "simulate overcommit".into(),
         Verb::Simulate(args::simulate::Simulate::Placement(_)) => "simulate placement".into(),
         Verb::Image(args) => image::describe(args),
+        Verb::Secret(args) => secret::describe(args),
         Verb::Volume(args::Volume::Ls) => "list volumes".into(),
         Verb::Volume(args::Volume::Rm { volume, .. }) => format!("delete {volume}"),
     }

@@ -1,4 +1,5 @@
-//! Jobs from files of any kind: TOML and JSON as they are, configurations in Starlark (`.star`) by evaluating them.
+//! Jobs from files of any kind: TOML and JSON as they are, configurations in Starlark (`.star`) by evaluating them, Compose files by
+//! converting them.
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +26,7 @@ use wire::{
 };
 
 use crate::{
+    compose_file::{self, Converted, Purpose, Request},
     document,
     failure::Failure,
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
@@ -51,6 +53,10 @@ pub(crate) async fn read(
     sets: &[DocumentOverride],
     session: &Session,
 ) -> Result<Vec<Described>, Failure> {
+    if compose_file::is_compose(paths)? {
+        let request = Request { files: paths, options: &Default::default(), owner: None, sets };
+        return Ok(of_stack(compose_file::read(&request, Purpose::Show, session).await?));
+    }
     let mut jobs = Vec::new();
     for path in paths {
         if !is_configuration(path) {
@@ -68,6 +74,11 @@ pub(crate) async fn read(
         true => Err(Failure::Arguments(format!("{} describes no job", paths.join(", ")))),
         false => Ok(jobs),
     }
+}
+
+/// The jobs of Compose files.
+pub(crate) fn of_stack(Converted { files, origin, .. }: Converted) -> Vec<Described> {
+    files.into_iter().map(|file| Described { file, origin: Some(origin.clone()) }).collect()
 }
 
 /// The arguments of a configuration: `--set NAME=VALUE`.

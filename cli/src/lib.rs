@@ -13,6 +13,7 @@ mod address;
 mod args;
 mod cell_files;
 mod commands;
+mod compose_file;
 mod configuration;
 mod context;
 mod document;

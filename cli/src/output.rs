@@ -18,6 +18,7 @@ mod past_usage;
 mod problems;
 mod recovery;
 mod schedule;
+mod secret;
 mod table;
 mod task;
 mod top;
@@ -48,13 +49,14 @@ pub(crate) use self::{
     endpoint::{endpoints, service},
     event::{event_line, events, task_history},
     image::{images, logged_in, pruned, removed},
-    job::{environment, job, jobs, version},
+    job::{environment, job, jobs, stacks, version},
     node::{drain_notes, nodes},
     overcommit::{PolicyScore, overcommit},
     packing::{Packing, packing},
     past_usage::past_usage,
     problems::problems,
     recovery::{recovered, resolved},
+    secret::{secret_changed, secrets},
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,

@@ -168,6 +168,10 @@ def changes():
     call("POST", "/nodes/{node}/undrain")
     assert call("POST", "/cell", {"lost_after_ms": 2000, "brake_rate": 7})["settings"]["brake_rate"] == 7
     call("POST", "/images/prune", {"unused_ms": 10**9})
+    assert call("POST", "/secrets/{owner}/{name}", {"value": "hi"})["changed"]
+    assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]
+    assert [secret["bytes"] for secret in call("GET", "/secrets")["items"]] == [2]
+    call("DELETE", "/secrets/{owner}/{name}")
     call("DELETE", "/quotas/{owner}/{band}", owner="ann")
     call("DELETE", "/tokens/{id}", id=call("GET", "/tokens")["items"][0]["id"])
     call("DELETE", "/users/{user}")
@@ -176,6 +180,7 @@ def changes():
 def refusals():
     """Their success needs a registry, an archive, or another node. Or it would stop containers of other tests."""
     call("POST", "/session", {"code": "0"}, status=401)
+    call("GET", "/images/ports", query={"reference": "hello:1"})
     call("POST", "/images/pull", {"reference": "NONE"}, status=400)
     call("POST", "/images/load", {"path": "none"}, status=400)
     call("POST", JOB + "/stop-here", {"index": 99}, status=404)

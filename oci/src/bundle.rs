@@ -5,9 +5,12 @@
 //! rootfs/ upper/ work/ etc/    log/STREAM.OFFSET                            lock          held by the shim for its life
 //! state.json    shim → agent: the container runs (the same file as lock)    exit.json     shim → agent: how it ended
 //! lease         agent → shim: when to kill a strict singleton (see `waiter::lease`)
+//! secrets       agent → shim: a link to variables that must not be on a disk
 //! ```
 //! Shims outlive upgrades of the agent, so every document has a version. Older ones are accepted, newer ones are
 //! refused with an error that says so, and unknown fields are ignored.
+
+mod bind;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -20,6 +23,7 @@ use oci_spec::runtime::Spec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::bind::{Bind, BindKind};
 use crate::cgroup::{Limits, Placement};
 use crate::network::Attachment;
 pub use crate::pidfd::Process;
@@ -67,33 +71,6 @@ pub struct BundleConfig {
 /// access to the parent directories of the source.
 pub fn bind_source(n: usize) -> PathBuf {
     PathBuf::from(format!("/sys/binds/{n}"))
-}
-
-/// A file, directory or device of the host in a container.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bind {
-    /// The path on the host.
-    pub source: PathBuf,
-    /// The path in the container.
-    pub target: PathBuf,
-    /// Its kind.
-    pub kind: BindKind,
-}
-
-/// The kind of a [`Bind`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BindKind {
-    /// A directory that outlives the run, owned by the container's ids. Created when it is missing, with the content
-    /// of the image at the target.
-    Volume,
-    /// A volume of several containers. Every user may write to its top directory, whichever container creates it.
-    Shared,
-    /// A file or directory with all mounts below it, read-only, with the owners of the host. Its path must not lead
-    /// through a symbolic link: one could be put there after the path was checked.
-    Host,
-    /// A device. Its node is owned by the container's user.
-    Device,
 }
 
 /// The ids `0..size` in the container are `host..host + size` on the host, for users and groups.
@@ -309,6 +286,22 @@ impl Bundle {
         // `Spec::load` reads byte by byte, which is slow: a seccomp profile is long.
         let text = fs::read(&path).map_err(|source| Error::Io { op: "read", path: path.clone(), source })?;
         serde_json::from_slice(&text).map_err(|source| Error::Spec { path, source })
+    }
+    /// The link to a file with secret variables of the container, each `NAME=value` and a zero byte. Most runs have none.
+    pub fn secret_variables(&self) -> PathBuf {
+        self.dir.join("secrets")
+    }
+    /// Read `config.json`, and add the secret variables. Only for the start of a process.
+    pub(crate) fn spec_with_secrets(&self) -> Result<Spec, Error> {
+        let (mut spec, path) = (self.spec()?, self.secret_variables());
+        let Some(process) = spec.process_mut().as_mut().filter(|_| path.is_symlink()) else {
+            return Ok(spec);
+        };
+        let text = fs::read_to_string(&path).map_err(|source| Error::Io { op: "read", path, source })?;
+        let mut env = process.env().clone().unwrap_or_default();
+        env.extend(text.split_terminator('\0').map(String::from));
+        process.set_env(Some(crate::spec::environment(&env)));
+        Ok(spec)
     }
     /// Read `state.json`; `None` when there is none.
     pub fn state(&self) -> Result<Option<State>, Error> {

@@ -26,6 +26,7 @@ mod links;
 mod monitor;
 mod namespace;
 mod netlink;
+mod public;
 mod rules;
 mod services;
 mod sockets;
@@ -45,6 +46,7 @@ pub use self::error::Error;
 pub use self::monitor::Monitor;
 pub use self::namespace::{Namespace, NamespacePool};
 use self::netlink::Socket;
+pub use self::public::PublicPort;
 use self::rules::Layout;
 pub use self::services::{Resolver, Service, ServiceNetwork, ServicePort};
 pub use self::subnet::{InvalidSubnet, Subnet};
@@ -112,6 +114,8 @@ struct State {
     /// The endpoints to which they lead, and led before the last of them changed: a packet that was redirected just before the change
     /// must still be translated when it leaves. Otherwise its connection never gets an answer.
     siblings: BTreeSet<SocketAddrV4>,
+    /// The same for public ports. None: there is no such port.
+    targets: Option<BTreeSet<SocketAddrV4>>,
     /// Forwarding is enabled on the links that the machine had at the last look.
     is_forwarding: bool,
     /// Opened when it is first needed.
@@ -303,6 +307,7 @@ impl Networks {
         state.services = ServiceNetwork::read(left);
         state.redirects = left.ports(Set::Redirects).collect();
         state.siblings = left.of(Set::Siblings, &[]).filter_map(|(key, _)| target(key)).collect();
+        state.targets = public::left_targets(left);
         state.table = Some(table);
         self.write(state, Change::default())
     }
@@ -315,7 +320,8 @@ impl Networks {
         };
         let published = state.attached.values().flat_map(Attachment::forwards);
         let redirects = state.redirects.iter().map(|(port, to)| (*port, *to));
-        let siblings = state.siblings.iter().map(|to| (endpoint_key(*to), Data::default())).collect();
+        let siblings = state.siblings.iter().chain(state.targets.iter().flatten());
+        let siblings = siblings.map(|to| (endpoint_key(*to), Data::default())).collect();
         let services = state.services.as_ref().map(ServiceNetwork::elements).unwrap_or_default();
         let wanted = [
             (Set::Ports, by_port(published)),
@@ -327,14 +333,17 @@ impl Networks {
             change.replace(table.elements(), set, &[], &wanted);
         }
         let subnet = state.active.as_ref().map(|active| active.subnet);
-        let layout = Layout { subnet, services: state.services.clone(), access: self.access.clone() };
+        let publishes = state.targets.is_some();
+        let layout =
+            Layout { subnet, services: state.services.clone(), access: self.access.clone(), publishes };
         if layout.is_empty() {
             state.is_forwarding = false;
             forwarding::disable(table)?;
             return table.update(layout, &change);
         }
         // It stays enabled as long as the table: connections outlive the redirect that has led them elsewhere.
-        let needed = subnet.is_some() || !state.redirects.is_empty() || forwarding::has_uplinks(table);
+        let needed =
+            subnet.is_some() || publishes || !state.redirects.is_empty() || forwarding::has_uplinks(table);
         let links = match needed && !state.is_forwarding {
             true => forwarding::plan(table, &self.names.links, &mut change)?,
             false => Vec::new(),
@@ -379,3 +388,7 @@ mod departure_tests;
 #[cfg(test)]
 #[path = "network/isolation_tests.rs"]
 mod isolation_tests;
+
+#[cfg(test)]
+#[path = "network/public_tests.rs"]
+mod public_tests;

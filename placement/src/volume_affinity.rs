@@ -11,7 +11,7 @@ use alloc::{
 use crate::{
     feasible::CandidateNode,
     ids::JobKey,
-    job::{Kind, Template, container::Source},
+    job::{Kind, Template},
     obstacle::Infeasible,
     view::{NodeStatus, NodeView},
 };
@@ -44,19 +44,24 @@ impl VolumeAffinity {
         index: u32,
         task: &Template,
     ) -> VolumeAffinity {
-        let job = job.base().to_string();
+        let (job, index) = task.container.volume_holder(job, index);
+        let job = job.to_string();
         let held = |(at, node): (usize, &'n NodeView)| {
             let held = node.info.as_ref()?.volumes.get(&job)?.get(&index)?;
-            let mut names = task.container.volumes.iter().filter_map(|v| match &v.source {
-                Source::Name(name) if held.names.contains(name) => Some(name.as_str()),
-                _ => None,
-            });
-            names.next().map(|name| (held.generation, node.name.as_str(), at, name))
+            // Shared volumes are all on one node, also those that do not exist yet.
+            let is_used = |name: &&String| {
+                task.container.volumes_of.is_some() || task.container.kept_volumes().any(|own| own == *name)
+            };
+            held.names
+                .iter()
+                .find(is_used)
+                .map(|name| (held.generation, node.name.as_str(), at, name.as_str()))
         };
+        let stays = task.container.volumes.iter().any(|volume| volume.stay);
         let newest = |is_gone: bool| {
             nodes
                 .clone()
-                .filter(|(_, node)| (node.status == NodeStatus::Gone && !node.draining) == is_gone)
+                .filter(|(_, node)| (node.status == NodeStatus::Gone && !node.draining && !stays) == is_gone)
                 .filter_map(held)
                 .max()
         };
@@ -78,13 +83,11 @@ impl VolumeAffinity {
         kind: Kind,
         task: &Template,
     ) -> Option<VolumeAffinity> {
-        let volume = task.container.volumes.iter().find_map(|volume| match &volume.source {
-            Source::Name(name) => Some(name.clone()),
-            _ => None,
-        })?;
+        let volume = task.container.kept_volumes().next()?.to_string();
+        let stays = task.container.volumes.iter().any(|volume| volume.stay);
         let (at, node) =
             gone.filter(|(_, node)| node.info.is_none()).min_by_key(|(_, node)| !node.draining)?;
-        Some(if node.draining && kind == Kind::Service {
+        Some(if stays || node.draining && kind == Kind::Service {
             VolumeAffinity { node: Some(at), volume, data_loss: None }
         } else {
             let loss = format!("its volumes start empty: their data may be on {}, which is gone", node.name);

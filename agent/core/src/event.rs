@@ -304,6 +304,8 @@ pub enum Action {
     AwaitPorts {
         run: RunId,
         ports: Vec<u16>,
+        /// One port is enough, and after some seconds none.
+        optional: bool,
     },
     /// The run is about to be stopped: lead new connections to other tasks of its job. Send `Withdrawn` when its program has
     /// accepted those that wait at its ports, inside the container.

@@ -8,6 +8,7 @@
 mod admit;
 mod alloc;
 mod cut_off;
+mod depends;
 mod devices;
 mod env;
 mod estimate;
@@ -266,6 +267,7 @@ impl NodeCore {
     }
 
     fn finish(&mut self) -> Vec<Action> {
+        self.follow_dependencies();
         self.enforce_leases();
         self.watch_contact();
         self.advance_preemptions();
@@ -276,7 +278,9 @@ impl NodeCore {
         let forget = self.failures_expire.values().min().copied();
         let teach = self.estimation.next_export_at().filter(|_| self.session.is_some());
         let others = opening.into_iter().chain(forget).chain(teach);
-        let due = |task| [self.deadline(task), self.lease_due(task), self.contact_due(task)];
+        let due = |task| {
+            [self.deadline(task), self.lease_due(task), self.contact_due(task), self.dependency_due(task)]
+        };
         let earliest = self.tasks.values().flat_map(due).flatten().chain(others).min();
         // A timer that is due will fire. Replacing it by a later one would delay what it was set for.
         let comes = self.wake_at.is_some_and(|at| at <= self.now.mono_ms);

@@ -13,7 +13,8 @@ use std::{
 
 use placement::{
     ids::{JobKey, NodeId},
-    task::Report,
+    job::stack::Condition,
+    task::{Report, State},
 };
 use serde::{Deserialize, Serialize};
 use wire::service::{Endpoint, Service, ServiceChanges};
@@ -74,7 +75,8 @@ impl ServiceList {
         let entries_of = |service: &Service| {
             // Two further ports take at most the bytes of an entry.
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
-            1 + service.ports.len() / 2 + endpoints.sum::<usize>()
+            let aliases = service.stack.as_ref().map_or(0, |member| 2 * member.aliases.len());
+            1 + aliases + (service.ports.len() + service.published.len()) / 2 + endpoints.sum::<usize>()
         };
         let (mut messages, mut entries): (Vec<ServiceChanges>, _) = (Vec::new(), 0);
         for (number, _) in
@@ -120,8 +122,8 @@ pub struct LocalServices {
     pub own: BTreeMap<(JobKey, u32), Endpoint>,
     /// The node's ports that were assigned to tasks which do not run yet.
     pub assigned: BTreeSet<u16>,
-    /// Who looks up names: the owners of the node's tasks. With the addresses of those on a private network.
-    pub clients: BTreeSet<(String, Option<Ipv4Addr>)>,
+    /// Who looks up names: the owners and stacks of the node's tasks. With the addresses of those on a private network.
+    pub clients: BTreeSet<(String, Option<String>, Option<Ipv4Addr>)>,
     /// How often a placer has said that a node is gone.
     pub losses: BTreeMap<NodeId, u32>,
 }
@@ -136,6 +138,11 @@ pub fn endpoint(node: NodeId, report: &Report) -> Option<Endpoint> {
         ports: report.ports.clone(),
         since_ms: report.since_ms,
     })
+}
+
+/// How far a task has come, for those that depend on its job.
+pub(crate) fn reached(state: State, is_ready: bool) -> Option<Condition> {
+    (state == State::Running).then_some(if is_ready { Condition::Ready } else { Condition::Started })
 }
 
 /// The services as they are stored, for the next agent.
@@ -175,6 +182,9 @@ mod tests {
             endpoints: (0..endpoints).map(|n| (n, endpoint(n))).collect(),
             starting: false,
             unready_since_ms: None,
+            stack: None,
+            published: Vec::new(),
+            reached: Vec::new(),
         }
     }
 

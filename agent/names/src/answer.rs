@@ -14,7 +14,7 @@ use domain::{
 
 use crate::{
     meaning::{Domain, JobName, Meaning},
-    zone::{JobEntry, TaskEntry},
+    zone::{JobEntry, Stack, TaskEntry},
 };
 
 /// How long clients may remember that a name exists, and that it does not.
@@ -57,11 +57,18 @@ pub(crate) struct Fallback {
     pub(crate) replaces_unknown: bool,
 }
 
-/// Reply to `message`. `owner`: of the task that asks, if it is known.
+/// The task that asks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Task<'a> {
+    pub(crate) owner: &'a str,
+    pub(crate) stack: Option<&'a Stack>,
+}
+
+/// Reply to `message`. `task` is None if it is not known who asks.
 pub(crate) fn reply(
     message: &[u8],
     transport: Transport,
-    owner: Option<&str>,
+    task: Option<Task<'_>>,
     domain: Domain<'_>,
     find: impl Fn(Wanted<'_>) -> io::Result<Option<JobEntry>>,
 ) -> Reply {
@@ -86,9 +93,15 @@ pub(crate) fn reply(
     let labels = question.qname().iter_labels().filter(|label| !label.is_root());
     let labels: Vec<String> =
         labels.map(|label| String::from_utf8_lossy(label.as_slice()).to_ascii_lowercase()).collect();
-    let by_name = |name: &JobName| find(Wanted::Name { owner: &name.owner, job: &name.job });
+    let meaning = Meaning::of(&labels, domain, task.map(|task| task.owner));
+    let aliased = task.and_then(|task| meaning.in_stack(&labels, task.owner, task.stack?));
+    let (meaning, address) = aliased.map_or((meaning, None), |(name, at)| (Meaning::Job(name), at));
+    let by_name = |name: &JobName| -> io::Result<Option<JobEntry>> {
+        let job = find(Wanted::Name { owner: &name.owner, job: &name.job })?;
+        Ok(job.map(|job| JobEntry { address: address.unwrap_or(job.address), ..job }))
+    };
     let unknown = || writer.write(Rcode::NXDOMAIN, Records::None);
-    let found = match Meaning::of(&labels, domain, owner) {
+    let found = match meaning {
         Meaning::World => return world(),
         Meaning::Nothing => Ok(Reply::Answer(unknown())),
         Meaning::Domain if kind == Rtype::SOA => {

@@ -21,5 +21,5 @@ mod zone_file;
 pub use self::{
     process::{Responder, SUBCOMMAND, StartError, main},
     resolv_conf::resolv_conf,
-    zone::{JobEntry, TaskEntry, Zone},
+    zone::{Alias, JobEntry, Stack, TaskEntry, Zone},
 };

@@ -2,6 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use crate::zone::Stack;
+
 /// The domain of a cell.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Domain<'a> {
@@ -49,6 +51,26 @@ impl Meaning {
             Some(_) => Meaning::Nothing,
             None => outside(&labels, owner),
         }
+    }
+
+    /// What the name means instead for a task of this stack, and the address if it is not the job's. The search list makes
+    /// `db.ann.prod.covey.internal` of `db`, so an alias counts there too.
+    pub(crate) fn in_stack(
+        &self,
+        labels: &[String],
+        owner: &str,
+        stack: &Stack,
+    ) -> Option<(JobName, Option<Ipv4Addr>)> {
+        let whole = JobName { owner: owner.into(), job: labels.join("."), ..JobName::default() };
+        let name = match self {
+            _ if stack.aliases.contains_key(&whole.job) => &whole,
+            Meaning::Job(name) | Meaning::OwnJob(name) | Meaning::WorldOrJob(name) if name.owner == owner => {
+                name
+            }
+            _ => return None,
+        };
+        let alias = stack.aliases.get(&name.job)?;
+        Some((JobName { job: alias.job.clone(), ..name.clone() }, alias.address))
     }
 }
 

@@ -17,7 +17,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 pub(crate) use self::sockets::Sockets;
 use self::{forward::Forward, sockets::Datagram, stream::Stream};
 use crate::{
-    answer::{Fallback, Reply, Transport, Wanted, reply},
+    answer::{Fallback, Reply, Task, Transport, Wanted, reply},
     meaning::Domain,
     resolv_conf,
     zone::Header,
@@ -284,7 +284,11 @@ impl Server {
         if !may_ask(header, asked, client) {
             return;
         }
-        let owner = header.clients.get(&client).or_else(|| header.clients.get(&asked));
+        let known = header.clients.get_key_value(&client).or_else(|| header.clients.get_key_value(&asked));
+        let task = known.map(|(address, owner)| Task {
+            owner,
+            stack: header.stacks.iter().find(|stack| stack.clients.contains(address)),
+        });
         let domain = Domain { cell: &header.cell, suffix: &header.suffix };
         let find = |wanted: Wanted<'_>| match wanted {
             Wanted::Name { owner, job } => zone.job(owner, job),
@@ -294,7 +298,7 @@ impl Server {
             Asker::Udp { .. } => Transport::Udp,
             Asker::Tcp { .. } => Transport::Tcp,
         };
-        match reply(&question, transport, owner.map(String::as_str), domain, find) {
+        match reply(&question, transport, task, domain, find) {
             Reply::Answer(answer) => self.send(from, &answer),
             Reply::Forward(fallback) => self.forward(question, transport, fallback, from, client, now),
             Reply::Nothing => {}

@@ -26,7 +26,28 @@ pub struct Zone {
     /// Who may ask, and whose jobs it means by a name such as `db`: the owner by the address that was asked
     /// (in 127.64.0.0/10, for tasks on the node's network), or by the address of the one who asks (for private tasks).
     pub clients: BTreeMap<Ipv4Addr, String>,
+    /// The stacks that have tasks on this node.
+    pub stacks: Vec<Stack>,
     pub jobs: Vec<JobEntry>,
+}
+
+/// The names that only the tasks of one stack know. They hide all others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stack {
+    /// Its tasks, as in [`Zone::clients`].
+    pub clients: Vec<Ipv4Addr>,
+    /// By alias, in lower case.
+    pub aliases: BTreeMap<String, Alias>,
+}
+
+/// What an alias means.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alias {
+    /// A job of the stack's owner.
+    pub job: String,
+    /// Replaces the job's service address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
 }
 
 /// The names of a job.
@@ -57,6 +78,8 @@ pub(crate) struct Header {
     pub(crate) cell: String,
     pub(crate) suffix: String,
     pub(crate) clients: BTreeMap<Ipv4Addr, String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stacks: Vec<Stack>,
     /// The number of lines that follow: a file that was not written to its end is not used.
     pub(crate) jobs: usize,
 }
@@ -74,6 +97,7 @@ impl Zone {
             cell: self.cell.clone(),
             suffix: self.suffix.clone(),
             clients: self.clients.clone(),
+            stacks: self.stacks.clone(),
             jobs: self.jobs.len(),
         };
         write_line(&mut file, &header)?;

@@ -178,6 +178,7 @@ mod tests {
             cell: "prod".into(),
             suffix: "covey.internal".into(),
             clients: [(Ipv4Addr::new(127, 77, 0, 1), "ann".to_string())].into(),
+            stacks: Vec::new(),
             jobs: vec![job("ann", 2, vec![]), job("bob", 1, vec![task])],
         };
         zone.write(dir.path()).unwrap();

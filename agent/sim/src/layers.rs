@@ -3,7 +3,7 @@
 use std::{env, process::Command};
 
 /// A crate, and the crates that must not be anywhere below it.
-const FORBIDDEN: [(&str, &[&str]); 10] = [
+const FORBIDDEN: [(&str, &[&str]); 11] = [
     ("placement", &["wire", "tokio", "nix", "libc", "tracing"]),
     ("wire", &["gossip", "tokio", "nix", "ring", "tracing"]),
     ("estimate", &["agent-core", "gossip", "tokio", "nix", "oci", "tracing"]),
@@ -13,6 +13,7 @@ const FORBIDDEN: [(&str, &[&str]); 10] = [
     ("oci", &["placement", "wire", "gossip", "tokio"]),
     ("web", &["gossip", "oci", "agent-core", "ledger"]),
     ("render", &["wire", "gossip", "oci", "agent", "tokio"]),
+    ("compose", &["placement", "wire", "tokio", "nix"]),
     // The interpreter is for the command line.
     ("agent", &["render", "starlark"]),
 ];

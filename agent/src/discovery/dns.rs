@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -12,8 +12,9 @@ use std::{
 
 use agent_core::services::LocalServices;
 use host::private_files;
-use names::{JobEntry, Responder, TaskEntry, Zone};
+use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
 use oci::network::{Resolver, Subnet};
+use placement::ids::NodeId;
 use tokio::{
     sync::Notify,
     task::{JoinHandle, spawn_blocking},
@@ -142,7 +143,8 @@ impl Dns {
         let is_due = news && !self.failed || Instant::now() >= self.next_write;
         if self.pending && is_due && self.writing.is_none() {
             let (zone, places) = (self.zone(services, cell, range), (self.data.clone(), self.dir.clone()));
-            let task = tokio::spawn(write(zone, services.clone(), self.tasks.clone(), places));
+            let stacks = self.stacks(services, cell);
+            let task = tokio::spawn(write(zone, stacks, services.clone(), self.tasks.clone(), places));
             (self.writing, self.pending) = (Some((task, Instant::now())), false);
         }
     }
@@ -158,11 +160,31 @@ impl Dns {
         result.map(|written| self.written = written).err().filter(|_| !failed_before)
     }
 
-    fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
-        let node = |id| match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
+    /// The aliases of the stacks that have a task on this node. Their clients are not filled in.
+    fn stacks(&self, services: &LocalServices, cell: &Cell) -> Stacks {
+        let here = services.clients.iter().filter_map(|(owner, stack, _)| Some((owner.clone(), stack.clone()?)));
+        let mut stacks: Stacks = here.map(|key| (key, Stack::default())).collect();
+        for service in services.list.iter() {
+            let Some(member) = &service.stack else { continue };
+            let Some(stack) = stacks.get_mut(&(service.job.owner.clone(), member.stack.clone())) else {
+                continue;
+            };
+            let address = member.node.and_then(|id| self.node_address(cell, id));
+            let alias = Alias { job: service.job.name.clone(), address };
+            stack.aliases.extend(member.aliases.iter().map(|name| (name.clone(), alias.clone())));
+        }
+        stacks
+    }
+
+    fn node_address(&self, cell: &Cell, id: NodeId) -> Option<Ipv4Addr> {
+        match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
             IpAddr::V4(addr) => Some(addr),
             IpAddr::V6(_) => None,
-        };
+        }
+    }
+
+    fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
+        let node = |id| self.node_address(cell, id);
         let jobs = services.list.iter().filter_map(|service| {
             let tasks = service.endpoints.iter().filter_map(|(index, endpoint)| {
                 Some(TaskEntry { index: *index, node: node(endpoint.node)?, ports: endpoint.ports.clone() })
@@ -178,25 +200,34 @@ impl Dns {
             cell: self.tasks.cell_name.clone(),
             suffix: SUFFIX.to_string(),
             clients: BTreeMap::new(),
+            stacks: Vec::new(),
             jobs: jobs.collect(),
         }
     }
 }
 
-/// Adds the clients to the zone, and writes it and the list of services. Returns what is written.
+/// By owner and name.
+type Stacks = BTreeMap<(String, String), Stack>;
+
+/// Adds the clients and their stacks to the zone, and writes it and the list of services. Returns what is written.
 async fn write(
     mut zone: Zone,
+    mut stacks: Stacks,
     services: LocalServices,
     tasks: TaskDns,
     (data, dir): (PathBuf, PathBuf),
 ) -> Result<LocalServices, String> {
-    for (owner, address) in &services.clients {
+    for (owner, stack, address) in &services.clients {
         let address = match address {
             Some(address) => *address,
-            None => tasks.address(owner).await?,
+            None => tasks.address(owner, stack.as_deref()).await?,
         };
         zone.clients.insert(address, owner.clone());
+        if let Some(stack) = stack {
+            stacks.entry((owner.clone(), stack.clone())).or_default().clients.push(address);
+        }
     }
+    zone.stacks = stacks.into_values().collect();
     let written = spawn_blocking(move || {
         let written = stored::write(&data, &services.list).and_then(|()| zone.write(&dir));
         written.map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))

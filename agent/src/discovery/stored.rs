@@ -4,6 +4,7 @@ use std::path::Path;
 
 use agent_core::services::{ServiceList, StoredServices};
 use host::private_files;
+use wire::service::Service;
 
 const FILE: &str = "services.json";
 
@@ -11,7 +12,8 @@ const FILE: &str = "services.json";
 pub(crate) fn read(dir: &Path) -> ServiceList {
     let text = std::fs::read(dir.join(FILE)).unwrap_or_default();
     let stored = serde_json::from_slice(&text).unwrap_or_else(|_| StoredServices::default());
-    stored.services.into_iter().collect()
+    // The machines may have been off since (PROTOCOL 182).
+    stored.services.into_iter().map(|service| Service { reached: Vec::new(), ..service }).collect()
 }
 
 /// Replaces the stored list. It is not flushed to disk: a lost one costs nothing but a message from the placer.

@@ -105,6 +105,31 @@ impl Images {
         }
     }
 
+    /// What an image says of itself. Fetches its manifest and its config if they are missing, but no layer.
+    pub(crate) async fn describe(
+        &self,
+        name: &str,
+        digest: Digest,
+    ) -> Result<oci::content::Image, FetchError> {
+        let (phase, mut leases) = (watch::Sender::new(FetchPhase::Locating), Vec::new());
+        // The manifest, then the config, which is listed before the layers.
+        for _ in 0..2 {
+            if self.0.store.image(&digest).is_ok() {
+                break;
+            }
+            let Some(blob) = self.missing_blobs(name, digest).await?.into_iter().next() else { break };
+            let nodes =
+                self.locate_blobs(&[blob.digest]).await.nodes.remove(&blob.digest).unwrap_or_default();
+            leases.push(self.transfer(name, blob, nodes, &phase).await?);
+        }
+        let image = self.0.store.image(&digest);
+        image.map_err(|error| FetchError::NotAnImage {
+            image: name.to_string(),
+            digest,
+            why: error.to_string(),
+        })
+    }
+
     async fn fetch_once(
         &self,
         name: &str,

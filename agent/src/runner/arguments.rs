@@ -43,6 +43,24 @@ pub(super) fn expanded(words: &[String], env: &BTreeMap<String, String>) -> Resu
     words.iter().map(word).collect()
 }
 
+/// The program and its arguments, from the job and the image.
+pub(super) fn command_line(
+    start: &StartRun,
+    image: &oci::content::Image,
+    env: &BTreeMap<String, String>,
+) -> Result<Vec<String>, Failure> {
+    let mut words = match (&start.command, &start.container.args) {
+        (Some(command), _) => expanded(command, env)?,
+        (None, Some(_)) => image.entrypoint.clone(),
+        (None, None) => image.entrypoint.iter().chain(&image.cmd).cloned().collect(),
+    };
+    words.extend(expanded(start.container.args.as_deref().unwrap_or_default(), env)?);
+    match words.is_empty() {
+        true => Err(impossible("the image names no program and the job has no command: set task.command")),
+        false => Ok(words),
+    }
+}
+
 /// The command line of the supervisor, which is the first process in a container with several processes.
 pub(super) fn supervised(
     main: Vec<String>,

@@ -1,7 +1,10 @@
 //! The resources of the node that a task's container uses besides its image: volumes, files, devices and
 //! privileges.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use agent_core::event::StartRun;
 use oci::{
@@ -12,8 +15,11 @@ use oci::{
 use oci_spec::runtime::Capability;
 use placement::{
     ids::{JobKey, Principal},
-    job::container::Source,
-    ledger::{Ledger, grants::HOST_PATH},
+    job::container::{STAY_VOLUME, Source},
+    ledger::{
+        Ledger,
+        grants::{HOST_PATH, HOST_WRITE},
+    },
 };
 
 use super::{
@@ -38,7 +44,8 @@ pub(super) fn of(
     let privileges = &start.container.privileges;
     let names = privileges.capabilities.iter();
     let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
-    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() }.base();
+    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
+    let (job, index) = start.container.volume_holder(&job, start.run.key.index);
     let (mut tmpfs, mut binds) = (Vec::new(), Vec::new());
     for volume in &start.container.volumes {
         let target = PathBuf::from(&volume.path);
@@ -47,31 +54,45 @@ pub(super) fn of(
                 tmpfs.push(Tmpfs { target, bytes: *bytes });
                 continue;
             }
-            Source::Name(name) if !volumes.has_room_for(&job, start.run.key.index, name) => {
+            Source::Name(name) if !volumes.has_room_for(&job, index, name) => {
                 return Err(transient(format!(
                     "cannot create the volume {name}: {} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum; \
                      `covey volume rm` deletes some",
                     job.owner
                 )));
             }
-            Source::Name(name) => (volumes.path(&job, start.run.key.index, name), BindKind::Volume),
+            Source::Name(name) if volume.read_only => {
+                (volumes.path(&job, index, name), BindKind::VolumeReadOnly)
+            }
+            Source::Name(name) => (volumes.path(&job, index, name), BindKind::Volume),
             Source::Shared(name) => {
                 let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
                 (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
+            }
+            Source::Host(path) if volume.write => {
+                (writable_path(&containers.cell.state(), &start.owner, path)?, BindKind::HostWritable)
             }
             Source::Host(path) => (host_path(&containers.cell.state(), &start.owner, path)?, BindKind::Host),
         };
         binds.push(Bind { source, target, kind });
     }
-    if start.container.volumes.iter().any(|volume| matches!(volume.source, Source::Name(_))) {
-        volumes.mark_used(&job, start.run.key.index, start.run.generation).map_err(|e| {
-            transient(format!("cannot write down who uses the volumes of {job}/{}: {e}", start.run.key.index))
+    // Not on a node that lacks the path: the task may find it on another.
+    let has_paths = binds.iter().all(|bind| bind.kind != BindKind::Host || bind.source.exists());
+    let stays = start.container.volumes.iter().any(|volume| volume.stay) && has_paths;
+    if start.container.kept_volumes().next().is_some() {
+        let mut marked = volumes.mark_used(&job, index, start.run.generation);
+        if stays && volumes.has_room_for(&job, index, STAY_VOLUME) {
+            marked = marked.and_then(|()| fs::create_dir_all(volumes.path(&job, index, STAY_VOLUME)));
+        }
+        marked.map_err(|e| {
+            transient(format!("cannot write down who uses the volumes of {job}/{index}: {e}"))
         })?;
     }
     for target in anonymous::mount_points(data, &start.container.volumes) {
         let source = containers.storage.anonymous.path(start.run, &target);
         binds.push(Bind { source, target, kind: BindKind::Volume });
     }
+    binds.extend(containers.files.binds(start)?);
     // A mount point inside another one must be mounted later.
     binds.sort_by_key(|bind| bind.target.components().count());
     for path in &privileges.devices {
@@ -95,7 +116,31 @@ pub(super) fn of(
 fn host_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
     // The shim reports a path that does not exist.
     let Ok(real) = Path::new(path).canonicalize() else { return Ok(path.into()) };
-    let right = format!("{HOST_PATH}{}", real.display());
+    permitted(ledger, (owner, HOST_PATH), path, real)
+}
+
+/// The same for writing. A directory that is missing is created.
+fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
+    let resolve = |above: &Path| {
+        let rest = Path::new(path).strip_prefix(above).ok()?;
+        Some(above.canonicalize().ok()?.components().chain(rest.components()).collect::<PathBuf>())
+    };
+    let real = Path::new(path).ancestors().find_map(resolve).unwrap_or_else(|| path.into());
+    let real = permitted(ledger, (owner, HOST_WRITE), path, real)?;
+    if !real.exists() {
+        fs::create_dir_all(&real).map_err(|e| lasting(format!("cannot create {path} on this node: {e}")))?;
+    }
+    Ok(real)
+}
+
+/// `real`: where `path` leads.
+fn permitted(
+    ledger: &Ledger,
+    (owner, kind): (&str, &str),
+    path: &str,
+    real: PathBuf,
+) -> Result<PathBuf, Failure> {
+    let right = format!("{kind}{}", real.display());
     if real == Path::new(path) || ledger.has_right(&Principal(owner.into()), &right) {
         return Ok(real);
     }
@@ -132,6 +177,10 @@ mod tests {
         let mounted = |owner, path: &Path| host_path(&Ledger::default(), owner, path.to_str().unwrap()).ok();
         assert_eq!(mounted("ann", &link), None);
         assert_eq!(mounted("root", &link), Some("/etc".into()));
+        let written =
+            |owner, path: &Path| writable_path(&Ledger::default(), owner, path.to_str().unwrap()).ok();
+        assert_eq!(written("ann", &link.join("covey-test")), None);
+        assert!(written("ann", &dir.join("new/below")).unwrap().is_dir());
         assert_eq!(mounted("ann", &dir), Some(dir));
     }
 }

@@ -17,6 +17,16 @@ pub(super) struct Wired {
 }
 
 impl Wired {
+    /// What a value of `task.hosts` stands for.
+    pub(super) fn host_address(&self, value: &str) -> String {
+        let own = self.attachment.as_ref();
+        match value {
+            "self" => own.map_or(Ipv4Addr::LOCALHOST, |own| own.address).to_string(),
+            "node" => own.map_or(Ipv4Addr::LOCALHOST, Attachment::gateway).to_string(),
+            address => address.to_string(),
+        }
+    }
+
     pub(super) fn whose(&self) -> NetworkMode {
         match (&self.attachment, &self.namespace) {
             (Some(attachment), _) => NetworkMode::Private(attachment.address),
@@ -37,6 +47,12 @@ impl Containers {
             why: error.to_string(),
         };
         let mut namespace = self.spares.take().map_err(failed)?;
+        for (name, value) in &start.container.sysctls {
+            namespace.set(name, value).map_err(|error| Failure {
+                why: format!("cannot set {name} to {value} in the task's network: {error}"),
+                fault: Fault::Job,
+            })?;
+        }
         let attachment = match start.container.network {
             Network::Host | Network::None => None,
             Network::Private => {

@@ -30,7 +30,7 @@ use tokio::task::spawn_blocking;
 
 use super::{
     Containers,
-    arguments::{self, environment, expanded, supervised},
+    arguments::{self, environment, supervised},
     devices,
     network::Wired,
 };
@@ -68,6 +68,7 @@ pub(super) async fn spawn(
     containers: &Arc<Containers>,
     start: StartRun,
     dir: PathBuf,
+    files: super::files::Rendered,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
     let idmap = match (start.container.privileges.host_users, &containers.idmaps) {
         (true, _) => None,
@@ -82,7 +83,7 @@ pub(super) async fn spawn(
     let containers = containers.clone();
     let dns = match start.container.host_dns || start.container.network == Network::None {
         true => None,
-        false => containers.dns.server(&start.owner).await,
+        false => containers.dns.server(&start.owner, start.container.stack.as_deref()).await,
     };
     let (owner, name) = (start.owner.clone(), start.job_name.clone());
     let made = spawn_blocking(move || {
@@ -92,7 +93,8 @@ pub(super) async fn spawn(
             let server = wired.attachment.as_ref().map_or(server, Attachment::gateway);
             containers.dns.resolv_conf(&host, server, &start.owner)
         });
-        let etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
+        let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
+        start.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
         let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
         // Left by an earlier, interrupted start of the same run.
         let _ = std::fs::remove_dir_all(&dir);
@@ -104,6 +106,7 @@ pub(super) async fn spawn(
             tracing::warn!("{}: its disk is measured, and not held to a quota: {error}", config.run);
         }
         etc.write().map_err(transient)?;
+        containers.files.create(&start, (&bundle, &config), &files)?;
         let job = JobKey { owner, name };
         logs::record_job(&bundle.log(), &job).map_err(transient)?;
         if let Some((alloc, cpu_milli)) = start.alloc {
@@ -142,17 +145,10 @@ fn bundle(
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
     let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
     let env = environment(&image.env, &start.env)?;
-    let args = match &start.command {
-        Some(command) => expanded(command, &env)?,
-        None => image.entrypoint.iter().chain(&image.cmd).cloned().collect(),
-    };
-    if args.is_empty() {
-        let why = "the image names no program and the job has no command: set task.command".to_string();
-        return Err(impossible(why));
-    }
+    let args = arguments::command_line(start, &image, &env)?;
     let container = &start.container;
     let mut surroundings = devices::of(containers, start, &image.volumes)?;
-    let args = match container.processes.is_empty() {
+    let args = match container.processes.is_empty() && !container.init {
         true => args,
         false => {
             let (source, target) = (containers.exe.clone(), supervisor::PATH.into());
@@ -172,7 +168,7 @@ fn bundle(
         cwd: cwd.into(),
         hostname: start.hostname.clone(),
         idmap,
-        read_only: false,
+        read_only: container.read_only,
         oom_score_adj: oom_score(start.band),
         network: wired.namespace.as_ref().map(Namespace::path),
         etc,
@@ -181,7 +177,7 @@ fn bundle(
         binds: surroundings.binds.clone(),
     };
     let mut spec = spec::build(&input, &containers.host).map_err(lasting)?;
-    if let Some(signal) = image.stop_signal {
+    if let Some(signal) = container.stop_signal.clone().or(image.stop_signal) {
         spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
     }
     let run = start.run.to_string();
@@ -222,7 +218,7 @@ pub(super) fn stop_signal(bundle: &Bundle) -> i32 {
 }
 
 /// Parses `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.
-fn signal_number(name: &str) -> Option<i32> {
+pub(super) fn signal_number(name: &str) -> Option<i32> {
     let name = name.trim().to_ascii_uppercase();
     let bare = name.strip_prefix("SIG").unwrap_or(&name);
     let real_time = || Some(libc::SIGRTMIN() + bare.strip_prefix("RTMIN+")?.parse::<i32>().ok()?);

@@ -19,7 +19,7 @@ use wire::{
     Reply,
     documents::{
         Coverage,
-        image::{Image, ImageRemoved, ImagesPruned, NodePruned, RegistryLogin},
+        image::{Image, ImagePorts, ImageRemoved, ImagesPruned, NodePruned, RegistryLogin},
     },
     image::{ImageName, Login},
 };
@@ -160,6 +160,17 @@ pub(super) async fn list(services: &Services) -> Result<Value, Refusal> {
         .collect();
     // No placer is involved, so the coverage lists only the nodes that did not answer.
     Ok(json!(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items)))
+}
+
+/// The ports that an image exposes.
+pub(super) async fn ports(services: &Services, stamp: &RequestStamp, name: &str) -> Result<Value, Refusal> {
+    // Resolving a file would make an image of it, which needs a right. Such an image exposes nothing.
+    Reference::from_str(name).map_err(|e| invalid(e.to_string()))?;
+    let images = &services.storage.images;
+    let digest = images.resolve_for(name, namespace(services, stamp)).await?;
+    let image = images.describe(name, digest).await.map_err(|why| Refusal::new("unreachable", why, None))?;
+    let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
+    Ok(json!(ImagePorts { digest: digest.to_string(), ports: ports.collect() }))
 }
 
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task

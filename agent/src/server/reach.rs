@@ -26,7 +26,7 @@ const MAX_EXAMINED: usize = 32;
 pub(super) async fn add(services: &Services, job: &JobKey, asker: &str, mut document: Value) -> Value {
     let ledger = services.cell.state();
     let Some(record) = ledger.jobs.get(job).filter(|record| !record.stopped) else { return document };
-    let listed = services.local_services.borrow().list.get(job).cloned();
+    let listed = services.local_services.borrow().list.get(job).filter(|job| !job.ports.is_empty()).cloned();
     let service_job = Job::from_document(&record.document)
         .ok()
         .filter(|job| job.kind == Kind::Service || job.kind == Kind::System && !job.task.ports.is_empty());
@@ -159,6 +159,9 @@ mod tests {
             endpoints: BTreeMap::from([(0, endpoint)]),
             starting: false,
             unready_since_ms: None,
+            stack: None,
+            published: Vec::new(),
+            reached: Vec::new(),
         };
         assert_eq!(of_service(&well, "db"), []);
         let ill = Service {

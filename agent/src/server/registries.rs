@@ -18,6 +18,7 @@ pub(super) async fn check(services: &Services, principal: &Principal, call: &Cal
     let images = &services.storage.images;
     let documents: Vec<&Value> = match call {
         Call::ImagePull { reference } => return images.check_registry(reference, true).await,
+        Call::ImagePorts { reference } => return images.check_registry(reference, false).await,
         Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents.iter().collect(),
         Call::Read(ReadCall::WhatIf(call)) => call.documents().iter().collect(),
         Call::Change(ChangeCall::Run { document, .. }) => vec![document],

@@ -58,6 +58,8 @@ pub(super) async fn route(
         }
         Call::ImageLoad { path, name } => image::load(services, path, name, out).await,
         Call::ImageLs => out.item(image::list(services).await?).await,
+        Call::ImagePorts { reference } => out.item(image::ports(services, &stamp, &reference).await?).await,
+        Call::SecretLs => out.item(super::secret::list(services, stamp.principal).await?).await,
         Call::ImageRm { reference } => out.item(image::remove(services, reference).await?).await,
         Call::ImagePull { reference } => image::pull(services, &stamp, reference, out).await,
         Call::ImagePrune { unused_ms } => out.item(image::prune(services, unused_ms).await).await,

@@ -42,7 +42,12 @@ pub(super) fn assign(write: &WriteTransaction, owner: &str, ranges: u32) -> Resu
         let mut busy = BTreeSet::new();
         for task in write.open_table(TASKS)?.iter()? {
             let record: Value = serde_json::from_slice(task?.1.value()).unwrap_or_default();
-            busy.extend(record["spec"]["job"]["owner"].as_str().map(String::from));
+            let Some(owner) = record["spec"]["job"]["owner"].as_str() else { continue };
+            busy.insert(owner.to_string());
+            // A stack needs a number for the address of its DNS server.
+            busy.extend(
+                record["spec"]["container"]["stack"].as_str().map(|stack| format!("{owner}/{stack}")),
+            );
         }
         let mut idle = owners.extract_if(|other, number| number < ranges && !busy.contains(other))?;
         free = idle.next().transpose()?.map(|(_, number)| number.value());

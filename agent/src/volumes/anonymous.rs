@@ -136,7 +136,13 @@ mod tests {
         let of = |list: &[&str], own: &[Volume]| -> Vec<String> {
             mount_points(&entries(list), own).iter().map(|target| target.display().to_string()).collect()
         };
-        let own = |path: &str, source| Volume { path: path.into(), source };
+        let own = |path: &str, source| Volume {
+            path: path.into(),
+            source,
+            write: false,
+            stay: false,
+            read_only: false,
+        };
         assert_eq!(of(&["/data/", "/data", "/var//log"], &[]), ["/data", "/var/log"]);
         assert_eq!(of(&["data", "/", "", "/a/../b", "/proc/x", "/dev", "/nul\0"], &[]), [""; 0]);
         let data = own("/data", Source::Name("data".into()));

@@ -9,7 +9,10 @@ use std::{
 };
 
 use oci::bundle::{Bundle, BundleConfig};
-use placement::{ids::JobKey, ledger::Ledger};
+use placement::{
+    ids::JobKey,
+    ledger::{JobRecord, Ledger},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::spawn_blocking,
@@ -111,7 +114,9 @@ impl Volumes {
         let mut expired = Vec::new();
         for (job, dir) in self.jobs() {
             let mark = dir.join(ENDED_FILE);
-            let wanted = ledger.jobs.get(&job).is_some_and(|record| !record.stopped)
+            // A stack that is stopped keeps its data, as with Compose.
+            let keeps = |record: &Arc<JobRecord>| !record.stopped || record.document.get("stack").is_some();
+            let wanted = ledger.jobs.get(&job).is_some_and(keeps)
                 || ledger.recoveries.held.contains_key(&job.to_string());
             if wanted || mounted.iter().any(|source| source.starts_with(&dir)) {
                 let _ = fs::remove_file(&mark);

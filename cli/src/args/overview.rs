@@ -11,6 +11,7 @@ Change jobs
   run FILE                   create or update the job that a file describes
   diff FILE, set JOB K=V     what `run` would change; change single values
   render, schema             jobs from a program (Starlark); keys of job files
+  compose, stack             a Compose file as job files; its jobs as one
   stop, restart, scale, rm   of a job or task; remove a job that has ended
   pause, resume, trigger     hold an update or a schedule; start a run now
   promote, abort             pass the stage of an update; undo it
@@ -23,7 +24,7 @@ See what runs
 Work in a task
   exec, cp, port-forward     run a command, copy files, reach its ports
 Images and data
-  image, volume              load, pull, list and remove them
+  image, volume, secret      load, pull or set them; list and remove them
 Resources
   usage, top, advise         what tasks use; live; better limits
   snapshot, simulate         save the cell's state; try policies offline

@@ -20,6 +20,8 @@ use crate::{jobfile::DocumentOverride, times::DurationArg};
 ///
 /// A configuration in Starlark (FILE.star) describes any number of jobs; `covey render` prints them. --set gives it arguments.
 ///
+/// A Compose file (FILE.yaml) describes a stack of jobs; `covey compose convert` prints them. Several are merged.
+///
 /// Several files are accepted together or not at all. A job with `after = ["db"]` starts, and is updated, once db is ready; if its update
 /// goes back, so does that of db.
 ///
@@ -69,6 +71,8 @@ pub(crate) struct Run {
     /// Command to run in the image [default: that of the image]
     #[arg(value_name = "CMD", last = true)]
     pub(crate) command: Vec<String>,
+    #[command(flatten)]
+    pub(crate) compose: super::stack::ComposeOptions,
 }
 
 impl Run {

@@ -19,7 +19,11 @@ pub(super) async fn render(args: args::Render, session: &Session, out: &mut Outp
     if args.test {
         return report(&args.file, &found, out);
     }
-    let jobs = &found.rendered.jobs;
+    print_jobs(&found.rendered.jobs, out)
+}
+
+/// As job files, or as a list of documents.
+pub(super) fn print_jobs(jobs: &[Map<String, Value>], out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.print_json(&json!(jobs));
     }

@@ -9,9 +9,10 @@ use wire::{
     },
 };
 
-use super::{once::once, update, wait};
+use super::{once::once, stack, update, wait};
 use crate::{
     args,
+    compose_file::{self, Request},
     configuration::{self, Described},
     document,
     failure::Failure,
@@ -26,12 +27,19 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
     }
     let mut sets = args.set;
     sets.extend(args.count.map(DocumentOverride::count));
+    let described = if compose_file::is_compose(&args.sources)? {
+        let request =
+            Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
+        stack::prepare(&request, args.dry_run, session).await?
+    } else {
+        configuration::read(&args.sources, &sets, session).await?
+    };
     if args.dry_run {
-        return update::diff(&args.sources, &sets, args.owner, session, out).await;
+        return out.print(&update::changes(&described, args.owner, session).await?, output::diff);
     }
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
-    for Described { file, origin } in configuration::read(&args.sources, &sets, session).await? {
+    for Described { file, origin } in described {
         let name = JobName { owner: args.owner.clone(), name: file.job.name.clone() };
         // Compare and set: the change fails if somebody else changes the job after this read.
         let read = if args.create { None } else { read_version(&name, session).await? };

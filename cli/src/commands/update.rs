@@ -22,9 +22,17 @@ pub(super) async fn diff(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let jobs = configuration::read(files, sets, session).await?;
-    let documents = jobs.into_iter().map(|job| job.file.document).collect();
-    let document = session.ask(Call::Read(ReadCall::Diff { documents, owner, keep_images: false })).await?;
-    out.print(&document, output::diff)
+    out.print(&changes(&jobs, owner, session).await?, output::diff)
+}
+
+/// What a submission of these jobs would change. It is refused as the submission would be.
+pub(super) async fn changes(
+    jobs: &[configuration::Described],
+    owner: Option<String>,
+    session: &Session,
+) -> Result<serde_json::Value, Failure> {
+    let documents = jobs.iter().map(|job| job.file.document.clone()).collect();
+    session.ask(Call::Read(ReadCall::Diff { documents, owner, keep_images: false })).await
 }
 
 /// Decides about the update of a job, and says what follows.

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use placement::ledger::{Origin, UpdateState};
 use wire::documents::{
     List,
-    job::{JobDetails, JobState, JobSummary},
+    job::{JobDetails, JobState, JobSummary, StackSummary},
 };
 
 use super::{
@@ -18,6 +18,21 @@ use super::{
 /// The number of a version: `v3`; `-` if it is unknown. The first version is 1.
 pub(crate) fn version(number: u64) -> String {
     if number == 0 { "-".to_owned() } else { format!("v{number}") }
+}
+
+pub(crate) fn stacks(list: &List<StackSummary>) -> String {
+    let mut table = Table::new(&["NAME", "STATE", ">JOBS", ">COUNT", ">RUNNING"]);
+    for StackSummary { name, owner, state, count, running, jobs } in &list.items {
+        let row = [
+            full_name(owner, name, None),
+            text(state),
+            jobs.len().to_string(),
+            count.to_string(),
+            running.to_string(),
+        ];
+        table.row(RowStyle::of_job(state), row);
+    }
+    table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
 /// Jobs that have ended are left out, unless `all`. A note says how many.

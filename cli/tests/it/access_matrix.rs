@@ -54,6 +54,9 @@ const CALLS: &str = r#"
 {"change": {"delete": {JOB}}}
 {"change": {"restart": {JOB}}}
 {"change": {"scale": {JOB, "count": 1}}}
+"secret_ls"
+{"change": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
+{"change": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
 {"change": {"cell_set": {}}}
 {"change": {"token": {"hash": "0", "role": "node", "uses": 1, "ttl_ms": 1}}}
 {"change": {"grant": {"principal": "none"}}}
@@ -85,6 +88,7 @@ const CALLS: &str = r#"
 {"watch": {JOB}}
 {"logs": {JOB, "index": 0, "follow": false, "previous": false}}
 "image_ls"
+{"image_ports": {"reference": "hello:1"}}
 {"image_load": {"path": "/none"}}
 {"image_rm": {"reference": "none:1"}}
 {"image_pull": {"reference": "NONE"}}

@@ -3,10 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use placement::ids::{Generation, JobKey, NodeId, Version};
+use placement::{
+    ids::{Generation, JobKey, NodeId, Version},
+    job::stack::{Condition, Published},
+};
 use serde::{Deserialize, Serialize};
 
-/// A job with ports.
+/// A job with ports, of a stack, or on which others depend.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub job: JobKey,
@@ -23,6 +26,32 @@ pub struct Service {
     /// Since when no task is ready, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready_since_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<Box<StackMember>>,
+    /// The ports of all nodes that lead to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<Published>,
+    /// If others depend on it: how far it has come, on the two nodes where that is furthest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reached: Vec<Reached>,
+}
+
+/// How the tasks of its stack find a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackMember {
+    pub stack: String,
+    pub aliases: Vec<String>,
+    /// It listens on ports of its own choice in the network of this node, whose address its names mean.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+}
+
+/// What a job has reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Reached {
+    pub condition: Condition,
+    /// None: the ledger says so.
+    pub node: Option<NodeId>,
 }
 
 /// Where a ready task listens.

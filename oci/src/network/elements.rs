@@ -14,6 +14,9 @@ pub(super) enum Set {
     Siblings,
     Services,
     Uplinks,
+    Published,
+    PublishedAt,
+    Targets,
 }
 
 /// A key as the kernel has it: each field begins at a multiple of four bytes. Shorter keys end with zeros.

@@ -14,8 +14,8 @@ pub(super) type Rule = Vec<Expressions>;
 /// Fields of packets: header (1: IP, 2: TCP or UDP), offset, length in bytes.
 pub(super) const SOURCE: (u32, u32, u32) = (1, 12, 4);
 pub(super) const DESTINATION: (u32, u32, u32) = (1, 16, 4);
-const SOURCE_PORT: (u32, u32, u32) = (2, 0, 2);
-const DESTINATION_PORT: (u32, u32, u32) = (2, 2, 2);
+pub(super) const SOURCE_PORT: (u32, u32, u32) = (2, 0, 2);
+pub(super) const DESTINATION_PORT: (u32, u32, u32) = (2, 2, 2);
 const ICMP_TYPE: (u32, u32, u32) = (2, 0, 1);
 
 /// Load a field of the packet.
@@ -81,8 +81,7 @@ pub(super) fn arrived_on(set: &str) -> Rule {
 }
 
 pub(super) fn protocol(protocol: i32) -> Rule {
-    let meta = vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(MetaKey::L4Proto)];
-    vec![Expressions::Meta(meta), compare(Operator::Equal, [protocol as u8])]
+    vec![load_protocol(), compare(Operator::Equal, [protocol as u8])]
 }
 
 pub(super) fn to_port(port: u16, operator: Operator) -> Rule {
@@ -189,10 +188,41 @@ pub(super) fn forward_port(map: &str) -> Rule {
 /// and port choose the slot: by chance, the next packet of a quiet connection that the kernel has forgotten would
 /// reach another endpoint.
 pub(super) fn choose(map: &str, slots: u32) -> Rule {
+    choose_by(load(DESTINATION, Register::Reg1), map, slots)
+}
+
+/// The same by the packet's protocol and port, whatever its address.
+pub(super) fn choose_by_port(map: &str, slots: u32) -> Rule {
+    choose_by(load_protocol(), map, slots)
+}
+
+fn load_protocol() -> Expressions {
+    Expressions::Meta(vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(MetaKey::L4Proto)])
+}
+
+/// The packet's protocol, this port of it, and this address of it if one is given, are in the set.
+pub(super) fn port_in(set: &str, port: (u32, u32, u32), address: Option<(u32, u32, u32)>) -> Rule {
+    let address = address.map(|field| load(field, Register::Reg32_02));
+    [load_protocol(), load(port, Register::Reg32_01)]
+        .into_iter()
+        .chain(address)
+        .chain([contained(set)])
+        .collect()
+}
+
+/// Overwrite an address of this one packet, and correct its checksums. Connection tracking is not told.
+pub(super) fn overwrite((base, offset, length): (u32, u32, u32), address: std::net::Ipv4Addr) -> Rule {
+    // From register 1; the internet checksum at byte 10, and that of TCP or UDP too.
+    let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10), (8, 1)];
+    vec![value(Register::Reg1, address.octets()), other("payload", &write)]
+}
+
+/// `first` loads the first field of the key.
+fn choose_by(first: Expressions, map: &str, slots: u32) -> Rule {
     const SEED: u32 = 0x636f_7665;
     let (source, length, result) = (Register::Reg3.into(), 8, Register::Reg32_02.into());
     vec![
-        load(DESTINATION, Register::Reg1),
+        first,
         load(DESTINATION_PORT, Register::Reg32_01),
         load(SOURCE, Register::Reg3),
         load(SOURCE_PORT, Register::Reg32_09),

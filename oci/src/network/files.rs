@@ -53,6 +53,13 @@ impl EtcFiles {
         EtcFiles { dir, files, mounts }
     }
 
+    /// Add a line to `hosts`.
+    pub fn add_host(&mut self, address: &str, name: &str) {
+        if let Some((_, text)) = self.files.iter_mut().find(|(file, _)| *file == "hosts") {
+            text.push_str(&format!("{address} {name}\n"));
+        }
+    }
+
     /// Create the directory and write the files.
     pub fn write(&self) -> io::Result<()> {
         fs::create_dir(&self.dir)?;

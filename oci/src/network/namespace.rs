@@ -53,6 +53,14 @@ impl Namespace {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.fd.as_raw_fd()))
     }
 
+    /// Write a sysctl of this namespace, such as `net.core.somaxconn`. Those that the kernel has only once are missing or
+    /// read-only in it.
+    pub fn set(&self, name: &str, value: &str) -> io::Result<()> {
+        let path = format!("/proc/sys/{}", name.replace('.', "/"));
+        let write = || io::Write::write_all(&mut File::options().write(true).open(path)?, value.as_bytes());
+        within(&File::from(self.fd.try_clone()?), write)?
+    }
+
     pub(super) fn fd(&self) -> &OwnedFd {
         &self.fd
     }

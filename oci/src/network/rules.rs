@@ -10,6 +10,8 @@
 //!   map services   range of service addresses → the node's address; resolvers' range → their port. Not used by a rule:
 //!                  the next agent reads it
 //!   set uplinks    links between which nothing is forwarded, since forwarding was enabled only for containers
+//!   set published, published_at   protocol . port [. address]   ports of the node that lead to a service
+//!   map targets    protocol . port . slot → endpoint            where they lead
 //!
 //!   chain choose_tcp, choose_udp   for each number of slots: → dnat to endpoints[destination, port, hash of the client]
 //!   chain refuse       waiting → drop; tcp → reset; else → unreachable
@@ -23,6 +25,8 @@
 //!   chain to_node      { filter, input } from a container: neither translated nor an answer → node_ports
 //!   chain node_ports   DNS, ping, and the ports that are open → accept; else → refuse
 //!   chain unserved, unserved_local  { filter } still with a service address → refuse
+//!   chain choose_published         as choose_tcp, with targets; prerouting and output jump to it
+//!   chain from_loopback, to_loopback   { filter, before and after NAT } 127.0.0.1 ↔ the node's address, for published ports
 //! }
 //! ```
 //! The rules stay the same while containers and endpoints come and go; only elements of sets and maps change. So a
@@ -35,10 +39,10 @@ use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator, SetF
 use super::access::NodeAccess;
 use super::elements::Set;
 use super::expressions::{
-    DESTINATION, Rule, SOURCE, accept, arrived_on, asked_for, change_port, choose, come_from, discard,
-    forged, forward_port, invalid, joined, jump, linked, local, masquerade, masquerade_with_client_port,
-    network, ping, protocol, redirect, reset, to_one_of, to_port, to_ports, translated, unanswered,
-    unreachable,
+    DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_PORT, accept, arrived_on, asked_for, change_port,
+    choose, choose_by_port, come_from, discard, forged, forward_port, invalid, joined, jump, linked, local,
+    masquerade, masquerade_with_client_port, network, overwrite, ping, port_in, protocol, redirect, reset,
+    to_one_of, to_port, to_ports, translated, unanswered, unreachable,
 };
 use super::services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork};
 use super::subnet::Subnet;
@@ -53,6 +57,8 @@ pub(super) struct Layout {
     pub(super) subnet: Option<Subnet>,
     pub(super) services: Option<ServiceNetwork>,
     pub(super) access: NodeAccess,
+    /// Some ports of the node lead to services.
+    pub(super) publishes: bool,
 }
 
 impl Layout {
@@ -76,6 +82,7 @@ pub(super) struct SetType {
 const ADDRESS: u32 = 7;
 const PORT: u32 = 13;
 const INTEGER: u32 = 4;
+const PROTOCOL: u32 = 12;
 const LINK_NAME: u32 = 41;
 /// An address and a port: what all maps lead to.
 pub(super) const ENDPOINT: u32 = ADDRESS << 6 | PORT;
@@ -84,7 +91,7 @@ pub(super) const ENDPOINT: u32 = ADDRESS << 6 | PORT;
 /// will be.
 pub(super) const MAX_WAIT: u64 = 5000;
 
-pub(super) const SETS: [SetType; 7] = [
+pub(super) const SETS: [SetType; 10] = [
     SetType::map(Set::Endpoints, "endpoints", ENDPOINT << 6 | INTEGER, 12),
     SetType { flags: SetFlags::Timeout, ..SetType::map(Set::Waiting, "waiting", ENDPOINT, 8) },
     SetType::map(Set::Ports, "ports", PORT, 2),
@@ -92,6 +99,15 @@ pub(super) const SETS: [SetType; 7] = [
     SetType { flags: SetFlags::empty(), ..SetType::map(Set::Siblings, "siblings", ENDPOINT, 8) },
     SetType::map(Set::Services, "services", ADDRESS << 6 | ADDRESS, 8),
     SetType { flags: SetFlags::empty(), ..SetType::map(Set::Uplinks, "uplinks", LINK_NAME, 16) },
+    SetType {
+        flags: SetFlags::empty(),
+        ..SetType::map(Set::Published, "published", PROTOCOL << 6 | PORT, 8)
+    },
+    SetType {
+        flags: SetFlags::empty(),
+        ..SetType::map(Set::PublishedAt, "published_at", (PROTOCOL << 6 | PORT) << 6 | ADDRESS, 12)
+    },
+    SetType::map(Set::Targets, "targets", (PROTOCOL << 6 | PORT) << 6 | INTEGER, 12),
 ];
 
 impl SetType {
@@ -116,9 +132,13 @@ const TO_NODE: &str = "to_node";
 const NODE_PORTS: &str = "node_ports";
 const UNSERVED: &str = "unserved";
 const UNSERVED_LOCAL: &str = "unserved_local";
+const CHOOSE_PUBLISHED: &str = "choose_published";
+const FROM_LOOPBACK: &str = "from_loopback";
+const TO_LOOPBACK: &str = "to_loopback";
 
 /// NAT is 10 before its usual priority, so that it also precedes rules of others. (Only the first translation counts.)
-pub(super) const CHAINS: [Chain; 13] = [
+pub(super) const CHAINS: [Chain; 16] = [
+    (CHOOSE_PUBLISHED, None),
     (NODE_PORTS, None),
     (CHOOSE_TCP, None),
     (CHOOSE_UDP, None),
@@ -132,6 +152,8 @@ pub(super) const CHAINS: [Chain; 13] = [
     (TO_NODE, Some(("filter", InetHookNumber::LocalIn, 0))),
     (UNSERVED, Some(("filter", InetHookNumber::PreRouting, -90))),
     (UNSERVED_LOCAL, Some(("filter", InetHookNumber::LocalOut, 0))),
+    (FROM_LOOPBACK, Some(("filter", InetHookNumber::LocalOut, -300))),
+    (TO_LOOPBACK, Some(("filter", InetHookNumber::LocalIn, 200))),
 ];
 
 const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
@@ -148,6 +170,9 @@ pub(super) fn rules(links: &str, layout: &Layout) -> Vec<(&'static str, Rule)> {
             rules.push((chain, joined([here, protocol.clone(), forward_port("ports")])));
         }
     }
+    if let Some(services) = layout.services.as_ref().filter(|_| layout.publishes) {
+        published_rules(&mut rules, services.node);
+    }
     if let Some(subnet) = &layout.subnet {
         private_rules(&mut rules, links, subnet);
         access_rules(&mut rules, links, &layout.access);
@@ -156,6 +181,33 @@ pub(super) fn rules(links: &str, layout: &Layout) -> Vec<(&'static str, Rule)> {
     let foreign = [arrived_on("uplinks"), translated(false), unanswered(), discard()];
     rules.push((FORWARD, joined(foreign)));
     rules
+}
+
+fn published_rules(rules: &mut Vec<(&'static str, Rule)>, node: Ipv4Addr) {
+    for number in TCP_AND_UDP {
+        for slots in (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS]) {
+            rules.push((CHOOSE_PUBLISHED, joined([protocol(number), choose_by_port("targets", slots)])));
+        }
+    }
+    let is = |field, address| network(field, &Subnet::of(address, 32), Operator::Equal);
+    let localhost = |field| is(field, Ipv4Addr::LOCALHOST);
+    for (set, has_address) in [("published", false), ("published_at", true)] {
+        let asked = || port_in(set, DESTINATION_PORT, has_address.then_some(DESTINATION));
+        let here = || joined([asked(), local(DESTINATION, Operator::Equal), jump(CHOOSE_PUBLISHED)]);
+        // A neighbour can send packets for 127.0.0.1.
+        let outside = || network(DESTINATION, &Subnet::of(Ipv4Addr::LOCALHOST, 8), Operator::NotEqual);
+        // Twice, as for service addresses.
+        for _ in 0..2 {
+            rules.extend([(PREROUTING, joined([outside(), here()])), (OUTPUT, here())]);
+        }
+        // The kernel sends no packet from 127.0.0.1 to another node, unless `route_localnet` is set for the uplink. That would
+        // open the node's loopback to its neighbours whenever this table is missing.
+        let request = [localhost(SOURCE), localhost(DESTINATION), asked(), overwrite(SOURCE, node)];
+        let answers = port_in(set, SOURCE_PORT, has_address.then_some(SOURCE));
+        let answer =
+            [localhost(SOURCE), is(DESTINATION, node), answers, overwrite(DESTINATION, Ipv4Addr::LOCALHOST)];
+        rules.extend([(FROM_LOOPBACK, joined(request)), (TO_LOOPBACK, joined(answer))]);
+    }
 }
 
 fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Subnet) {

@@ -114,7 +114,7 @@ pub(super) fn change(
 }
 
 /// The endpoints in their slots. With N slots they begin at N × 4096: the rules try each number of slots.
-fn slots(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<(u32, SocketAddrV4)> {
+pub(super) fn slots(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<(u32, SocketAddrV4)> {
     let mut used: Vec<SocketAddrV4> =
         endpoints.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
     if used.len() > MANY_SLOTS as usize {
@@ -250,9 +250,10 @@ impl Networks {
         state.services = None;
         state.redirects.clear();
         state.siblings.clear();
+        state.targets = None;
         if let Some(table) = &state.table {
             let mut change = Change::default();
-            for set in [Set::Endpoints, Set::Waiting] {
+            for set in [Set::Endpoints, Set::Waiting, Set::Published, Set::PublishedAt, Set::Targets] {
                 change.replace(table.elements(), set, &[], &BTreeMap::new());
             }
             self.write(state, change)?;

@@ -257,6 +257,7 @@ fn set(table: &str, id: u32, spec: &SetType) -> NfTablesMessage {
     }
     match spec.set {
         Set::Endpoints => attributes.push(SetAttribute::UserData(ENDPOINT_TYPES.to_vec())),
+        Set::Targets => attributes.push(SetAttribute::UserData(target_types())),
         // Names are in the order of the host's bytes.
         Set::Uplinks => attributes.push(SetAttribute::UserData(vec![0, 4, 1, 0, 0, 0])),
         _ => {}
@@ -273,6 +274,12 @@ const ENDPOINT_TYPES: [u8; 154] = [
     0, 0, 0, 1, 44, 0, 20, 0, 4, 7, 0, 0, 0, 1, 12, 0, 4, 12, 0, 0, 0, 1, 4, 12, 0, 0, 0, 1, 20, 0, 4, 7, 0,
     0, 0, 1, 12, 0, 4, 11, 0, 0, 0, 1, 4, 2, 0, 0, 0, 6, 4, 0, 0, 0, 0,
 ];
+
+/// The same for `targets`, whose key begins with `meta l4proto` instead of `ip daddr`. That is six bytes shorter.
+fn target_types() -> Vec<u8> {
+    const PROTOCOL: [u8; 16] = [0, 14, 0, 4, 9, 0, 0, 0, 1, 6, 0, 4, 16, 0, 0, 0];
+    [&ENDPOINT_TYPES[..12], &[3, 74, 0, 4, 13, 0, 0, 0, 1, 66], &PROTOCOL, &ENDPOINT_TYPES[44..]].concat()
+}
 
 fn chain(table: &str, (name, base): Chain) -> NfTablesMessage {
     let mut attributes = vec![ChainAttribute::Table(table.into()), ChainAttribute::Name(name.into())];

@@ -20,6 +20,29 @@ impl DetachedMount {
         Ok(DetachedMount(part))
     }
 
+    /// Allow the execution of programs in it.
+    pub(crate) fn executable(self) -> io::Result<DetachedMount> {
+        syscalls::allow_execution(self.0.as_fd()).map(|()| self)
+    }
+
+    /// The same, writable. The topmost mount gets the id mapping, if its file system supports one; NFS does not.
+    pub(crate) fn writable(path: &Path, idmap: Option<&IdMap>) -> io::Result<DetachedMount> {
+        let part = syscalls::clone_mounts(path)?;
+        if let Some(idmap) = idmap {
+            match syscalls::set_idmap(part.as_fd(), user_namespace::make(idmap)?.as_fd()) {
+                Err(error) if error.raw_os_error() != Some(libc::EINVAL) => return Err(error),
+                _ => {}
+            }
+        }
+        syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;
+        Ok(DetachedMount(part))
+    }
+
+    /// Forbid changes through this mount.
+    pub(crate) fn make_read_only(&self) -> io::Result<()> {
+        syscalls::restrict(self.0.as_fd(), MOUNT_ATTR_RDONLY)
+    }
+
     /// Clone a directory that the container owns: files of user 0 on disk belong to the container's root.
     pub(crate) fn owned(path: &Path, idmap: Option<&IdMap>) -> Result<DetachedMount, Error> {
         let part = syscalls::clone_mount(path).map_err(Error::io("clone the mount of", path))?;

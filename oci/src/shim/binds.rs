@@ -19,6 +19,9 @@ use super::{mounts, volume};
 use crate::bundle::{Bind, BindKind, Failure, IdMap, bind_source};
 use crate::rootfs::DetachedMount;
 
+/// A new volume begins with what is mounted at its name in this directory of the container.
+const FILL: &str = "/.covey/fill";
+
 /// The binds of one container, with their sources on the host opened.
 pub(super) struct Binds<'a>(Vec<(&'a Bind, BindSource)>);
 
@@ -46,8 +49,8 @@ impl Owner {
 
 impl Binds<'_> {
     /// Must be called in the host's mount namespace: later some of its mounts are hidden.
-    pub(super) fn open(binds: &[Bind]) -> Result<Binds<'_>, Failure> {
-        binds.iter().map(|bind| Ok((bind, find(bind)?))).collect::<Result<_, _>>().map(Binds)
+    pub(super) fn open(binds: &[Bind], idmap: Option<IdMap>) -> Result<Binds<'_>, Failure> {
+        binds.iter().map(|bind| Ok((bind, find(bind, idmap)?))).collect::<Result<_, _>>().map(Binds)
     }
 
     /// Mount everything where the spec expects it. Must be called in the private mount namespace, with the image
@@ -61,13 +64,21 @@ impl Binds<'_> {
             mount(Some("covey"), mounts::BINDS, Some("tmpfs"), flags, Some("mode=0755"))
         };
         room().map_err(|e| failed("mount a tmpfs for volumes", e, ""))?;
-        for (n, (bind, found)) in self.0.iter().enumerate() {
+        // Volumes last: one may be filled from another bind.
+        let mut all: Vec<_> = self.0.iter().enumerate().collect();
+        all.sort_by_key(|(_, (_, found))| matches!(found, BindSource::Volume));
+        for (n, (bind, found)) in all {
             let target = bind_source(n);
             match found {
                 BindSource::Volume => {
-                    volume::fill(container_root, bind, owner)?;
+                    let from = Path::new(FILL).join(bind.source.file_name().unwrap_or_default());
+                    let seed = self.0.iter().position(|(other, _)| other.target == from).map(bind_source);
+                    volume::fill(container_root, bind, owner, seed.as_deref())?;
                     let open = || -> Result<(), Box<dyn std::error::Error>> {
                         let part = DetachedMount::owned(&bind.source, owner.idmap.as_ref())?;
+                        if bind.kind == BindKind::VolumeReadOnly {
+                            part.make_read_only()?;
+                        }
                         fs::create_dir(&target)?;
                         Ok(part.attach(&target)?)
                     };
@@ -91,14 +102,17 @@ impl Binds<'_> {
 
 fn what(bind: &Bind) -> String {
     match bind.kind {
-        BindKind::Volume | BindKind::Shared => format!("mount the volume {}", bind.target.display()),
-        BindKind::Host => format!("mount {} of the host", bind.source.display()),
+        BindKind::Volume | BindKind::VolumeReadOnly | BindKind::Shared => {
+            format!("mount the volume {}", bind.target.display())
+        }
+        BindKind::Host | BindKind::HostWritable => format!("mount {} of the host", bind.source.display()),
+        BindKind::Files => format!("mount {} of the job", bind.target.display()),
         BindKind::Device => format!("create the device {}", bind.source.display()),
     }
 }
 
-fn find(bind: &Bind) -> Result<BindSource, Failure> {
-    if matches!(bind.kind, BindKind::Volume | BindKind::Shared) {
+fn find(bind: &Bind, idmap: Option<IdMap>) -> Result<BindSource, Failure> {
+    if matches!(bind.kind, BindKind::Volume | BindKind::VolumeReadOnly | BindKind::Shared) {
         return Ok(BindSource::Volume);
     }
     let missing = |e: io::Error| match e.kind() {
@@ -110,8 +124,16 @@ fn find(bind: &Bind) -> Result<BindSource, Failure> {
         _ => failed(what(bind), e, ""),
     };
     let meta = fs::metadata(&bind.source).map_err(missing)?;
+    if bind.kind == BindKind::Files {
+        let part = DetachedMount::read_only(&bind.source).and_then(DetachedMount::executable);
+        return Ok(BindSource::Host { part: part.map_err(missing)?, directory: meta.is_dir() });
+    }
     if bind.kind == BindKind::Host {
         let part = DetachedMount::read_only(&bind.source).map_err(missing)?;
+        return Ok(BindSource::Host { part, directory: meta.is_dir() });
+    }
+    if bind.kind == BindKind::HostWritable {
+        let part = DetachedMount::writable(&bind.source, idmap.as_ref()).map_err(missing)?;
         return Ok(BindSource::Host { part, directory: meta.is_dir() });
     }
     let kind = match meta.file_type() {

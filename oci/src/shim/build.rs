@@ -66,7 +66,9 @@ pub(super) fn main(
             failed("reserve space for the exit record", e, "free some space on the data directory's disk")
         })
         .and_then(|()| {
-            bundle.spec().map_err(|e| failed(format!("read the bundle {}", bundle.dir().display()), e, ""))
+            bundle
+                .spec_with_secrets()
+                .map_err(|e| failed(format!("read the bundle {}", bundle.dir().display()), e, ""))
         })
         .and_then(|spec| start(bundle, config, spec, shared, prewarmed, &parent));
     match started {
@@ -100,7 +102,7 @@ fn start(
     // file system, that process must already be in the run's cgroup.
     let early = !parent.in_cgroup && cgroup_namespace::has_cgroup_mount(&spec);
     let early = early.then(|| open_procs(config)).transpose()?;
-    let binds = Binds::open(&config.binds)?;
+    let binds = Binds::open(&config.binds, config.idmap)?;
     let prepared = prepare(bundle, config, &mut spec, &shared, prewarmed, &binds, parent)?;
     if let Some(procs) = &early {
         procs.join_unified().map_err(join)?;

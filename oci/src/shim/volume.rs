@@ -17,8 +17,13 @@ use super::start::failed;
 use crate::bundle::{Bind, BindKind, Failure};
 
 /// Create the volume's directory if it is missing. It appears atomically with its content, which is flushed to disk
-/// before.
-pub(super) fn fill(container_root: &ContainerRoot, bind: &Bind, owner: Owner) -> Result<(), Failure> {
+/// before. `seed`: a directory whose content it gets instead of the image's, owned by the task's user.
+pub(super) fn fill(
+    container_root: &ContainerRoot,
+    bind: &Bind,
+    owner: Owner,
+    seed: Option<&Path>,
+) -> Result<(), Failure> {
     let (volume, target) = (&bind.source, bind.target.display());
     let what = || format!("make the volume {target}");
     if volume.is_dir() {
@@ -52,8 +57,10 @@ pub(super) fn fill(container_root: &ContainerRoot, bind: &Bind, owner: Owner) ->
             _ => {}
         }
         fs::create_dir(&fresh)?;
-        match &image {
-            Some(image) => Copying { owner, links: HashMap::new() }.directory(&of(image), &fresh)?,
+        match seed.map(Path::to_path_buf).or(image.as_ref().map(of)) {
+            Some(from) => {
+                Copying { owner, to_user: seed.is_some(), links: HashMap::new() }.directory(&from, &fresh)?
+            }
             // No write access for other users.
             None => {
                 chown(&fresh, Some(owner.uid), Some(owner.gid))?;
@@ -88,6 +95,8 @@ fn of(dir: &OwnedFd) -> PathBuf {
 /// Copies from the mounted image, with the host's ids, to a directory with the container's ids.
 struct Copying {
     owner: Owner,
+    /// All files get the task's user as their owner, who may change them.
+    to_user: bool,
     /// Files with several hard links, by inode: the path of the first copy.
     links: HashMap<u64, PathBuf>,
 }
@@ -139,12 +148,16 @@ impl Copying {
     fn settle(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
         let (uid, gid) = self.ids(meta);
         chown(to, Some(uid), Some(gid))?;
-        fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777))?;
+        let writable = if self.to_user { 0o200 } else { 0 };
+        fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777 | writable))?;
         File::open(to)?.set_times(FileTimes::new().set_modified(meta.modified()?))
     }
 
     /// Files of ids that do not exist in the container get its root as owner.
     fn ids(&self, meta: &Metadata) -> (u32, u32) {
+        if self.to_user {
+            return (self.owner.uid, self.owner.gid);
+        }
         let base = self.owner.base();
         let size = self.owner.idmap.map_or(u32::MAX, |map| map.size);
         let in_container = |id: u32| id.checked_sub(base).filter(|id| *id < size).unwrap_or(0);

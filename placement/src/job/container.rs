@@ -3,7 +3,12 @@
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-use super::signal::Signal;
+use super::stack::Condition;
+use super::{files::Files, signal::Signal};
+use crate::ids::JobKey;
+
+/// The empty volume that marks the node of a task with `stay`.
+pub const STAY_VOLUME: &str = "host-paths";
 
 /// The settings of a container. `Container::default()` has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,16 +44,64 @@ pub struct Container {
     pub log_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
+    #[serde(skip_serializing_if = "Files::is_empty")]
+    pub files: Files,
     /// Processes beside the main one, in the order of the job file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<Process>,
     #[serde(skip_serializing_if = "Privileges::is_empty")]
     pub privileges: Privileges,
+    /// The arguments after the command, or after the image's entry point. None: those of the image, unless there is a command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub args: Option<Vec<String>>,
+    /// None: `JOB-INDEX`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    /// Further lines of `/etc/hosts`, by name: an address, `self` or `node`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub hosts: BTreeMap<String, String>,
+    /// Settings of its own network, such as `net.core.somaxconn`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sysctls: BTreeMap<String, String>,
+    /// None: that of the image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<String>,
+    /// Its first process is covey's, which forwards signals and reaps orphans.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub init: bool,
+    /// Its root file system is read-only.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub read_only: bool,
+    /// Its named volumes are those of index 0 of this job of the same owner.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes_of: Option<String>,
+    /// The stack whose aliases it can look up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// Jobs of the same owner for which each start waits.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub depends_on: BTreeMap<String, Condition>,
 }
 
 impl Container {
     pub fn is_default(&self) -> bool {
         *self == Container::default()
+    }
+
+    /// The job and index to which the named volumes of this task belong.
+    pub fn volume_holder(&self, job: &JobKey, index: u32) -> (JobKey, u32) {
+        match &self.volumes_of {
+            Some(name) => (JobKey { owner: job.owner.clone(), name: name.clone() }, 0),
+            None => (job.base(), index),
+        }
+    }
+
+    /// The volumes that keep a task on its node. A path of the node does so by an empty one.
+    pub fn kept_volumes(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Name(name) => Some(name.as_str()),
+            _ => volume.stay.then_some(STAY_VOLUME),
+        })
     }
 
     /// Whether a task in this band is latency-sensitive: production and monitoring are, unless their class is `batch`.
@@ -111,6 +164,15 @@ pub struct Volume {
     pub path: String,
     #[serde(flatten)]
     pub source: Source,
+    /// Of a path of the node: the task may change it. Needs a grant.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub write: bool,
+    /// Of a path of the node: the task stays on the node of its first start, also while that is gone.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub stay: bool,
+    /// Of a named volume.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub read_only: bool,
 }
 
 /// What is mounted.
@@ -121,7 +183,7 @@ pub enum Source {
     Name(String),
     /// Memory of this size in bytes. It counts as the task's memory.
     Tmpfs(u64),
-    /// A path of the node, mounted read-only. Needs a grant.
+    /// A path of the node, mounted read-only unless the volume says `write`. Needs a grant.
     Host(String),
     /// A directory of the task's alloc. All its tasks that use this name see the same one. It ends with the alloc's copy.
     Shared(String),

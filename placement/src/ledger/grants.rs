@@ -47,9 +47,13 @@ const CAPABILITY: &str = "kernel.cap.";
 const DEVICE: &str = "kernel.device:";
 /// Prefix, followed by a path of the node. Everything below it may be read.
 pub const HOST_PATH: &str = "host.path:";
+/// The same for reading and writing.
+pub const HOST_WRITE: &str = "host.write:";
+/// Publish ports below 1024, on which only root could listen.
+const LOW_PORTS: &str = "host.low_ports";
 
 /// Every right that can be granted, and what it allows. The help of `covey grant` and the documentation are made from it.
-pub const RIGHTS: [(&str, &str); 12] = [
+pub const RIGHTS: [(&str, &str); 14] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
@@ -62,6 +66,8 @@ pub const RIGHTS: [(&str, &str); 12] = [
     ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
     ("kernel.device:/dev/NAME", "use a device of the node"),
     ("host.path:/PATH", "read what is below a path of the node"),
+    ("host.write:/PATH", "read and change what is below a path of the node, as root"),
+    ("host.low_ports", "publish ports below 1024"),
 ];
 
 /// The syntax of all rights, for error messages.
@@ -88,6 +94,8 @@ fn is_right(text: &str) -> bool {
         || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
         || text.strip_prefix(DEVICE).is_some_and(|dev| path(dev) && dev.starts_with("/dev/"))
         || text.strip_prefix(HOST_PATH).is_some_and(path)
+        || text.strip_prefix(HOST_WRITE).is_some_and(path)
+        || text == LOW_PORTS
 }
 
 /// The rights that a job's tasks need.
@@ -96,6 +104,9 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
     let mut needed: BTreeSet<String> = templates().flat_map(|task| of_container(&task.container)).collect();
     if templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
+    }
+    if job.publish.iter().any(|published| published.port < 1024) {
+        needed.insert(LOW_PORTS.to_string());
     }
     if templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
         needed.insert(LONG_GRACE.to_string());
@@ -109,21 +120,25 @@ fn of_container(container: &Container) -> Vec<String> {
         privileges.capabilities.iter().map(|c| format!("{CAPABILITY}{}", c.to_ascii_lowercase()));
     let devices = privileges.devices.iter().map(|path| format!("{DEVICE}{path}"));
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
+        Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),
         Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
         Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) => None,
     });
     let users = privileges.host_users.then(|| HOST_USERS.to_string());
-    capabilities.chain(devices).chain(binds).chain(users).collect()
+    let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));
+    capabilities.chain(devices).chain(binds).chain(users).chain(sysctls).collect()
 }
 
 /// Whether one of `rights` includes the needed one.
 fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
     rights.contains(needed)
         || (needed.starts_with(CAPABILITY) && rights.contains("kernel.cap.*"))
-        || needed.strip_prefix(HOST_PATH).is_some_and(|path| {
-            let mut above = rights.iter().filter_map(|right| right.strip_prefix(HOST_PATH));
-            above.any(|dir| below(path, dir))
-        })
+        || [(HOST_PATH, HOST_PATH), (HOST_PATH, HOST_WRITE), (HOST_WRITE, HOST_WRITE)].iter().any(
+            |(asked, given)| {
+                let mut above = rights.iter().filter_map(|right| right.strip_prefix(given));
+                needed.strip_prefix(asked).is_some_and(|path| above.any(|dir| below(path, dir)))
+            },
+        )
 }
 
 fn below(path: &str, dir: &str) -> bool {
@@ -192,8 +207,8 @@ impl Ledger {
     pub(super) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
         let mut needed = required_rights(job);
         let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
-        if !self.settings.host_network.is_for_all() && templates.any(|task| task.container.network.is_host())
-        {
+        let uses_nodes = !job.publish.is_empty() || templates.any(|task| task.container.network.is_host());
+        if !self.settings.host_network.is_for_all() && uses_nodes {
             needed.insert(HOST_NETWORK.to_string());
         }
         let has_quota = self.quotas.get(owner).is_some_and(|bands| bands.contains_key(&job.band));
@@ -213,7 +228,7 @@ impl Ledger {
         let (who, rights) = (&principal.0, missing.join(" "));
         let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
         let mut hint = format!("an admin can grant it: covey grant {who} {rights}");
-        if missing == [HOST_NETWORK] {
+        if missing == [HOST_NETWORK] && job.publish.is_empty() {
             hint.insert_str(0, "set network = \"private\" in [task], or ");
         } else if missing.iter().all(|right| right.starts_with(BAND)) {
             let quota = format!("covey quota set {} {} cpu=… memory=…", owner.0, job.band);

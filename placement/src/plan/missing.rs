@@ -31,6 +31,11 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
         let leased = view.leases.range((wanted.key.clone(), first)..=(wanted.key.clone(), last));
         all.extend(leased.map(|((_, index), _)| *index));
     }
+    // The others wait for its volumes.
+    all.extend(
+        (first == 0 && wanted.template(0).is_some_and(|task| task.container.volumes_of.is_some()))
+            .then_some(0),
+    );
     let name = wanted.key.base().to_string();
     all.extend(directory.volumes.range((name.clone(), first)..=(name, last)).map(|((_, index), _)| *index));
     all

@@ -39,7 +39,14 @@ pub(super) struct Request<'a> {
 fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
     let strict = job.lease_ms.map(|_| (LEASE_LEVEL, "strict singletons"));
     let stops = job.stop_after_ms.map(|_| (LEASE_LEVEL, "`stop_after`"));
-    strict.or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
+    let has_files = job
+        .overrides
+        .values()
+        .map(|task| &**task)
+        .chain([&job.task])
+        .any(|task| !task.container.files.is_empty());
+    let files = has_files.then_some((6, "files and secrets"));
+    files.or(strict).or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
 }
 
 impl<'a> Request<'a> {
@@ -119,9 +126,14 @@ impl<'a> Request<'a> {
         if let Some(id) = wanted.node_of(index) {
             self.scope = Some(RowSet::of(table, table.row_of(id)));
         } else if !task.container.volumes.is_empty() {
-            let holders =
-                cell.directory.volumes.get((wanted.key.base().to_string(), index)).filter_map(located);
+            let (holder, of) = task.container.volume_holder(&wanted.key, index);
+            let holders = cell.directory.volumes.get((holder.to_string(), of)).filter_map(located);
             let mut volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
+            // Only one task chooses the node of shared volumes (PROTOCOL 183).
+            if volumes.node.is_none() && (&holder, of) != (&wanted.key.base(), index) {
+                self.scope = Some(RowSet::of(table, None));
+                return self.obstacles.push(Obstacle::everywhere(Infeasible::After { job: holder.name }));
+            }
             if volumes.is_unknown() && cell.view.older_jobs.contains(&wanted.key.base()) {
                 let gone = cell.directory.gone.iter().copied().filter_map(located);
                 volumes = VolumeAffinity::among_unknown(gone, self.job.kind, task).unwrap_or_default();

@@ -2,12 +2,14 @@
 
 pub(crate) mod allocs;
 pub(crate) mod batch;
+pub(crate) mod compose;
 pub(crate) mod crash;
 pub(crate) mod false_deaths;
 pub(crate) mod kills;
 pub(crate) mod placer;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
+pub(crate) mod secrets;
 pub(crate) mod strict;
 pub(crate) mod submissions;
 pub(crate) mod submit;

@@ -1,14 +1,19 @@
-//! The web application of `examples/`, with images of real servers.
+//! The web application and the Compose file of `examples/`, with images of real servers.
 
 use std::{
     io::{Read as _, Write as _},
-    net::TcpStream,
+    net::{SocketAddr, TcpListener, TcpStream},
     path::Path,
+    time::{Duration, Instant},
 };
 
-use test_vms::node::Node;
+use test_vms::{
+    image::ImageLayout,
+    node::Node,
+    servers::{postgres_image, redis_image},
+};
 
-use crate::servers::{postgres_image, python_image, redis_image};
+use crate::servers::python_image;
 
 /// Logs in to the database and counts in the cache, for each request.
 const APP: &str = r#"
@@ -48,4 +53,44 @@ fn the_web_application_runs() {
     let answer = String::from_utf8_lossy(&answer);
     // `R`: the server asks for authentication, or says that none is needed.
     assert!(answer.contains("database: R cache: :1"), "{answer}");
+}
+
+/// Runs the Compose file of an example, with its port published on the loopback. Returns where.
+fn run_stack(node: &Node, example: &str, images: &[ImageLayout]) -> SocketAddr {
+    for image in images {
+        node.json(&["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
+    }
+    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let file = format!("{}/../examples/{example}/compose.yaml", env!("CARGO_MANIFEST_DIR"));
+    let mut run = node.covey(&["run", &file, "--set", "task.cpu=200m", "--wait", "--timeout", "2m"]);
+    let output = run.env("LISTEN", free.to_string()).env("DB_PASSWORD", "s3cret").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    free
+}
+
+/// Repeats a request until the answer contains `wanted`.
+fn wait_for(at: SocketAddr, path: &str, wanted: &str) {
+    let until = Instant::now() + Duration::from_secs(60);
+    loop {
+        let mut answer = String::new();
+        let asked = TcpStream::connect(at).and_then(|mut stream| {
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+            stream.read_to_string(&mut answer)
+        });
+        if answer.contains(wanted) {
+            return;
+        }
+        assert!(Instant::now() < until, "{asked:?}: {answer}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn the_compose_file_runs() {
+    let node = Node::start().unwrap();
+    let at = run_stack(&node, "compose", &[postgres_image(), redis_image(), python_image("app:1", APP)]);
+    wait_for(at, "/", "database: R cache: :");
+    let secret =
+        node.covey(&["exec", "shop-db/0", "--", "cat", "/run/secrets/db_password"]).output().unwrap();
+    assert_eq!(secret.stdout, b"s3cret");
 }

@@ -1,12 +1,7 @@
 //! Images of servers.
 
-use std::{
-    fs,
-    os::unix::fs::{PermissionsExt as _, symlink},
-    path::Path,
-};
-
 use serde_json::json;
+use test_vms::servers::{postgres_image, redis_image, write};
 
 use crate::{
     image::{ImageBuilder, ImageLayout},
@@ -15,17 +10,6 @@ use crate::{
 };
 
 const GET: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
-
-fn write(root: &Path, path: &str, text: &str) {
-    let path = root.join(path);
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, text).unwrap();
-}
-
-fn script(root: &Path, path: &str, text: &str) {
-    write(root, path, text);
-    fs::set_permissions(root.join(path), fs::Permissions::from_mode(0o755)).unwrap();
-}
 
 /// Port 80 in a private network, workers with another user, and SIGQUIT as stop signal.
 #[test]
@@ -54,17 +38,6 @@ fn nginx() {
     assert!(ended.contains("code 0"), "{ended}");
 }
 
-/// A declared volume, which is also the working directory, and another user.
-pub(crate) fn redis_image() -> ImageLayout {
-    let app = layer("redis-server", |root| {
-        add_user(root, "redis", 999, "/data");
-        owned_dir(root, "/data", 999);
-    });
-    let config = json!({"Entrypoint": ["redis-server"], "Cmd": ["--protected-mode", "no", "--save", "1 1"],
-        "User": "redis", "WorkingDir": "/data", "Volumes": {"/data": {}}});
-    ImageBuilder::new("redis:7", config).dir(&base()).dir(&app).finish()
-}
-
 #[test]
 fn redis() {
     let image = redis_image();
@@ -79,31 +52,6 @@ fn redis() {
     assert!(redis.exec(&["stat", "-c", "%U", "dump.rdb"]).starts_with("redis"));
     let ended = redis.stop();
     assert!(ended.contains("code 0"), "{ended}");
-}
-
-/// An entry point script that starts as root, creates a database in a volume, and continues as another user.
-pub(crate) fn postgres_image() -> ImageLayout {
-    let app = layer("postgresql", |root| {
-        // The version depends on the Debian release.
-        let versions = root.join("usr/lib/postgresql");
-        let version = fs::read_dir(&versions).unwrap().next().unwrap().unwrap().file_name();
-        symlink(version, versions.join("own")).unwrap();
-        add_user(root, "postgres", 105, "/var/lib/postgresql");
-        owned_dir(root, "/var/run/postgresql", 105);
-    });
-    // Not in the layer with the packages, which stays in a cache.
-    let entry = tempfile::tempdir().unwrap();
-    script(
-        entry.path(),
-        "usr/local/bin/entrypoint.sh",
-        "#!/bin/bash\nset -e\nmkdir -p \"$PGDATA\" && chown postgres:postgres \"$PGDATA\" && chmod 700 \"$PGDATA\"\n\
-         run() { exec setpriv --reuid postgres --regid postgres --clear-groups \"$@\"; }\n\
-         [ -s \"$PGDATA/PG_VERSION\" ] || { (run initdb --no-sync -A trust); echo host all all all trust >> \"$PGDATA/pg_hba.conf\"; }\nrun \"$@\"\n",
-    );
-    let config = json!({"Entrypoint": ["entrypoint.sh"], "Cmd": ["postgres", "-c", "listen_addresses=*"],
-        "StopSignal": "SIGINT", "Volumes": {"/var/lib/postgresql/data": {}},
-        "Env": ["PATH=/usr/local/bin:/usr/lib/postgresql/own/bin:/usr/bin:/bin", "PGDATA=/var/lib/postgresql/data"]});
-    ImageBuilder::new("postgres:17", config).dir(&base()).dir(&app).dir(entry.path()).finish()
 }
 
 #[test]

@@ -19,7 +19,11 @@ impl NodeCore {
             owner: spec.job.owner.clone(),
             job_name: spec.job.name.clone(),
             image: spec.image.clone(),
-            hostname: format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index),
+            hostname: spec
+                .container
+                .hostname
+                .clone()
+                .unwrap_or_else(|| format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index)),
             digest: spec.digest.clone(),
             command: spec.command.clone(),
             env: self.environment(copy),

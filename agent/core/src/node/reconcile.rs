@@ -190,6 +190,9 @@ impl NodeCore {
         if task.has_used_its_start() {
             return self.leave_for_new_copy(copy);
         }
+        if self.waits_for_dependency(copy) {
+            return;
+        }
         if let Err(reason) = self.allot_devices(copy) {
             // An alloc that lacks a device is placed again as a whole.
             let alloc = self.tasks.get(&copy).and_then(Task::alloc);
@@ -206,7 +209,7 @@ impl NodeCore {
         }
         task.stored = Stored::UsedRun;
         task.goal = Goal::Run;
-        if task.waits_for.take().is_some() {
+        if task.waits_for.take().is_some() | task.depends_since.take().is_some() {
             task.record.reason = None;
             self.dirty.insert(copy.key);
         }

@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
     ids::{JobKey, TaskKey},
-    job::{
-        Band,
-        container::{Io, Source},
-    },
+    job::{Band, container::Io},
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
     task::{Report, State},
@@ -60,13 +57,11 @@ impl NodeCore {
     /// The state of the copy of an index that uses this volume (None: any volume), from its acceptance until its container is
     /// removed.
     pub fn uses_volume(&self, job: &JobKey, index: u32, name: Option<&str>) -> Option<State> {
-        let copies = self.tasks.values();
-        let copies = copies.filter(|t| t.record.spec.job == *job && t.record.key.index == index);
+        let holder = |t: &Task| t.record.spec.container.volume_holder(&t.record.spec.job, t.record.key.index);
+        let copies = self.tasks.values().filter(|t| holder(t) == (job.clone(), index));
         let mut live = copies.filter(|t| t.record.outcome.is_none() || t.run.is_some());
-        let uses =
-            |source: &Source| matches!(source, Source::Name(have) if name.is_none_or(|name| name == have));
-        live.find(|t| t.record.spec.container.volumes.iter().any(|volume| uses(&volume.source)))
-            .map(|t| t.state)
+        let uses = |have: &str| name.is_none_or(|name| name == have);
+        live.find(|t| t.record.spec.container.kept_volumes().any(uses)).map(|t| t.state)
     }
 
     /// Copies that run or will run, or whose container is not yet removed.
@@ -159,7 +154,9 @@ impl NodeCore {
 
     pub(crate) fn ports_used(&self) -> BTreeSet<u16> {
         let holding = self.tasks.values().filter(|t| t.holds_resources());
-        holding.flat_map(|t| t.record.ports.values().copied()).collect()
+        let published =
+            self.services.iter().flat_map(|service| &service.published).map(|published| published.port);
+        holding.flat_map(|t| t.record.ports.values().copied()).chain(published).collect()
     }
 
     /// Sets the text that users see beside a task's state.

@@ -86,7 +86,7 @@ impl NodeCore {
         let starting = serving.clone().filter(|task| task.state == State::Starting);
         let clients = self.tasks.values().filter(|task| task.holds_resources()).map(|task| {
             let address = task.run.as_ref().and_then(|run| run.address);
-            (task.record.spec.job.owner.clone(), address)
+            (task.record.spec.job.owner.clone(), task.record.spec.container.stack.clone(), address)
         });
         LocalServices {
             clients: clients.collect(),
@@ -104,7 +104,13 @@ impl NodeCore {
         if record.spec.kind != Kind::Service || record.spec.is_checked() || record.ports.is_empty() {
             return;
         }
-        self.out.push(Action::AwaitPorts { run: task.run_id(run.number), ports: ports_inside(record) });
+        // Images expose ports that their program may not use.
+        let optional = record.spec.container.stack.is_some();
+        self.out.push(Action::AwaitPorts {
+            run: task.run_id(run.number),
+            ports: ports_inside(record),
+            optional,
+        });
     }
 
     pub(crate) fn on_listening(&mut self, copy: CopyId) {

@@ -107,6 +107,8 @@ pub(crate) struct Task {
     pub(crate) not_before: u64,
     /// Why it does not start although its back-off is over.
     pub(crate) waits_for: Option<WaitsFor>,
+    /// Monotonic time since which its start has waited for other jobs.
+    pub(crate) depends_since: Option<u64>,
     /// Failures in a row, for the back-off.
     pub(crate) failures: u32,
     /// Number of evictions, for the pause after the next one.
@@ -266,6 +268,7 @@ impl Task {
             retry_at: None,
             not_before: 0,
             waits_for: None,
+            depends_since: None,
             failures: 0,
             evictions: 0,
             evicted_for: None,

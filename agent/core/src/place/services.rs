@@ -5,18 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{
     ids::{JobKey, NodeId},
     intent::DesiredJob,
+    job::stack::Condition,
     obstacle::{Infeasible, Obstacle},
     plan::Pending,
+    task::Report,
     time::Now,
     view::NodeStatus,
 };
 use wire::{
     PlacerCommand, SessionId, ToAgent,
-    service::{Endpoint, Service, ServiceChanges},
+    service::{Endpoint, Reached, Service, ServiceChanges, StackMember},
 };
 
 use super::{Active, PlacerAction};
-use crate::services::{ServiceList, endpoint};
+use crate::services::{ServiceList, endpoint, reached};
 
 /// Collecting the list reads all tasks, jobs and nodes. After that it pauses for a millisecond for each so many of them.
 const ITEMS_PER_MS: usize = 200;
@@ -88,12 +90,11 @@ impl Active {
     }
 
     fn collect_services(&self, now: Now) -> BTreeMap<JobKey, Service> {
-        let mut services: BTreeMap<JobKey, Service> = self
-            .intent
-            .jobs
-            .values()
-            .filter_map(|wanted| Some((wanted.key.clone(), without_endpoints(wanted)?)))
-            .collect();
+        let jobs = || self.intent.jobs.values().map(|wanted| &**wanted);
+        let awaited: BTreeSet<JobKey> = jobs().flat_map(dependencies).collect();
+        let listed = |wanted: &DesiredJob| without_endpoints(wanted, awaited.contains(&wanted.key));
+        let mut services: BTreeMap<JobKey, Service> =
+            jobs().filter_map(|wanted| Some((wanted.key.clone(), listed(wanted)?))).collect();
         let has_not_reported =
             |id| self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::NotReported);
         for earlier in self.services.earlier.iter() {
@@ -109,6 +110,12 @@ impl Active {
                         let Some(service) = services.get_mut(&report.job) else { continue };
                         if let Some(endpoint) = endpoint(*id, report) {
                             add(service, report.key.index, endpoint);
+                        }
+                        if service.stack.is_some() || awaited.contains(&report.job) {
+                            let wanted =
+                                self.intent.jobs.get(&report.job).filter(|job| job.uid() == report.key.uid);
+                            let counts = node.status == NodeStatus::Live && awaited.contains(&report.job);
+                            wanted.inspect(|wanted| note_task(service, wanted, (*id, report), counts));
                         }
                     }
                 }
@@ -146,19 +153,54 @@ fn add(service: &mut Service, index: u32, endpoint: Endpoint) {
     }
 }
 
-/// None: the job has no ports, or is a scheduled run.
-fn without_endpoints(wanted: &DesiredJob) -> Option<Service> {
+/// The jobs for which the tasks of this one wait.
+fn dependencies(wanted: &DesiredJob) -> impl Iterator<Item = JobKey> {
+    let job = wanted.job.as_ref().ok().filter(|_| !wanted.record.stopped);
+    let names = job.into_iter().flat_map(|job| job.task.container.depends_on.keys());
+    names.map(|name| JobKey { owner: wanted.key.owner.clone(), name: name.clone() })
+}
+
+/// Adds what a task shows of its job, beside an endpoint. `counts`: for those that depend on the job (PROTOCOL 182).
+fn note_task(service: &mut Service, wanted: &DesiredJob, (node, report): (NodeId, &Report), counts: bool) {
+    let Some(condition) = reached(report.state, report.ready) else { return };
+    let uses_node = wanted.template(report.key.index).is_some_and(|task| task.container.network.is_host());
+    if let Some(member) = service.stack.as_mut().filter(|_| uses_node && report.ports.is_empty()) {
+        member.node.get_or_insert(node);
+    }
+    if counts {
+        service.reached.push(Reached { condition, node: Some(node) });
+        service.reached.sort_by(|one, other| other.cmp(one));
+        service.reached.dedup_by_key(|reached| reached.node);
+        service.reached.truncate(2);
+    }
+}
+
+/// None: nobody needs to know of the job, or it is a scheduled run.
+fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
+    let record = &wanted.record;
+    let job = wanted.job.as_ref().ok().filter(|_| !record.is_ended());
+    let stack = job.and_then(|job| {
+        let (stack, aliases) = (job.task.container.stack.clone()?, job.aliases.clone());
+        Some(Box::new(StackMember { stack, aliases, node: None }))
+    });
+    let has_succeeded = is_awaited && record.is_finished() && record.all_succeeded();
     let ports = wanted
         .templates()
         .flat_map(|task| task.ports.iter().map(|name| (name, task.service_ports.get(name).copied())));
     let ports: BTreeMap<String, Option<u16>> = ports.map(|(name, number)| (name.clone(), number)).collect();
-    (!ports.is_empty() && wanted.record.run.is_none()).then(|| Service {
+    let is_listed = !ports.is_empty() || stack.is_some() || is_awaited;
+    (is_listed && record.run.is_none()).then(|| Service {
         job: wanted.key.clone(),
         address: wanted.record.service_address,
         ports,
         endpoints: BTreeMap::new(),
         starting: false,
         unready_since_ms: None,
+        stack,
+        published: job.map(|job| job.publish.clone()).unwrap_or_default(),
+        reached: Vec::from_iter(
+            has_succeeded.then_some(Reached { condition: Condition::Succeeded, node: None }),
+        ),
     })
 }
 

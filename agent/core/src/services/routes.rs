@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use placement::ids::{JobKey, NodeId};
+use placement::{
+    ids::{JobKey, NodeId},
+    job::stack::Published,
+};
 use wire::service::{Endpoint, Service};
 
 use super::LocalServices;
@@ -171,6 +174,20 @@ impl Routes {
     /// Let the next update return all routes, also those that have not changed: the packet rules may lack some.
     pub fn repeat(&mut self) {
         self.known.clear();
+    }
+
+    /// The published ports, and the ready tasks to which they lead. A port that a task of this node has stays the task's.
+    pub fn published(&self) -> Vec<(Published, Vec<SocketAddrV4>)> {
+        let own = self.local.own.values().flat_map(|endpoint| endpoint.ports.values());
+        let is_free = |port: u16| !own.clone().chain(&self.local.assigned).any(|used| *used == port);
+        let mut all = BTreeMap::new();
+        for Known { service, routes, .. } in self.known.values() {
+            for published in service.published.iter().filter(|published| is_free(published.port)) {
+                let to = routes.ports.get(&published.target).map(|port| port.endpoints.clone());
+                all.entry(published.key()).or_insert((*published, to.unwrap_or_default()));
+            }
+        }
+        all.into_values().collect()
     }
 
     /// When `update` must be called again without a change.

@@ -52,7 +52,7 @@ pub(crate) fn action(action: &Action) -> String {
             }
         }
         Action::StopProbes { run } => format!("unprobe {run}"),
-        Action::AwaitPorts { run, ports } => format!("await {run} {ports:?}"),
+        Action::AwaitPorts { run, ports, .. } => format!("await {run} {ports:?}"),
         Action::Withdraw { run, .. } => format!("withdraw {run}"),
         Action::SetTimer { mono_ms } => format!("wake at {mono_ms}"),
         Action::RecordEvent(note) => {

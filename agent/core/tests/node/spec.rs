@@ -7,6 +7,7 @@ use placement::{
     job::{
         Band, Health, Kind, Probe,
         container::{Process, ProcessKind},
+        stack::Condition,
         update::Gate,
     },
     preemption::Victim,
@@ -83,6 +84,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             }
             Some(("lease", ms)) => spec.lease_ms = ms.parse().ok(),
             Some(("stop_after", ms)) => spec.stop_after_ms = ms.parse().ok(),
+            Some(("needs", job)) => _ = spec.container.depends_on.insert(job.into(), Condition::Ready),
             Some(("grace", ms)) => spec.grace_ms = ms.parse().unwrap(),
             Some((name, amount)) => spec.limit.set(name, amount.parse().unwrap()),
             None => panic!("unknown word: {word}"),

@@ -63,8 +63,10 @@ fn shown(bytes: &[u8]) -> String {
     words.join(", ")
 }
 
+const ANN: Option<Task<'static>> = Some(Task { owner: "ann", stack: None });
+
 fn ask(name: &str, kind: Rtype) -> String {
-    match reply(&question(name, kind), Transport::Udp, Some("ann"), DOMAIN, find) {
+    match reply(&question(name, kind), Transport::Udp, ANN, DOMAIN, find) {
         Reply::Answer(answer) => shown(&answer),
         Reply::Forward(Fallback { answer, replaces_unknown: true }) => {
             format!("world, else {}", shown(&answer))
@@ -138,6 +140,32 @@ fn questions_have_these_answers() {
 }
 
 #[test]
+fn aliases_count_only_in_their_stack() {
+    let alias = |address| crate::Alias { job: "web".into(), address };
+    let aliases = [
+        ("my_web", alias(None)),
+        ("www.example.com", alias(None)),
+        ("host", alias(Some(Ipv4Addr::new(10, 77, 0, 9)))),
+    ];
+    let stack =
+        Stack { clients: Vec::new(), aliases: aliases.map(|(name, alias)| (name.into(), alias)).into() };
+    let within = |name, kind| {
+        let task = Some(Task { owner: "ann", stack: Some(&stack) });
+        match reply(&question(name, kind), Transport::Udp, task, DOMAIN, find) {
+            Reply::Answer(answer) => shown(&answer),
+            _ => "world".into(),
+        }
+    };
+    for name in ["My_Web", "my_web.ann.prod.covey.internal", "www.example.com"] {
+        assert_eq!(within(name, Rtype::A), ask("web", Rtype::A), "{name}");
+        assert_ne!(ask(name, Rtype::A), ask("web", Rtype::A), "{name}");
+    }
+    assert_eq!(within("_http._tcp.my_web", Rtype::SRV), ask("_http._tcp.web", Rtype::SRV));
+    assert!(within("host", Rtype::A).contains("10.77.0.9"));
+    assert!(within("my_web.bob.prod.covey.internal", Rtype::A).starts_with("NXDOMAIN"));
+}
+
+#[test]
 fn an_answer_that_does_not_fit_says_so_and_fits_over_tcp() {
     let count = |message: &[u8], transport| {
         let Reply::Answer(answer) = reply(message, transport, None, DOMAIN, find) else { panic!() };
@@ -167,7 +195,7 @@ fn an_answer_that_does_not_fit_says_so_and_fits_over_tcp() {
 
 #[test]
 fn other_messages_are_refused_or_ignored() {
-    let ask = |message: &[u8]| reply(message, Transport::Udp, Some("ann"), DOMAIN, find);
+    let ask = |message: &[u8]| reply(message, Transport::Udp, ANN, DOMAIN, find);
     assert_eq!(ask(&[0; 11]), Reply::Nothing);
     let mut answer = question("web", Rtype::A);
     answer[2] |= 0x80;
@@ -182,7 +210,7 @@ fn other_messages_are_refused_or_ignored() {
     let mut two = question("web", Rtype::A);
     two[5] = 2;
     assert_eq!(code(&two), Rcode::FORMERR);
-    let broken = reply(&question("web", Rtype::A), Transport::Udp, Some("ann"), DOMAIN, |_| {
+    let broken = reply(&question("web", Rtype::A), Transport::Udp, ANN, DOMAIN, |_| {
         Err(io::ErrorKind::UnexpectedEof.into())
     });
     let Reply::Answer(broken) = broken else { panic!() };
@@ -203,7 +231,7 @@ proptest! {
                 *place = byte;
             }
         }
-        if let Reply::Answer(answer) = reply(&message, Transport::Udp, Some("ann"), DOMAIN, find) {
+        if let Reply::Answer(answer) = reply(&message, Transport::Udp, ANN, DOMAIN, find) {
             prop_assert!(answer.len() <= usize::from(MAX_UDP_BYTES));
             prop_assert!(Message::from_slice(&answer).unwrap().header().qr());
         }

@@ -117,6 +117,7 @@ pub fn zone(jobs: &[(&str, &str)]) -> Zone {
         cell: "prod".into(),
         suffix: "covey.internal".into(),
         clients: BTreeMap::from([(ANN, "ann".to_string()), (BOB, "bob".to_string())]),
+        stacks: Vec::new(),
         jobs: jobs.iter().enumerate().map(job).collect(),
     }
 }

@@ -37,6 +37,8 @@ impl Action {
             Call::Logs { job, index, .. } => by.on(Verb::Logs, job, Some(*index)),
             Call::ImageLoad { path, name } => by.asks(Verb::ImageLoad).with(path).each("--name ", name),
             Call::ImageLs => by.asks(Verb::ImageLs),
+            Call::SecretLs => by.asks(Verb::SecretLs),
+            Call::ImagePorts { reference } => by.asks(Verb::ImageLs).with(reference),
             Call::ImageRm { reference } => by.asks(Verb::ImageRm).with(reference),
             Call::ImagePull { reference } => by.asks(Verb::ImagePull).with(reference),
             Call::ImagePrune { .. } => by.asks(Verb::ImagePrune),
@@ -165,6 +167,8 @@ impl Asker<'_> {
             ChangeCall::Delete { job } => self.on(Verb::Rm, job, None),
             ChangeCall::Restart { job, index } => self.on(Verb::Restart, job, *index),
             ChangeCall::Scale { job, count, .. } => self.on(Verb::Scale, job, None).with(count),
+            ChangeCall::SetSecret { secret, .. } => self.on(Verb::SecretSet, secret, None),
+            ChangeCall::RemoveSecret { secret } => self.on(Verb::SecretRm, secret, None),
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =

@@ -29,6 +29,15 @@ pub struct Image {
     pub from: Option<Vec<String>>,
 }
 
+/// What `EXPOSE` says in an image.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ImagePorts {
+    pub digest: String,
+    /// For TCP or UDP.
+    pub ports: BTreeSet<u16>,
+}
+
 /// `covey image rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

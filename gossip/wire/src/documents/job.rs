@@ -67,6 +67,20 @@ pub enum JobState {
     Stopped,
 }
 
+/// An item of `covey stack ls`: made by the command line from the list of jobs.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackSummary {
+    pub name: String,
+    pub owner: String,
+    /// That of its job which most needs attention.
+    pub state: OpenEnum<JobState>,
+    /// How many tasks its jobs want, and how many run.
+    pub count: u32,
+    pub running: u32,
+    pub jobs: Vec<String>,
+}
+
 /// `covey job`: one job with its versions and tasks.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -66,7 +66,8 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
         _ => Vec::new(),
     });
     let processes = task.container.processes.iter().flat_map(|p| &p.command).map(|text| ("process", text));
-    let command = command.chain(probes).chain(processes);
+    let args = task.container.args.iter().flatten().map(|text| ("args", text));
+    let command = command.chain(args).chain(probes).chain(processes);
     for (key, text) in command.chain(task.env.values().map(|text| ("env", text))) {
         let Some(f) = table.get(key).or_else(|| table.get("ports")) else { continue };
         for variable in expand::variables(text).unwrap_or_default() {
@@ -84,6 +85,14 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
         }
     }
     Ok(())
+}
+
+/// Whether covey sets this variable for the task, or may.
+pub(super) fn is_set(variable: &str, task: &Template) -> bool {
+    match variable.strip_prefix("PORT_") {
+        Some(port) => task.ports.iter().any(|name| name == port),
+        None => COVEY_VARIABLES.contains(&variable) || RUN_VARIABLES.contains(&variable),
+    }
 }
 
 pub(super) fn meant(word: &str, known: &[&str]) -> Option<String> {

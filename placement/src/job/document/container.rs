@@ -148,7 +148,7 @@ fn user(f: &Field<'_>) -> Result<String, DocumentError> {
 }
 
 /// An absolute path without `..`.
-fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
+pub(super) fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
     let text = f.text("a string")?;
     let clean = text.starts_with('/') && text.len() <= 4096 && !text.contains('\0');
     if clean && text.split('/').all(|part| part != "..") {
@@ -159,7 +159,7 @@ fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
 
 /// Paths that every container mounts itself. Others below `/dev` are allowed: `/dev/shm` may be replaced by a larger
 /// one.
-fn reserved(path: &str) -> bool {
+pub(super) fn reserved(path: &str) -> bool {
     let mut parts = path.split('/').filter(|part| !part.is_empty() && *part != ".");
     match (parts.next(), parts.next()) {
         (Some("proc" | "sys"), _) => true,
@@ -202,7 +202,15 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 );
             }
         };
-        out.push(Volume { path, source });
+        let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {
+            Some(f) if !fits => Err(f.key_error("is not for this kind of volume", hint)),
+            _ => Ok(super::stack::flag(&table, key)?.unwrap_or_default()),
+        };
+        let is_host = matches!(source, Source::Host(_));
+        let write = flag("write", is_host, "it is for `host`")?;
+        let stay = flag("stay", is_host, "it is for `host`")?;
+        let read_only = flag("read_only", matches!(source, Source::Name(_)), "it is for `name`")?;
+        out.push(Volume { path, source, write, stay, read_only });
     }
     Ok(out)
 }

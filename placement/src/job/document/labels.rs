@@ -7,6 +7,7 @@ use crate::job::{
     Constraint, Kind,
     field::{DocumentError, Field, Table},
     name::is_node_label,
+    stack::STACK_LABEL,
 };
 
 /// The greatest sum of the weights in `prefer`.
@@ -76,7 +77,16 @@ pub(super) fn max_per(f: &Field<'_>) -> Result<BTreeMap<String, u32>, DocumentEr
     Ok(all)
 }
 
-pub(super) fn of_job(f: &Field<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
+/// The job's labels, and its stack as one of them.
+pub(super) fn with_stack(table: &Table<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
+    let mut all = table.get("labels").map_or(Ok(BTreeMap::new()), |f| of_job(&f))?;
+    if let Some(f) = table.get("stack") {
+        all.insert(STACK_LABEL.into(), f.text("a string")?.into());
+    }
+    Ok(all)
+}
+
+fn of_job(f: &Field<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
     let mut all: BTreeMap<String, String> = BTreeMap::new();
     for (label, item) in f.entries("a table of strings such as { team = \"shop\" }", MAX_JOB_LABELS)? {
         let value = item.text("a string")?;

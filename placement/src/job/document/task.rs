@@ -85,6 +85,8 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
         }
     }
     container::read(table, &mut task.container)?;
+    super::stack::of_task(table, &mut task.container)?;
+    super::files::read(table, &mut task)?;
     consistency::check(table, &task)?;
     Ok(task)
 }
@@ -123,6 +125,11 @@ pub(super) fn command(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
         let hint = "leave `command` out to run the image's own".to_string();
         return Err(f.error("names no program", Some(hint)));
     }
+    texts.into_iter().map(|(text, item)| value(text, &item)).collect()
+}
+
+pub(super) fn arguments(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let texts = f.texts("a list of strings such as [\"-v\"]", MAX_ITEMS)?;
     texts.into_iter().map(|(text, item)| value(text, &item)).collect()
 }
 

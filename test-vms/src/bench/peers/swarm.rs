@@ -33,6 +33,13 @@ pub(crate) struct Swarm {
 
 impl Swarm {
     pub(crate) fn up(hosts: u32) -> Result<Self> {
+        let swarm = Self::engines(hosts)?;
+        swarm.form()?;
+        Ok(swarm)
+    }
+
+    /// Engines with the image `hello:1` that are in no swarm.
+    pub(crate) fn engines(hosts: u32) -> Result<Self> {
         let unpacked = docker::packages()?;
         let files = tempfile::tempdir()
             .map_err(|why| Error::Missing(format!("cannot create a temporary directory: {why}")))?;
@@ -45,7 +52,10 @@ impl Swarm {
         }
         let version = swarm.docker("h1", &["version", "--format", "{{.Server.Version}}"])?;
         swarm.name = format!("docker swarm {}", version.trim());
-        swarm.form()?;
+        let archive = docker::archive(swarm.files.path())?.display().to_string();
+        for host in &swarm.hosts {
+            swarm.docker(host, &["import", "-c", docker::ENTRYPOINT, &archive, docker::IMAGE])?;
+        }
         Ok(swarm)
     }
 
@@ -58,10 +68,6 @@ impl Swarm {
         for host in &self.hosts[1..] {
             let own = addr(host);
             self.docker(host, &["swarm", "join", "--token", token.trim(), "--advertise-addr", &own, &first])?;
-        }
-        let archive = docker::archive(self.files.path())?.display().to_string();
-        for host in &self.hosts {
-            self.docker(host, &["import", "-c", docker::ENTRYPOINT, &archive, docker::IMAGE])?;
         }
         self.wait_whole()
     }
@@ -101,6 +107,13 @@ impl Swarm {
 
     fn docker(&self, host: &str, args: &[&str]) -> Result<String> {
         Ok(output(self.program(host, "docker")?.args(args))?)
+    }
+
+    /// A command that runs `docker-compose` of Debian 13 on the first host.
+    pub(crate) fn compose(&self) -> Result<Command> {
+        const PROGRAM: &str = "usr/libexec/docker/cli-plugins/docker-compose";
+        let set = PackageSet::of_suite("compose-1", &[(PROGRAM, "version")], "trixie", &["docker-compose"])?;
+        self.program("h1", &set.root.join(PROGRAM).to_string_lossy())
     }
 
     /// Creates a service whose tasks have the limits of covey's; returns when it is accepted.

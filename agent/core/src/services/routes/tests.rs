@@ -27,6 +27,9 @@ fn service(endpoints: &[(u64, u16)], starting: bool) -> Service {
         endpoints: (0..).zip(endpoints.iter().map(|(node, port)| endpoint(*node, *port))).collect(),
         starting,
         unready_since_ms: None,
+        stack: None,
+        published: Vec::new(),
+        reached: Vec::new(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Debian packages as image layers: a common base layer, and a layer with what a program needs in addition.
+//! Debian packages as image layers: a common base layer, and a layer with what a program needs in addition. Failures panic, as in tests.
+#![allow(clippy::unwrap_used)]
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +10,8 @@ use std::{
 };
 
 use nix::fcntl::{Flock, FlockArg};
-use test_vms::debian;
+
+use crate::debian;
 
 /// The packages of Debian's own base image that the tests need.
 const BASE: &[&str] = &[
@@ -29,7 +31,7 @@ const BASE: &[&str] = &[
 ];
 
 /// The base layer, as a directory that must not be changed.
-pub(crate) fn base() -> PathBuf {
+pub fn base() -> PathBuf {
     unpacked("base", &|| closure(&[]), |root| {
         for name in ["passwd", "group"] {
             fs::copy(root.join(format!("usr/share/base-passwd/{name}.master")), root.join("etc").join(name))
@@ -47,7 +49,7 @@ pub(crate) fn base() -> PathBuf {
 
 /// The layer with the packages that `package` needs in addition to the base, as a directory that must not be changed.
 /// `finish` does the work of the installation scripts.
-pub(crate) fn layer(package: &str, finish: impl FnOnce(&Path)) -> PathBuf {
+pub fn layer(package: &str, finish: impl FnOnce(&Path)) -> PathBuf {
     unpacked(package, &|| closure(&[package]).difference(&closure(&[])).cloned().collect(), finish)
 }
 
@@ -105,7 +107,7 @@ fn unpacked(name: &str, wanted: &dyn Fn() -> BTreeSet<String>, finish: impl FnOn
 }
 
 /// Adds a user and a group of the same name, as a package's installation script would.
-pub(crate) fn add_user(root: &Path, name: &str, id: u32, home: &str) {
+pub fn add_user(root: &Path, name: &str, id: u32, home: &str) {
     let base = base();
     for (file, line) in
         [("passwd", format!("{name}:x:{id}:{id}::{home}:/bin/sh\n")), ("group", format!("{name}:x:{id}:\n"))]
@@ -117,7 +119,7 @@ pub(crate) fn add_user(root: &Path, name: &str, id: u32, home: &str) {
 }
 
 /// Creates a directory that belongs to a user.
-pub(crate) fn owned_dir(root: &Path, path: &str, id: u32) {
+pub fn owned_dir(root: &Path, path: &str, id: u32) {
     let dir = root.join(path.trim_start_matches('/'));
     fs::create_dir_all(&dir).unwrap();
     std::os::unix::fs::chown(&dir, Some(id), Some(id)).unwrap();

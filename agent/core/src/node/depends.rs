@@ -1,0 +1,60 @@
+//! `depends_on`: each start of a task waits until other jobs have come far enough (PROTOCOL 182).
+
+use placement::{ids::JobKey, job::stack::Condition};
+
+use super::{NodeCore, task::Task};
+use crate::{record::CopyId, services::reached};
+
+/// A task waits no longer than this while no placer is heard: the others may run, and this node cannot know.
+const MAX_WAIT_ALONE_MS: u64 = 30_000;
+
+impl NodeCore {
+    /// Whether the start of a task has to wait. Then its reason says for what.
+    pub(crate) fn waits_for_dependency(&mut self, copy: CopyId) -> bool {
+        let now = self.now.mono_ms;
+        let Some(task) = self.tasks.get(&copy) else { return false };
+        let spec = &task.record.spec;
+        let unmet = spec.container.depends_on.iter().find(|(name, condition)| {
+            self.reached(&JobKey { owner: spec.job.owner.clone(), name: (*name).clone() }) < Some(**condition)
+        });
+        let Some((name, condition)) = unmet else { return false };
+        let reason = format!("waits until {name} {condition}");
+        let since = task.depends_since.unwrap_or(now);
+        if self.wait_ends(since) <= now {
+            return false;
+        }
+        if let Some(task) = self.tasks.get_mut(&copy) {
+            task.depends_since = Some(since);
+        }
+        self.set_reason(copy, &reason);
+        true
+    }
+
+    /// Looks again at the tasks that wait.
+    pub(crate) fn follow_dependencies(&mut self) {
+        let waiting =
+            self.tasks.iter().filter(|(_, task)| task.depends_since.is_some() && task.run.is_none());
+        for copy in waiting.map(|(copy, _)| *copy).collect::<Vec<_>>() {
+            self.reconcile(copy);
+        }
+    }
+
+    /// Monotonic time at which a task stops waiting, unless a placer is heard before.
+    pub(crate) fn dependency_due(&self, task: &Task) -> Option<u64> {
+        Some(self.wait_ends(task.depends_since?)).filter(|at| *at > self.now.mono_ms)
+    }
+
+    fn wait_ends(&self, since_ms: u64) -> u64 {
+        since_ms.max(self.contact.heard_ms) + MAX_WAIT_ALONE_MS
+    }
+
+    /// Of its own tasks this node knows more than the placer.
+    fn reached(&self, job: &JobKey) -> Option<Condition> {
+        let own = self.tasks.values().filter(|task| task.record.spec.job == *job);
+        let listed = self.services.get(job).into_iter().flat_map(|service| &service.reached);
+        let others = listed.filter(|reached| reached.node != Some(self.config.node.id));
+        own.filter_map(|task| reached(task.state_now(), task.ready()))
+            .chain(others.map(|r| r.condition))
+            .max()
+    }
+}

@@ -1,0 +1,64 @@
+//! Ports of the node that lead to the tasks of a service, on any node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use super::Networks;
+use super::elements::{Change, Data, Elements, Set, data, key, target};
+use super::error::Error;
+use super::services::{inside, slots};
+
+/// A port of the node, and where new connections to it go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PublicPort {
+    /// Its number.
+    pub port: u16,
+    /// For UDP instead of TCP.
+    pub udp: bool,
+    /// The only address of the node at which it answers. Of the loopback addresses only 127.0.0.1.
+    pub address: Option<Ipv4Addr>,
+    /// As in [`super::ServicePort`].
+    pub endpoints: Vec<SocketAddrV4>,
+}
+
+/// Where the public ports of an earlier agent lead. None: it had none.
+pub(super) fn left_targets(left: &Elements) -> Option<BTreeSet<SocketAddrV4>> {
+    left.of(Set::Published, &[]).chain(left.of(Set::PublishedAt, &[])).next()?;
+    Some(left.of(Set::Targets, &[]).filter_map(|(_, to)| target(to)).collect())
+}
+
+impl Networks {
+    /// Replace all public ports, in one step. Has no effect while services are not enabled.
+    pub fn set_public_ports(&self, ports: &[PublicPort]) -> Result<(), Error> {
+        let mut state = self.lock();
+        let state = &mut *state;
+        let (Some(services), Some(table)) = (&state.services, &mut state.table) else { return Ok(()) };
+        let node = services.node;
+        let inside =
+            inside(state.attached.values(), table, node, ports.iter().flat_map(|port| &port.endpoints))?;
+        let (mut everywhere, mut at_one, mut targets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        for PublicPort { port, udp, address, endpoints } in ports {
+            let protocol = [if *udp { libc::IPPROTO_UDP } else { libc::IPPROTO_TCP } as u8];
+            let port = port.to_be_bytes();
+            match address {
+                None => everywhere.insert(key([&protocol, &port]), Data::default()),
+                Some(address) => at_one.insert(key([&protocol, &port, &address.octets()]), Data::default()),
+            };
+            for (slot, endpoint) in slots(node, endpoints) {
+                let to = inside.get(&endpoint).copied().unwrap_or(endpoint);
+                targets.insert(key([&protocol, &port, &slot.to_ne_bytes()]), data(to));
+            }
+        }
+        // The earlier ones too, for the same reason as in `State::siblings`.
+        let earlier = table.elements().of(Set::Targets, &[]).map(|(_, to)| to);
+        let all = earlier.chain(targets.values()).filter_map(|to| target(to));
+        state.targets = (!ports.is_empty()).then(|| all.collect());
+        let mut change = Change::default();
+        for (set, wanted) in
+            [(Set::Published, everywhere), (Set::PublishedAt, at_one), (Set::Targets, targets)]
+        {
+            change.replace(table.elements(), set, &[], &wanted);
+        }
+        self.write(state, change)
+    }
+}

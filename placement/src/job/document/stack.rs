@@ -1,0 +1,188 @@
+//! Reads the keys that came with Compose files: `stack`, `aliases`, `publish`, `depends_on`, and some of `[task]`.
+
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::net::IpAddr;
+use serde_json::Value;
+
+use super::{MAX_AFTER, label, task::arguments, unique};
+use crate::job::{
+    Job,
+    container::{Container, Network},
+    field::{DocumentError, Field, Table},
+    stack::{Condition, Published},
+};
+
+const MAX_ALIASES: usize = 32;
+const MAX_PUBLISHED: usize = 64;
+/// Of `hosts`, and of `sysctls`.
+const MAX_ENTRIES: usize = 100;
+
+const JOB_KEYS: [&str; 4] = ["stack", "aliases", "publish", "depends_on"];
+const TASK_KEYS: [&str; 8] =
+    ["args", "hostname", "hosts", "stop_signal", "init", "read_only", "sysctls", "volumes_of"];
+const VOLUME_KEYS: [&str; 3] = ["write", "stay", "read_only"];
+
+/// Whether a document has any of these keys. Voters of level 5 refuse them.
+pub fn has_stack_keys(document: &Value) -> bool {
+    let has = |table: &Value, keys: &[&str]| keys.iter().any(|key| table.get(*key).is_some());
+    let mut tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
+    has(document, &JOB_KEYS)
+        || tasks.any(|task| {
+            let mut volumes = task["volumes"].as_array().into_iter().flatten();
+            has(task, &TASK_KEYS) || volumes.any(|volume| has(volume, &VOLUME_KEYS))
+        })
+}
+
+/// Applies the keys of the job that its nodes need.
+pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -> Result<(), DocumentError> {
+    container.stack = table.get("stack").map(|f| label(&f)).transpose()?;
+    let Some(f) = table.get("depends_on") else { return Ok(()) };
+    for (job, item) in f.entries("a table such as { db = \"ready\" }", MAX_AFTER)? {
+        if !crate::job::name::is_label(job) || job == name {
+            return Err(item.key_error("is not the name of another job", "name a job of the same owner"));
+        }
+        let condition = match item.text("a string")? {
+            "started" => Condition::Started,
+            "ready" => Condition::Ready,
+            "succeeded" => Condition::Succeeded,
+            other => {
+                return Err(
+                    item.error(format_args!("must be started, ready or succeeded, not `{other}`"), None)
+                );
+            }
+        };
+        container.depends_on.insert(job.to_string(), condition);
+    }
+    Ok(())
+}
+
+/// In lower case.
+pub(super) fn aliases(table: &Table<'_>) -> Result<Vec<String>, DocumentError> {
+    let (Some(f), mut all) = (table.get("aliases"), Vec::new()) else { return Ok(Vec::new()) };
+    if table.get("stack").is_none() {
+        return Err(f.key_error("are names within a stack", "add stack = \"NAME\""));
+    }
+    for (_, item) in f.texts("a list of names such as [\"my_db\"]", MAX_ALIASES)? {
+        unique(&mut all, &host_name(&item, 253)?.to_ascii_lowercase(), &item)?;
+    }
+    Ok(all)
+}
+
+pub(super) fn publish(table: &Table<'_>) -> Result<Vec<Published>, DocumentError> {
+    let (Some(f), mut all) = (table.get("publish"), Vec::<Published>::new()) else { return Ok(Vec::new()) };
+    for (text, item) in f.texts("a list such as [\"8080:80\"]", MAX_PUBLISHED)? {
+        let new: Published =
+            text.parse().map_err(|why| item.error(format_args!("cannot be `{text}`: {why}"), None))?;
+        if all.iter().any(|other| other.key() == new.key()) {
+            return Err(item.error(format_args!("repeats the port {}", new.port), None));
+        }
+        all.push(new);
+    }
+    Ok(all)
+}
+
+/// Only for a submission: when an update goes back, the old version gets the `publish` of the new one.
+pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    let exists = |published: &&Published| job.task.service_ports.values().any(|n| *n == published.target);
+    match (table.get("publish"), job.publish.iter().find(|published| !exists(published))) {
+        (Some(f), Some(Published { target, .. })) => {
+            let hint = format!("add it: ports = [\"NAME={target}\"]");
+            Err(f.error(format_args!("leads to {target}, which no entry of `task.ports` has"), Some(hint)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Applies the keys of `[task]` that are present.
+pub(super) fn of_task(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
+    if let Some(f) = table.get("args") {
+        container.args = Some(arguments(&f)?);
+    }
+    if let Some(f) = table.get("hostname") {
+        container.hostname = Some(host_name(&f, 64)?);
+    }
+    if let Some(f) = table.get("hosts") {
+        container.hosts = entries(&f, "a name, and an address, `self` or `node`", |name, to| {
+            is_host_name(name, 253) && (to == "self" || to == "node" || to.parse::<IpAddr>().is_ok())
+        })?;
+    }
+    if let Some(f) = table.get("sysctls") {
+        container.sysctls =
+            entries(&f, "a setting that begins with `net.`, and its value", |name, value| {
+                name.starts_with("net.") && is_host_name(name, 253) && value.len() <= 253
+            })?;
+    }
+    if let Some(f) = table.get("sysctls").or_else(|| table.get("network"))
+        && container.network == Network::Host
+        && !container.sysctls.is_empty()
+    {
+        return Err(f.error("would change settings of the node", Some("set network = \"private\"".into())));
+    }
+    if let Some(f) = table.get("stop_signal") {
+        container.stop_signal = Some(signal(&f)?);
+    }
+    if let Some(f) = table.get("volumes_of") {
+        container.volumes_of = Some(label(&f)?);
+    }
+    container.init = flag(table, "init")?.unwrap_or(container.init);
+    container.read_only = flag(table, "read_only")?.unwrap_or(container.read_only);
+    Ok(())
+}
+
+pub(super) fn flag(table: &Table<'_>, key: &str) -> Result<Option<bool>, DocumentError> {
+    table
+        .get(key)
+        .map(|f| f.value.as_bool().ok_or_else(|| f.error("must be true or false", None)))
+        .transpose()
+}
+
+/// The signals of Linux that a program can take as a request to stop.
+const SIGNALS: &str = "HUP INT QUIT ABRT KILL USR1 USR2 PIPE ALRM TERM CONT TSTP WINCH PWR";
+
+fn signal(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.scalar("a signal such as \"SIGINT\"")?.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    let up_to = |digits: &str, most: u8| digits.parse().is_ok_and(|number: u8| (1..=most).contains(&number));
+    let is_real_time = name.strip_prefix("RTMIN+").is_some_and(|number| up_to(number, 29));
+    match SIGNALS.split(' ').any(|known| known == name) || up_to(name, 64) || is_real_time {
+        true => Ok(text),
+        false => Err(f.error(format_args!("must be a signal such as SIGINT, not `{text}`"), None)),
+    }
+}
+
+fn entries(
+    f: &Field<'_>,
+    wanted: &str,
+    is_valid: impl Fn(&str, &str) -> bool,
+) -> Result<BTreeMap<String, String>, DocumentError> {
+    let mut all = BTreeMap::new();
+    for (name, item) in f.entries("a table of strings", MAX_ENTRIES)? {
+        let value = item.scalar("a string")?;
+        if !is_valid(name, &value) {
+            return Err(item.error(format_args!("must be {wanted}"), None));
+        }
+        all.insert(name.to_string(), value);
+    }
+    Ok(all)
+}
+
+fn host_name(f: &Field<'_>, most: usize) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    if is_host_name(text, most) {
+        return Ok(text.to_string());
+    }
+    let hint = format!("use letters, digits, `.`, `_` and `-`, at most {most}");
+    Err(f.error(format_args!("must be a host name, not `{text}`"), Some(hint)))
+}
+
+fn is_host_name(text: &str, most: usize) -> bool {
+    let is_part = |part: &str| {
+        !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
+    };
+    text.len() <= most && text.split('.').all(is_part)
+}

@@ -1,0 +1,81 @@
+//! What jobs of a stack need: ports on every node, and jobs that must be there before a task starts (docs/compose.md).
+
+use core::{fmt, net::Ipv4Addr, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+/// The label that a job gets from its key `stack`.
+pub const STACK_LABEL: &str = "stack";
+
+/// How far another job must have come. Each includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// One of its tasks runs.
+    Started,
+    /// One of its tasks is ready.
+    Ready,
+    /// All tasks of a batch job have succeeded.
+    Succeeded,
+}
+
+/// Completes "waits until db …".
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Condition::Started => "has started",
+            Condition::Ready => "is ready",
+            Condition::Succeeded => "has succeeded",
+        })
+    }
+}
+
+/// A port of every node that leads to the job: `[ADDRESS:]PORT:TARGET[/udp]`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Published {
+    pub port: u16,
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub udp: bool,
+    /// The only address of a node at which it answers. None: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
+    /// The number of one of the job's ports.
+    pub target: u16,
+}
+
+impl Published {
+    /// What only one job of the cell can have.
+    pub fn key(&self) -> (u16, bool) {
+        (self.port, self.udp)
+    }
+}
+
+impl fmt::Display for Published {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(address) = self.address {
+            write!(f, "{address}:")?;
+        }
+        write!(f, "{}{}", self.port, if self.udp { "/udp" } else { "" })
+    }
+}
+
+impl FromStr for Published {
+    type Err = &'static str;
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        const FORM: &str = "it must be PORT:TARGET, with ports from 1 to 65535";
+        let (text, udp) = match text.split_once('/') {
+            None => (text, false),
+            Some((text, protocol @ ("tcp" | "udp"))) => (text, protocol == "udp"),
+            Some(_) => return Err("its protocol must be tcp or udp"),
+        };
+        let mut parts = text.rsplitn(3, ':');
+        let mut number = || parts.next()?.parse::<u16>().ok().filter(|number| *number > 0);
+        let (target, port) = (number().ok_or(FORM)?, number().ok_or(FORM)?);
+        let address = parts.next().map(str::parse::<Ipv4Addr>).transpose();
+        let address = address.map_err(|_| "its address must be IPv4")?.filter(|at| !at.is_unspecified());
+        if address.is_some_and(|at| at.is_loopback() && at != Ipv4Addr::LOCALHOST) {
+            return Err("of the loopback addresses only 127.0.0.1 is possible");
+        }
+        Ok(Published { port, udp, address, target })
+    }
+}

@@ -1,0 +1,124 @@
+//! The keys of stacks: published ports, rights, and volumes that keep tasks on a node.
+
+use placement::{
+    job::{Job, document::is_same_version},
+    ledger::{Answer, Command, Entry, Expect, Ledger, Submission, grants::required_rights},
+    node::IndexVolumes,
+    view::NodeStatus,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    ledger::{Run, key},
+    world::{World, three},
+};
+
+fn document(name: &str, publish: &[&str]) -> Value {
+    json!({"name": name, "stack": "shop", "publish": publish, "task": {"image": "hello:1", "ports": ["http"]}})
+}
+
+/// The message of the refusal, or nothing.
+fn apply(ledger: &mut Ledger, command: Command) -> String {
+    match ledger.apply(ledger.applied + 1, &Entry::new(None, 1_000, command)) {
+        Answer::Refused(refusal) => refusal.message,
+        Answer::Done { .. } => String::new(),
+    }
+}
+
+fn submit(ledger: &mut Ledger, jobs: &[(&str, &str)]) -> String {
+    let new = |(job, port): &(&str, &str)| Submission {
+        job: key(job),
+        document: document(&key(job).name, &[port]),
+        images: [("hello:1".into(), "sha256:1".into())].into(),
+        expect: Expect::Any,
+        origin: None,
+    };
+    apply(ledger, Command::SubmitAll { jobs: jobs.iter().map(new).collect(), again: false, force: false })
+}
+
+#[test]
+fn a_published_port_belongs_to_one_job_until_that_ends() {
+    let mut run = Run::default();
+    run.line("found lab");
+    run.line("level 5");
+    assert!(submit(&mut run.ledger.clone(), &[("ann/a", "80:80")]).contains("needs ledger level 6"));
+    run.line("level 6");
+    let ledger = &mut run.ledger;
+    assert_eq!(submit(ledger, &[("ann/a", "80:80")]), "");
+    let taken = "job bob/b cannot publish the port 127.0.0.1:80: job ann/a has it";
+    assert_eq!(submit(ledger, &[("bob/c", "81:80"), ("bob/b", "127.0.0.1:80:80")]), taken);
+    assert!(!ledger.jobs.contains_key(&key("bob/c")));
+    assert_eq!(submit(ledger, &[("bob/b", "80:80/udp")]), "");
+    assert_eq!(submit(ledger, &[("ann/new", "80:80"), ("ann/a", "81:80")]), "", "a port may change its job");
+    apply(ledger, Command::Stop { job: key("ann/a"), index: None });
+    assert_eq!(submit(ledger, &[("bob/c", "81:80")]), "");
+    assert!(is_same_version(&document("a", &["1:80"]), &document("a", &["2:80"])), "no task is restarted");
+}
+
+#[test]
+fn what_reaches_into_the_node_needs_a_right() {
+    let mut job = document("a", &["443:80"]);
+    job["task"]["volumes"] =
+        json!([{"host": "/srv", "path": "/a", "write": true}, {"host": "/etc", "path": "/b"}]);
+    (job["task"]["sysctls"], job["task"]["network"]) = (json!({"net.core.somaxconn": 9}), json!("private"));
+    let needed = Vec::from_iter(required_rights(&Job::from_submission(&job).unwrap()));
+    assert_eq!(needed, ["host.low_ports", "host.path:/etc", "host.write:/srv", "kernel.cap.net_admin"]);
+    for (key, value) in [
+        ("network", json!("host")),
+        ("sysctls", json!({"kernel.core_pattern": "|/x"})),
+        ("sysctls", json!({"net.../kernel/core_pattern": "|/x"})),
+        ("hosts", json!({"a\nb": "self"})),
+        ("ports", json!(["other=81"])),
+    ] {
+        let mut bad = job.clone();
+        bad["task"][key] = value;
+        assert!(Job::from_submission(&bad).is_err(), "{bad}");
+    }
+}
+
+/// Node 2 has this volume of `me/db/0`.
+fn hold(world: &mut World, name: &str) {
+    let held = IndexVolumes { generation: world.generation(5), names: [name.to_string()].into(), bytes: 0 };
+    world.node(2).info.as_mut().unwrap().volumes.entry("me/db".into()).or_default().insert(0, held);
+}
+
+fn offers(world: &World) -> Vec<(String, u64)> {
+    world
+        .plan()
+        .offers
+        .iter()
+        .map(|offer| (format!("{}/{}", offer.spec.job.name, offer.key.index), offer.node.0))
+        .collect()
+}
+
+fn at_level_6() -> World {
+    let mut world = three();
+    world.entry(Command::RaiseLevel { level: 6 });
+    world
+}
+
+#[test]
+fn tasks_that_share_volumes_follow_the_first_one() {
+    let mut world = at_level_6();
+    for (job, volume) in [("db", "data"), ("backup", "more")] {
+        let volumes = json!([{"name": volume, "path": "/data"}]);
+        world.submit(
+            "me",
+            job,
+            json!({"count": 2, "task.cpu": "100m", "task.volumes": volumes, "task.volumes_of": "db"}),
+        );
+    }
+    assert_eq!(offers(&world).iter().map(|(task, _)| task).collect::<Vec<_>>(), ["db/0"]);
+    hold(&mut world, "data");
+    assert_eq!(offers(&world).iter().map(|(_, node)| *node).collect::<Vec<_>>(), [2; 4]);
+}
+
+#[test]
+fn a_task_that_stays_waits_for_its_node_while_that_is_gone() {
+    let mut world = at_level_6();
+    world.submit("me", "db", json!({"task.volumes": [{"host": "/srv", "path": "/data", "stay": true}]}));
+    hold(&mut world, "host-paths");
+    assert_eq!(offers(&world), [("db/0".into(), 2)]);
+    world.node(2).status = NodeStatus::Gone;
+    assert_eq!(offers(&world), []);
+}

@@ -1,0 +1,148 @@
+//! Runs the files of `test-vms/data/compose`. PostgreSQL, MariaDB, Redis and Prometheus are Debian's; the other images are stand-ins
+//! that listen on the same ports.
+
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+use test_vms::Error;
+use test_vms::image::{ImageBuilder, ImageLayout};
+use test_vms::lab::{self, Result};
+use test_vms::packages::{base, layer};
+use test_vms::servers::{mariadb_image, postgres_image, prometheus_image, redis_image, script, write};
+
+use super::super::{Cell, wait};
+use crate::report::show_check;
+
+/// The name of a file; a published port, or 0; and which service connects to which name and port.
+type Case = (&'static str, u16, &'static [(&'static str, &'static str)]);
+
+const CASES: [Case; 12] = [
+    ("elasticsearch-logstash-kibana", 5601, &[("kibana", "elasticsearch/9200"), ("logstash", "es/9300")]),
+    ("gitea-postgres", 3000, &[("gitea", "db/5432")]),
+    ("minecraft", 25565, &[]),
+    ("nextcloud-postgres", 80, &[("nc", "db/5432")]),
+    ("nextcloud-redis-mariadb", 80, &[("nc", "db/3306"), ("nc", "redis/6379")]),
+    ("pihole-cloudflared-DoH", 8080, &[]),
+    ("plex", 0, &[("plex", "127.0.0.1/32400")]),
+    ("portainer", 9000, &[]),
+    ("postgresql-pgadmin", 5050, &[("pgadmin", "postgres/5432")]),
+    ("prometheus-grafana", 9090, &[("grafana", "prometheus/9090")]),
+    ("wireguard", 0, &[]),
+    ("wordpress-mysql", 80, &[("wordpress", "db/3306")]),
+];
+/// They need Docker, or a fixed address.
+const MAY_BE_REFUSED: [&str; 2] = ["pihole-cloudflared-DoH", "portainer"];
+
+const STAND_INS: [(&str, &[u16]); 11] = [
+    ("elasticsearch:7.16.1", &[9200, 9300]),
+    ("logstash:7.16.1", &[5044, 9600]),
+    ("kibana:7.16.1", &[5601]),
+    ("gitea/gitea:latest", &[22, 3000]),
+    ("itzg/minecraft-server", &[25565]),
+    ("nextcloud:apache", &[80]),
+    ("linuxserver/plex", &[32400]),
+    ("dpage/pgadmin4:latest", &[80, 443]),
+    ("grafana/grafana", &[3000]),
+    ("linuxserver/wireguard", &[51820]),
+    ("wordpress:latest", &[80]),
+];
+
+const VARIABLES: &str = "POSTGRES_USER=u\nPOSTGRES_PW=p\nPOSTGRES_DB=d\nPGADMIN_MAIL=a@b.c\nPGADMIN_PW=p\nTIMEZONE=UTC\nVPN_SERVER_URL=a.b\n";
+const MOUNTED: [(&str, &str); 4] = [
+    ("logstash/pipeline/logstash-nginx.config", "input {}\n"),
+    ("logstash/nginx.log", "GET /\n"),
+    ("prometheus/prometheus.yml", "global: {}\n"),
+    ("grafana/datasource.yml", "apiVersion: 1\n"),
+];
+
+pub(super) fn run(cell: &Cell) -> Result<bool> {
+    load_images(cell)?;
+    let mut all = true;
+    for case in CASES {
+        let (name, ..) = case;
+        let outcome = run_file(cell, case).map_err(|why| why.to_string());
+        let refusal = outcome.as_ref().err().and_then(|why| {
+            why.lines().find(|line| line.contains("compose.yaml:") && line.contains("covey "))
+        });
+        all &= match (&outcome, refusal.filter(|_| MAY_BE_REFUSED.contains(&name))) {
+            (_, Some(line)) => show_check(
+                &format!("{name} is refused with its line"),
+                true,
+                line.split_once(&format!("/{name}/")).map_or(line, |(_, rest)| rest),
+            ),
+            _ => show_check(
+                &format!("{name} runs"),
+                outcome.is_ok(),
+                outcome.as_ref().err().map_or("", String::as_str),
+            ),
+        };
+        // There is none after a refusal.
+        let _ = super::remove(cell, &name.to_lowercase());
+    }
+    Ok(all)
+}
+
+fn run_file(cell: &Cell, (name, port, connections): Case) -> Result<()> {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/compose/{name}--compose.yaml"));
+    let mut text = std::fs::read_to_string(&source).map_err(Error::file("read", &source))?;
+    let dir = lab::directory(cell.name()).join(name);
+    // The hosts share this machine's files, which no test may change.
+    for path in ["/usr/share/appdata", "/usr/src", "/lib/modules"] {
+        text = text.replace(&format!("- {path}"), &format!("- {}{path}", dir.display()));
+    }
+    let variables = format!("{VARIABLES}PLEX_MEDIA_PATH={}/media\n", dir.display());
+    for (path, text) in MOUNTED.into_iter().chain([("compose.yaml", &*text), (".env", &*variables)]) {
+        write(&dir, path, text);
+    }
+    let mut covey = cell.exec("h1", "env")?;
+    covey.arg(format!("HOME={}", dir.display())).args(["covey", "run", "--wait", "--timeout", "2m"]);
+    crate::peers::output(covey.arg(dir.join("compose.yaml")))?;
+    for host in cell.state()?.hosts.values().filter(|_| port != 0) {
+        let connect = format!(": </dev/tcp/{}/{port}", host.addr);
+        wait(&connect, || {
+            let mut bash = cell.exec("h2", "bash").map_err(|why| why.to_string())?;
+            crate::peers::output(bash.args(["-c", &connect])).map_err(|why| why.to_string())
+        })?;
+    }
+    for (service, to) in connections {
+        let (task, connect) = (format!("{}-{service}/0", name.to_lowercase()), format!(": </dev/tcp/{to}"));
+        wait(&connect, || {
+            cell.covey("h1", &["exec", &task, "--", "bash", "-c", &connect]).map_err(|why| why.to_string())
+        })?;
+    }
+    Ok(())
+}
+
+fn load_images(cell: &Cell) -> Result<()> {
+    let load = |image: &ImageLayout, names: &[&str]| {
+        let path = image.path().display().to_string();
+        names
+            .iter()
+            .try_for_each(|name| cell.covey("h1", &["image", "load", &path, "--name", name]).map(drop))
+    };
+    load(&postgres_image(), &["postgres:alpine", "postgres:latest"])?;
+    load(&mariadb_image(), &["mariadb:10.5", "mariadb:10.6.4-focal"])?;
+    load(&redis_image(), &["redis:alpine"])?;
+    load(&prometheus_image(), &["prom/prometheus"])?;
+    let own =
+        tempfile::tempdir().map_err(|why| Error::Missing(format!("cannot create a directory: {why}")))?;
+    let serve = "#!/bin/sh\ntrap exit TERM\nfor port in $LISTEN; do busybox httpd -p $port -h /srv; done\nsleep infinity & wait\n";
+    script(own.path(), "usr/local/bin/serve", serve);
+    script(own.path(), "usr/local/bin/curl", "#!/bin/bash\nexec busybox wget -qO- \"http://${@: -1}\"\n");
+    write(own.path(), "srv/_cluster/health", "green");
+    for (name, ports) in STAND_INS {
+        let exposed: Map<String, Value> =
+            ports.iter().map(|port| (format!("{port}/tcp"), json!({}))).collect();
+        let listen: Vec<String> = ports.iter().map(u16::to_string).collect();
+        let config = json!({"Entrypoint": ["serve"], "Env": [format!("LISTEN={}", listen.join(" "))], "ExposedPorts": exposed});
+        load(
+            &ImageBuilder::new(name, config)
+                .dir(&base())
+                .dir(&layer("busybox", |_| {}))
+                .dir(own.path())
+                .finish(),
+            &[name],
+        )?;
+    }
+    Ok(())
+}
