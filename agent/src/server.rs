@@ -34,6 +34,7 @@ mod registries;
 mod remark;
 mod request_limits;
 mod route;
+mod secret;
 pub(crate) mod self_check;
 pub(crate) mod snapshot;
 mod stop_here;

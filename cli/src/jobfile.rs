@@ -2,6 +2,7 @@
 //! file, line and column, an excerpt of the line, and a hint.
 
 mod excerpt;
+pub(crate) mod files;
 mod json;
 mod overrides;
 mod spans;
@@ -103,7 +104,7 @@ pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileEr
     }
     let text = String::from_utf8(bytes)
         .map_err(|why| JobFileError::NotText { file: file.clone(), at: why.utf8_error().valid_up_to() })?;
-    parse(&file, &text, sets)
+    parse_in(path.parent(), &file, &text, sets)
 }
 
 /// Reads at most one byte more than `MAX_SIZE`.
@@ -115,6 +116,16 @@ fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
 
 /// Parses the text of a job file. `file` is its name in errors. A text that begins with `{` is JSON.
 pub fn parse(file: &str, text: &str, sets: &[DocumentOverride]) -> Result<JobFile, JobFileError> {
+    parse_in(None, file, text, sets)
+}
+
+/// `directory`: where the files are that the job names in `from`. None: it may name none.
+fn parse_in(
+    directory: Option<&Path>,
+    file: &str,
+    text: &str,
+    sets: &[DocumentOverride],
+) -> Result<JobFile, JobFileError> {
     // Some editors write a byte order mark first.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let at = |error: TextError| JobFileError::InText {
@@ -124,10 +135,14 @@ pub fn parse(file: &str, text: &str, sets: &[DocumentOverride]) -> Result<JobFil
         hint: error.hint,
     };
     let read = if text.trim_start().starts_with('{') { json::read(text) } else { toml::read(text) };
-    let (document, tree) = read.map_err(at)?;
-    finish(document, sets, |why| {
+    let (mut document, tree) = read.map_err(at)?;
+    let located = |why: DocumentError| {
         at(TextError { span: tree.locate(&why.path, why.about_key), message: why.message, hint: why.hint })
-    })
+    };
+    if let Some(directory) = directory {
+        files::read_all(&mut document, directory).map_err(located)?;
+    }
+    finish(document, sets, located)
 }
 
 /// The job of a document that the command line describes. `argument` is named in errors.

@@ -116,6 +116,7 @@ def reads():
     call("POST", "/whatif/add", {"count": 2})
     call("POST", "/whatif/run", {"documents": [HUGE]})
     call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
+    call("GET", "/images/ports", query={"reference": "hello:1"})
     for method, path in sorted(unused):
         if method == "GET":
             call(method, path)
@@ -180,7 +181,6 @@ def changes():
 def refusals():
     """Their success needs a registry, an archive, or another node. Or it would stop containers of other tests."""
     call("POST", "/session", {"code": "0"}, status=401)
-    call("GET", "/images/ports", query={"reference": "hello:1"})
     call("POST", "/images/pull", {"reference": "NONE"}, status=400)
     call("POST", "/images/load", {"path": "none"}, status=400)
     call("POST", JOB + "/stop-here", {"index": 99}, status=404)

@@ -214,7 +214,7 @@ pub fn build_without_seccomp(input: &SpecInput, host: &HostFeatures) -> Result<S
 }
 
 /// The last value of each name, in the order of first appearance.
-fn environment(given: &[String]) -> Vec<String> {
+pub(crate) fn environment(given: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_string();
     let mut env: Vec<String> = Vec::new();
     for entry in std::iter::once(&DEFAULT_PATH.to_string()).chain(given) {

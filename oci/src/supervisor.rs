@@ -231,7 +231,8 @@ impl Supervisor {
                 -1 if nix::errno::Errno::last() == nix::errno::Errno::EAGAIN => return WaitResult::Timeout,
                 -1 => {}
                 number => {
-                    if number != libc::SIGWINCH && number != libc::SIGCONT {
+                    // Images name all kinds of stop signals, but none of these.
+                    if ![libc::SIGWINCH, libc::SIGCONT, libc::SIGHUP, libc::SIGUSR2].contains(&number) {
                         self.told_to_stop = Some(Instant::now());
                     }
                     return WaitResult::Signal(number);

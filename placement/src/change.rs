@@ -51,6 +51,9 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     (bare.container.pids, bare.container.io) = (old.container.pids, old.container.io);
     bare.container.class = old.container.class;
     bare.container.signal.clone_from(&old.container.signal);
+    if bare.container.files != old.container.files && old.container.files.can_become(&new.container.files) {
+        bare.container.files.clone_from(&old.container.files);
+    }
     if bare == *old { Change::InPlace } else { Change::Restart }
 }
 
@@ -92,6 +95,9 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("stop_after_ms", or_none(old.stop_after_ms), or_none(new.stop_after_ms));
     number("retries", old.retries.to_string(), new.retries.to_string());
     number("image", old.image.clone(), new.image.clone());
+    if was.files != now.files {
+        words.push("its files".into());
+    }
     words.join(", ")
 }
 

@@ -78,8 +78,10 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
+    let who = IdentityHandle::new(&dir, identity.clone())?;
+    let files = crate::runner::TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
     let containers =
-        containers(config, &dir, (&identity, &cell), images, tree, store.clone(), &mut warnings)?;
+        containers(config, &dir, (&identity, &cell), (images, files), tree, store.clone(), &mut warnings)?;
     info.volumes = containers.storage.volumes.list();
     info.failures = std::mem::take(&mut state.failures);
 
@@ -115,7 +117,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         cell,
         addr,
         audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
-        identity: IdentityHandle::new(&dir, identity)?,
+        identity: who,
         journal: journal.clone(),
         https,
         intake: Intake::default(),
@@ -192,7 +194,7 @@ fn containers(
     config: &Config,
     dir: &DataDir,
     (identity, cell): (&Identity, &Cell),
-    images: Images,
+    (images, files): (Images, crate::runner::TaskFiles),
     tree: Tree,
     store: Store,
     warnings: &mut Vec<String>,
@@ -231,6 +233,7 @@ fn containers(
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),
         deadlines: crate::runner::Deadlines::default(),
+        files,
         idmaps: idmaps.map_err(|error| error.to_string()),
         store,
         storage,

@@ -130,6 +130,11 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         PeerRequest::Image(request) => {
             images::handle_request(request, stream, &services.storage.images).await
         }
+        PeerRequest::Secret { task, name, recipient, have } => {
+            let parts = (&services.cell, &services.identity, &services.placer);
+            let answer = crate::secrets::answer(parts, (from, task), name, (&recipient, have)).await;
+            tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
+        }
         PeerRequest::StoreHistory(batch) => {
             tell(stream, recording::store(services.journal.history(), &services.cell, from, *batch).await)
                 .await

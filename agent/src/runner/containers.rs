@@ -54,6 +54,7 @@ pub struct Containers {
     /// Notified when a container with a block IO limit has started.
     pub limited_starts: Notify,
     pub deadlines: super::Deadlines,
+    pub files: super::TaskFiles,
     /// An error says why containers cannot have a user namespace: their image layers need ID-mapped mounts.
     pub idmaps: Result<(), String>,
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
@@ -82,6 +83,7 @@ impl Containers {
             self.remove_own(run);
         }
         self.remove_run(run)?;
+        self.files.remove(run)?;
         self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
         self.storage.anonymous.run_ended();
         Ok(())
@@ -165,6 +167,7 @@ impl Containers {
                 tracing::warn!("cannot remove {}: {error}", bundle.dir().display());
             }
         }
+        self.files.remove_others(|_| false);
         if let Err(error) = self.clear() {
             tracing::warn!("cannot remove the node's cgroups: {error}");
         }

@@ -35,7 +35,7 @@ impl Watched {
     pub(super) async fn have_image(
         &self,
         start: &StartRun,
-        called_off: oneshot::Receiver<()>,
+        called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Hold, Failure> {
         let digest = Digest::from_str(&start.digest).map_err(lasting)?;
         let images = &self.containers.storage.images;

@@ -1,4 +1,4 @@
-//! Changes the limits of a running container.
+//! Changes the limits and the files of a running container.
 
 use agent_core::event::{Event, RunEvent, UpdateRun};
 use oci::bundle::Bundle;
@@ -13,6 +13,13 @@ impl Runner {
         let (containers, node) = (self.containers.clone(), self.node.clone());
         let UpdateRun { run, version, from, to } = update;
         tokio::spawn(async move {
+            let (shared, old_files) = (containers.clone(), from.container.files.clone());
+            let has_new_files = to.container.files != old_files;
+            if has_new_files
+                && let result @ Err(_) = shared.change_files(run, to.container.files.clone()).await
+            {
+                return node.tell(Event::Run { run, event: RunEvent::Updated { version, result } });
+            }
             let done = spawn_blocking(move || {
                 if to.kind == Kind::Alloc {
                     let limited = containers.tree.limit_group(
@@ -46,6 +53,12 @@ impl Runner {
                 Ok(())
             });
             let result = done.await.unwrap_or_else(|_| Err("the change was interrupted".to_string()));
+            if has_new_files
+                && result.is_err()
+                && let Err(why) = shared.change_files(run, old_files).await
+            {
+                tracing::warn!("{run} keeps the files of version {}: {why}", version.number);
+            }
             node.tell(Event::Run { run, event: RunEvent::Updated { version, result } });
         });
     }

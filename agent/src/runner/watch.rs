@@ -47,18 +47,23 @@ impl Watched {
         self.node.tell(Event::Run { run: self.run, event: what });
     }
 
-    pub(super) async fn start(self, start: StartRun, called_off: oneshot::Receiver<()>) {
-        let _held = match self.have_image(&start, called_off).await {
+    pub(super) async fn start(self, start: StartRun, mut called_off: oneshot::Receiver<()>) {
+        let _held = match self.have_image(&start, &mut called_off).await {
             Ok(held) => held,
             Err(failure) => return self.failed(failure).await,
         };
+        let files = match self.have_files(&start, &mut called_off).await {
+            Ok(files) => files,
+            Err(failure) => return self.failed(failure).await,
+        };
+        drop(called_off);
         if let Some(port) = prepare::busy_port(start.ports.values().copied()) {
             return self.tell(RunEvent::PortBusy { port });
         }
         let dir = self.containers.bundles.join(self.run.to_string());
         let limited = !start.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.container);
-        let (bundle, channel, wired) = match prepare::spawn(&self.containers, start, dir).await {
+        let (bundle, channel, wired) = match prepare::spawn(&self.containers, start, dir, files).await {
             Ok(made) => made,
             Err(failure) => return self.failed(failure).await,
         };
@@ -108,6 +113,7 @@ impl Watched {
 
     fn started(&self, init: Process, init_processes: bool) {
         self.inits.lock().unwrap_or_else(PoisonError::into_inner).insert(self.run, init);
+        self.containers.follow_files(self.run, init);
         self.containers.storage.volumes.request_report();
         let pid = init.pid.unsigned_abs();
         if !init_processes {

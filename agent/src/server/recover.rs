@@ -65,6 +65,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
         unheard: names(&copy, unheard),
         off: names(&copy, off.iter().copied()),
         new_authority,
+        lost_secrets: copy.secrets.iter().filter(|_| new_authority).map(|(key, _)| key.to_string()).collect(),
         ..Recovered::default()
     };
     if call.dry_run {

@@ -3,6 +3,7 @@
 mod access;
 mod cell;
 mod jobs;
+mod secrets;
 mod session;
 mod submit;
 mod summary;
@@ -23,6 +24,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         cell::changes,
         cell::images,
         access::routes,
+        secrets::routes,
         summary::routes,
     ];
     groups.iter().flat_map(|routes| routes()).collect()

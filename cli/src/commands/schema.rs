@@ -53,7 +53,7 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
             // Its other keys are those of the task.
             Form::List(Form::Table(_)) if key.name == "override" => {}
             Form::Table(keys) => below.push((key.name, keys)),
-            Form::List(Form::Table(keys)) => below.push((key.name, *keys)),
+            Form::List(Form::Table(keys) | Form::Named(keys)) => below.push((key.name, *keys)),
             _ => {}
         }
     }
@@ -81,6 +81,7 @@ fn shown(form: Form) -> String {
         Form::List(Form::Table(_)) => "list of tables".into(),
         Form::List(item) => format!("list: {}", shown(*item)),
         Form::Texts => "text, or list of texts".into(),
+        Form::Named(_) => "name or table".into(),
         Form::Table(_) => "table".into(),
         Form::Map(item) => format!("table: {}", shown(*item)),
     }
@@ -98,7 +99,7 @@ mod tests {
         fn check(keys: &Keys) {
             for key in keys.known {
                 assert!(key.about.len() > 10 && key.about.ends_with('.'), "{}: {}", key.name, key.about);
-                if let Form::Table(keys) | Form::List(&Form::Table(keys)) = key.form {
+                if let Form::Table(keys) | Form::List(&Form::Table(keys) | &Form::Named(keys)) = key.form {
                     check(keys);
                 }
             }

@@ -48,6 +48,14 @@ pub(crate) fn recovered(done: &Recovered) -> String {
         }
         None => {}
     }
+    if !done.lost_secrets.is_empty() {
+        all.push_str(
+            "Only the old authority could read these secrets. Tasks that run keep them; set each again:\n",
+        );
+        all.extend(
+            done.lost_secrets.iter().map(|name| format!("  covey secret set {} < FILE\n", text(name))),
+        );
+    }
     all
 }
 

@@ -20,6 +20,7 @@ mod orphans;
 mod power;
 mod problems;
 mod schedule;
+mod secrets;
 mod selectors;
 mod stop;
 #[path = "../support/mod.rs"]

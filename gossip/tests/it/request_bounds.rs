@@ -10,7 +10,8 @@ use crate::client_wire::{name, requests};
 /// Every text, list and table of a request is refused if it is too long.
 #[test]
 fn each_text_and_list_of_a_request_has_a_bound() {
-    let text = json!("a".repeat(200_000));
+    // Longer than a secret, the longest text.
+    let text = json!("a".repeat(1_500_000));
     let list: Value = (0..70_000).map(|n| json!(n.to_string())).collect();
     let table: Value = (0..70_000).map(|n| (n.to_string(), json!("a"))).collect();
     for request in requests() {

@@ -77,6 +77,7 @@ verbs! {
     UserLs: "user ls", Login, IfDenied;
     QuotaLs: "quota ls", Login, IfDenied;
     ImageLs: "image ls", Login, IfDenied;
+    SecretLs: "secret ls", Login, IfDenied;
     ImagePull: "image pull", Login, AtEnd;
     UiKey: "ui --on-node", Login, AtEnd;
     UiEnd: "ui --end", Login, AtEnd;
@@ -101,6 +102,8 @@ verbs! {
     Cp: "cp", Change, AtStart;
     PortForward: "port-forward", Change, AtStart;
     VolumeRm: "volume rm", Change, AtEnd;
+    SecretSet: "secret set", Change, AtEnd;
+    SecretRm: "secret rm", Change, AtEnd;
     Audit: "audit", Admin, IfDenied;
     SnapshotSave: "snapshot save", Admin, AtStart;
     TokenLs: "token ls", Admin, IfDenied;

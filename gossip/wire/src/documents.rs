@@ -16,6 +16,7 @@ pub mod node;
 mod open_enum;
 pub mod recovery;
 pub mod schedule;
+pub mod secret;
 pub mod task;
 pub mod usage;
 pub mod volume;

@@ -2,6 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 /// The public key of a node or principal: an uncompressed point on P-256. As text: 130 hex digits.
@@ -86,6 +87,18 @@ pub fn hex(bytes: &[u8]) -> String {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
+
+impl Secret {
+    /// The bytes in base64.
+    pub fn encode(bytes: &[u8]) -> Secret {
+        Secret(STANDARD.encode(bytes))
+    }
+
+    /// None: it is not base64.
+    pub fn decode(&self) -> Option<Vec<u8>> {
+        STANDARD.decode(&self.0).ok()
+    }
+}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -112,6 +112,15 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         job: Option<JobKey>,
     },
+    /// The value of a secret that a task on the asking node needs (PROTOCOL 161). Only the placer answers, by `Secret`.
+    Secret {
+        task: TaskKey,
+        name: String,
+        /// The node's public key of age.
+        recipient: String,
+        /// The `index` of the value that the node has. 0: none.
+        have: u64,
+    },
     /// Stop orphaned containers on the node's host. Answered by `Orphans`.
     EndOrphans,
     Image(ImageRequest),
@@ -202,6 +211,11 @@ pub enum PeerResponse {
     /// Usage histories by `OWNER/NAME`, as the agent stores them.
     History {
         jobs: BTreeMap<String, Value>,
+    },
+    /// `index`: of the entry that has set the value. `sealed`: a file of age in base64; none if the node has that value.
+    Secret {
+        index: u64,
+        sealed: Option<String>,
     },
     /// The orphaned containers that it has stopped.
     Orphans(Vec<Orphan>),

@@ -22,6 +22,7 @@ const FSMOUNT_CLOEXEC: u32 = 1;
 pub(super) const MOUNT_ATTR_RDONLY: u64 = 1;
 pub(super) const MOUNT_ATTR_NOSUID: u64 = 2;
 pub(super) const MOUNT_ATTR_NODEV: u64 = 4;
+const MOUNT_ATTR_NOEXEC: u64 = 8;
 const MOUNT_ATTR_IDMAP: u64 = 0x0010_0000;
 const MOVE_MOUNT_F_EMPTY_PATH: u32 = 4;
 const OPEN_TREE_CLONE: u32 = 1;
@@ -106,16 +107,26 @@ fn open_tree(dir: BorrowedFd<'_>, path: &Path, more: i32) -> io::Result<OwnedFd>
 
 /// Apply the id mapping of a user namespace to a detached mount.
 pub(super) fn set_idmap(mount: BorrowedFd<'_>, namespace: BorrowedFd<'_>) -> io::Result<()> {
-    set_attributes(mount, MOUNT_ATTR_IDMAP, namespace.as_raw_fd() as u64, 0)
+    set_attributes(mount, (MOUNT_ATTR_IDMAP, 0), namespace.as_raw_fd() as u64, 0)
 }
 
 /// Add `MOUNT_ATTR_…` flags to a detached mount and all mounts below it.
 pub(super) fn restrict(mounts: BorrowedFd<'_>, attributes: u64) -> io::Result<()> {
-    set_attributes(mounts, attributes, 0, libc::AT_RECURSIVE)
+    set_attributes(mounts, (attributes, 0), 0, libc::AT_RECURSIVE)
 }
 
-fn set_attributes(mount: BorrowedFd<'_>, attr_set: u64, userns_fd: u64, more: i32) -> io::Result<()> {
-    let attr = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd };
+/// Remove `noexec` from a detached mount.
+pub(super) fn allow_execution(mount: BorrowedFd<'_>) -> io::Result<()> {
+    set_attributes(mount, (0, MOUNT_ATTR_NOEXEC), 0, 0)
+}
+
+fn set_attributes(
+    mount: BorrowedFd<'_>,
+    (attr_set, attr_clr): (u64, u64),
+    userns_fd: u64,
+    more: i32,
+) -> io::Result<()> {
+    let attr = libc::mount_attr { attr_set, attr_clr, propagation: 0, userns_fd };
     let (fd, size, flags) = (mount.as_raw_fd(), size_of_val(&attr), libc::AT_EMPTY_PATH | more);
     // SAFETY: a NUL-terminated string, and a structure of the given size.
     done(unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attr, size) })

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Refusal, Settings, TokenRecord,
-    apply::Context, recovery::Recovery, summary::MAX_ENDED_JOBS,
+    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Refusal, SecretKey, SecretRecord,
+    Settings, TokenRecord, apply::Context, recovery::Recovery, summary::MAX_ENDED_JOBS,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, Uid},
@@ -59,6 +59,7 @@ pub enum Item {
     /// By its hash.
     Token(String, TokenRecord),
     Settings(Settings),
+    Secret(SecretKey, Arc<SecretRecord>),
 }
 
 /// What a node has that the recovered ledger lacks.
@@ -80,6 +81,7 @@ impl Item {
             Item::Quota(owner, _) => format!("quota:{owner}"),
             Item::Token(hash, _) => format!("token:{hash:.12}"),
             Item::Settings(_) => "cell:settings".into(),
+            Item::Secret(key, _) => format!("secret:{key}"),
         }
     }
 
@@ -93,6 +95,7 @@ impl Item {
             Item::Quota(_, bands) => digest(bands),
             Item::Token(_, token) => digest(&token.expires_ms),
             Item::Settings(settings) => digest(settings),
+            Item::Secret(_, secret) => digest(&secret.sealed),
         };
         digest(&(self.name(), content))
     }
@@ -152,6 +155,7 @@ impl Ledger {
             .chain(self.principals.iter().map(|(name, user)| Item::User(name.clone(), user.clone())))
             .chain(self.quotas.iter().map(|(owner, bands)| Item::Quota(owner.clone(), bands.clone())))
             .chain(self.tokens.iter().map(|(hash, token)| Item::Token(hash.clone(), token.clone())))
+            .chain(self.secrets.iter().map(|(key, secret)| Item::Secret(key, secret.clone())))
             .chain([Item::Settings(self.settings.clone())])
     }
 
@@ -242,6 +246,7 @@ impl Ledger {
             Item::Quota(owner, _) => Item::Quota(owner.clone(), self.quotas.get(owner)?.clone()),
             Item::Token(hash, _) => Item::Token(hash.clone(), self.tokens.get(hash)?.clone()),
             Item::Settings(_) => Item::Settings(self.settings.clone()),
+            Item::Secret(key, _) => Item::Secret(key.clone(), self.secrets.get(key)?.clone()),
         })
     }
 
@@ -335,6 +340,7 @@ impl Ledger {
             Item::Quota(owner, _) => drop(self.quotas.remove(owner)),
             Item::Token(hash, _) => drop(self.tokens.remove(hash)),
             Item::Settings(_) => {}
+            Item::Secret(key, _) => drop(self.remove_secret(key)),
         }
     }
 
@@ -352,6 +358,7 @@ impl Ledger {
             Item::Quota(owner, bands) => drop(self.quotas.insert(owner, bands)),
             Item::Token(hash, token) => drop(self.tokens.insert(hash, token)),
             Item::Settings(settings) => self.settings = settings,
+            Item::Secret(key, new) => drop(self.set_secret(at, &key, (&new.sealed, new.bytes))),
         }
     }
 

@@ -113,6 +113,8 @@ impl Ledger {
     fn remains(&self, owner: &str) -> Option<(&'static str, String)> {
         let job = self.jobs_of(owner).next().map(|(job, _)| ("ended jobs", format!("covey rm {job}")));
         let band = self.quotas.get(owner).and_then(|bands| bands.keys().next());
-        job.or(band.map(|band| ("a quota", format!("covey quota rm {owner} {band}"))))
+        let secret =
+            self.secrets.of(owner).next().map(|(key, _)| ("secrets", format!("covey secret rm {key}")));
+        job.or(band.map(|band| ("a quota", format!("covey quota rm {owner} {band}")))).or(secret)
     }
 }

@@ -1,4 +1,4 @@
-use std::{slice::from_ref, thread};
+use std::{fs, slice::from_ref, thread};
 
 use serde_json::{Value, json};
 
@@ -148,7 +148,7 @@ fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
     cell.wait_containers("h1", "web", 2);
 }
 
-/// All voters are lost, and the authority with them.
+/// All voters are lost, and the authority and the secrets with them.
 #[test]
 fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
     let cell = Cell::new("recovery-authority", 4);
@@ -162,11 +162,32 @@ fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
         let files = cell.run_script(&last, &list);
         if files.contains("identity.json") && !files.contains("authority.json") { Ok(()) } else { Err(files) }
     });
+    let set =
+        |host: &str, value: &str| cell.run_script(host, &format!("printf {value} | covey secret set pw"));
+    set(&voters[0], "first");
+    let reader =
+        format!("name = 'reader'\nrequire = ['node={last}']\n[task]\nimage = 'hello:1'\nsecrets = ['pw']");
+    cell.submit(&last, &cell.file("reader.toml", &reader));
+    let reads = |value: &str| {
+        cell.wait(&format!("the task without a vote has the secret {value}"), || {
+            let pid = cell.json(&last, &["task", "reader/0"]).map_err(|why| why.to_string())?["pid"].clone();
+            let found = fs::read_to_string(format!("/proc/{pid}/root/run/secrets/pw")).unwrap_or_default();
+            if found == value { Ok(()) } else { Err(found) }
+        })
+    };
+    reads("first");
+    set(&last, "second");
+    reads("second");
     voters.iter().for_each(|host| cell.crash(host).unwrap());
     let refused = cell.refused(&last, &["recover", "--yes"]);
     assert!(refused.contains("only the voters have it") && refused.contains("--new-authority"), "{refused}");
 
     let done = recover(&cell, &last, &["--new-authority"]);
+    assert_eq!(done["lost_secrets"], json!(["root/pw"]));
+    assert_eq!(cell.json(&last, &["secret", "ls"]).unwrap()["items"][0]["lost"], true);
+    reads("second");
+    set(&last, "third");
+    reads("third");
     cell.wait_running(&last, "web", 2, from_ref(&last));
     let command: Vec<&str> = done["command"].as_str().unwrap().split(' ').skip(1).collect();
     for host in &voters {

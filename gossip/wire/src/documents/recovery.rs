@@ -27,6 +27,9 @@ pub struct Recovered {
     pub new_authority: bool,
     /// With a new authority: the command that each other node needs.
     pub command: Option<String>,
+    /// With a new authority: the secrets that must be set again, as `OWNER/NAME`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_secrets: Vec<String>,
 }
 
 /// `covey recover adopt`, `covey recover drop`, and `covey recover --off` after a recovery.

@@ -23,6 +23,7 @@ pub(super) fn check(field: &Field<'_>) -> Result<(), DocumentError> {
         Value::Object(_) => {
             field.entries("a table", usize::MAX)?.iter().try_for_each(|(key, item)| match item.value {
                 Value::String(text) => check_text(item, key.len() + 1, text),
+                Value::Array(_) if *key == "files" => hidden::check_files(item),
                 _ => check(item),
             })
         }

@@ -13,7 +13,7 @@ use crate::text::truncate;
 const MAX_VALUE_BYTES: usize = 60;
 const MAX_TEXT_BYTES: usize = 400;
 
-/// The keys whose values differ: `task.image hello:1 → hello:2, task.env.LEVEL`. Values of variables are left out, since they may be
+/// The keys whose values differ: `task.image hello:1 → hello:2, task.env.LEVEL`. Variables and files have no values here, since they may be
 /// secret.
 pub fn difference(old: &Value, new: &Value) -> String {
     let mut found = Vec::new();
@@ -43,7 +43,7 @@ fn compare(path: &mut String, old: &Value, new: &Value, found: &mut Vec<String>)
     if old == new {
         return;
     }
-    let is_secret = path.split('.').any(|key| key == "env");
+    let is_secret = path.split('.').any(|key| key == "env" || key == "files");
     found.push(match (old, new) {
         _ if is_secret => path.clone(),
         (Value::Null, new) => format!("{path} {}", truncate(shown(new), MAX_VALUE_BYTES)),

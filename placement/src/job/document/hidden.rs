@@ -1,4 +1,4 @@
-//! Variables in what people see of a job: their values may be secret.
+//! Variables and files in what people see of a job: their values may be secret.
 
 use alloc::string::ToString;
 use serde_json::Value;
@@ -8,7 +8,10 @@ use super::super::field::{DocumentError, Field};
 /// What is shown instead of a variable's value.
 const HIDDEN: &str = "(hidden: --show-env shows it)";
 
-/// Hides the values of all variables in a job's document, or in a description that contains documents.
+/// The keys of a file with its content.
+pub const CONTENT_KEYS: [&str; 2] = ["content", "base64"];
+
+/// Hides the values of all variables, and the content of all files, in a job's document, or in a description that contains documents.
 pub fn hide_env(description: &mut Value) {
     match description {
         Value::Object(fields) => {
@@ -16,6 +19,11 @@ pub fn hide_env(description: &mut Value) {
                 match value {
                     Value::Object(variables) if key == "env" => {
                         variables.values_mut().for_each(|value| *value = HIDDEN.into());
+                    }
+                    Value::Array(files) if key == "files" => {
+                        let fields = files.iter_mut().filter_map(Value::as_object_mut).flatten();
+                        let contents = fields.filter(|(key, _)| CONTENT_KEYS.contains(&key.as_str()));
+                        contents.for_each(|(_, value)| *value = HIDDEN.into());
                     }
                     other => hide_env(other),
                 }
@@ -33,6 +41,12 @@ pub(super) fn check(field: &Field<'_>, text: &str) -> Result<(), DocumentError> 
     }
     let hint = "`covey job JOB --json --show-env` prints the job with the values of its variables";
     Err(field.error("is a hidden value, not the value itself", Some(hint.to_string())))
+}
+
+/// The same for the list `files`.
+pub(super) fn check_files(files: &Field<'_>) -> Result<(), DocumentError> {
+    let files = files.list("a list", usize::MAX)?;
+    files.iter().try_for_each(|file| check(file, file.value["content"].as_str().unwrap_or_default()))
 }
 
 #[cfg(test)]

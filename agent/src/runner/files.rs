@@ -1,0 +1,220 @@
+//! The files and secrets of runs: they are written before the start, and again when their job, a secret or a label of the node
+//! changes (PROTOCOL 162). `render` makes their content, `directory` keeps them in memory, `follow` changes them.
+
+mod directory;
+mod follow;
+mod render;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use agent_core::event::{Fault, RunEvent, RunId, StartRun};
+use host::ticks::tick;
+use oci::bundle::{Bind, BindKind, Bundle, BundleConfig};
+use placement::{
+    job::files::{Files, Piece},
+    ledger::{Refusal, SecretKey, Secrets},
+    node::NodeInfo,
+};
+use tokio::{
+    sync::{oneshot, watch},
+    time::sleep,
+};
+
+pub(super) use self::render::Rendered;
+use self::{
+    directory::{Root, State},
+    follow::Followed,
+    render::{Inputs, render},
+};
+use super::{
+    Containers,
+    prepare::{Failure, transient},
+    watch::Watched,
+};
+use crate::{
+    cell::Cell, identity::IdentityHandle, journal::Journal, node_handle::NodeHandle, secrets::SecretCache,
+};
+
+/// The first and the longest pause before files are tried again. It doubles. A change in the ledger ends it.
+const RETRY_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(30)];
+/// Interval at which the node forgets the secrets of tasks that have left it.
+const FORGET_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The files of all runs on a node.
+pub struct TaskFiles {
+    root: Root,
+    cell: Cell,
+    journal: Journal,
+    secrets: SecretCache,
+    /// The labels that the node has without the ledger.
+    labels: BTreeMap<String, String>,
+    /// Changes with the secrets and the node's labels in the ledger.
+    changed: watch::Sender<()>,
+    followed: Mutex<BTreeMap<RunId, Arc<Followed>>>,
+}
+
+/// How new the value of a secret must be.
+#[derive(Clone, Copy)]
+enum Age {
+    Newest,
+    AsInOwnLedger,
+}
+
+impl TaskFiles {
+    pub fn new(cell: Cell, who: IdentityHandle, journal: Journal, node: &NodeInfo) -> TaskFiles {
+        TaskFiles {
+            root: Root::find(node.id),
+            secrets: SecretCache::new(cell.clone(), who),
+            cell,
+            journal,
+            labels: node.labels.clone(),
+            changed: watch::Sender::new(()),
+            followed: Mutex::default(),
+        }
+    }
+
+    /// The mounts of a run.
+    pub(super) fn binds(&self, start: &StartRun) -> Result<Vec<Bind>, Failure> {
+        let bind = |path: &String| {
+            let source = self.root.of(start.run).map_err(transient)?.file(path);
+            Ok(Bind { source, target: path.into(), kind: BindKind::Files })
+        };
+        start.container.files.mounts().map(|file| bind(&file.path)).collect()
+    }
+
+    /// Writes the files of a run that is about to start. Blocking.
+    pub(super) fn create(
+        &self,
+        start: &StartRun,
+        (bundle, config): (&Bundle, &BundleConfig),
+        rendered: &Rendered,
+    ) -> Result<(), Failure> {
+        if start.container.files.is_empty() {
+            return Ok(());
+        }
+        let create = || {
+            let (directory, mut state) = (self.root.create(start.run)?, State::new(start, config));
+            directory.write(&mut state, rendered)?;
+            directory.make_mount_points(&state, start, config)?;
+            directory.link_variables(bundle, rendered)?;
+            state.pending.clear();
+            directory.save(&state)
+        };
+        create().map_err(|error| transient(format_args!("cannot write its files and secrets: {error}")))
+    }
+
+    /// Deletes the files of a run, if it has any. Blocking.
+    pub(super) fn remove(&self, run: RunId) -> Result<(), String> {
+        if let Some(followed) = self.followed().remove(&run) {
+            followed.end();
+        }
+        self.root.remove(run).map_err(|error| format!("cannot delete its files and secrets: {error}"))
+    }
+
+    /// Deletes the files of all runs but these.
+    pub(super) fn remove_others(&self, stays: impl Fn(&RunId) -> bool) {
+        for run in self.root.runs().into_iter().filter(|run| !stays(run)) {
+            if let Err(error) = self.remove(run) {
+                tracing::warn!("{run}: {error}");
+            }
+        }
+    }
+
+    /// The values that these files need.
+    async fn inputs(&self, run: RunId, owner: &str, files: &Files, age: Age) -> Result<Inputs, String> {
+        let mut inputs = Inputs::default();
+        for name in files.secret_names() {
+            let key = SecretKey { owner: owner.into(), name: name.into() };
+            let value = match age {
+                Age::Newest => self.secrets.newest(run.key, &key).await,
+                Age::AsInOwnLedger => self.secrets.current(run.key, &key).await,
+            };
+            let explained = |Refusal { message, hint, .. }| match hint {
+                Some(hint) => format!("{message}; {hint}"),
+                None => message,
+            };
+            inputs.secrets.insert(key.name, value.map_err(explained)?);
+        }
+        if files.entries().flat_map(|file| file.pieces()).any(|piece| matches!(piece, Piece::Label(_))) {
+            inputs.labels = self.labels.clone();
+            inputs.labels.extend(self.labels_in_ledger());
+        }
+        Ok(inputs)
+    }
+
+    fn labels_in_ledger(&self) -> BTreeMap<String, String> {
+        self.cell.state().roster.get(&self.cell.me()).map(|me| me.labels.clone()).unwrap_or_default()
+    }
+
+    fn followed(&self) -> MutexGuard<'_, BTreeMap<RunId, Arc<Followed>>> {
+        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Containers {
+    /// Tells the runs of changes in the ledger, and forgets the secrets that no task needs any more.
+    pub async fn watch_secrets(self: Arc<Self>, node: NodeHandle) {
+        let (files, mut applied) = (&self.files, self.cell.ledger.applied_index());
+        let mut known = (Secrets::default(), BTreeMap::new());
+        let announce = async {
+            loop {
+                let now = (self.cell.state().secrets.clone(), files.labels_in_ledger());
+                if now != known {
+                    known = now;
+                    files.changed.send_replace(());
+                }
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        let forget = async {
+            loop {
+                tick(FORGET_INTERVAL).await;
+                if !files.secrets.is_empty()
+                    && let Some(copies) = node.read(|core| core.live_copies()).await
+                {
+                    files.secrets.keep_for(&copies.iter().map(|copy| copy.key).collect());
+                }
+            }
+        };
+        tokio::select! {
+            () = announce => {}
+            () = forget => {}
+        }
+    }
+}
+
+impl Watched {
+    /// Waits until the node has all that the run's files need. Users see what is missing.
+    pub(super) async fn have_files(
+        &self,
+        start: &StartRun,
+        called_off: &mut oneshot::Receiver<()>,
+    ) -> Result<Rendered, Failure> {
+        let (shared, files) = (&self.containers.files, &start.container.files);
+        let wait = async {
+            let (mut changed, mut pause) = (shared.changed.subscribe(), RETRY_INTERVALS[0]);
+            loop {
+                let inputs = shared.inputs(start.run, &start.owner, files, Age::Newest).await;
+                match inputs.and_then(|inputs| render(files, &inputs, &start.env)) {
+                    Ok(rendered) => return rendered,
+                    Err(why) => self.tell(RunEvent::Phase(why)),
+                }
+                tokio::select! {
+                    _ = changed.changed() => {}
+                    () = sleep(pause) => pause = (pause * 2).min(RETRY_INTERVALS[1]),
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            rendered = wait => Ok(rendered),
+            _ = called_off => Err(Failure { why: "its start was called off".into(), fault: Fault::External }),
+        }
+    }
+}

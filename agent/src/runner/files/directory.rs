@@ -1,0 +1,239 @@
+//! The files of runs in a tmpfs of the node, so that no secret reaches its disk:
+//!
+//! ```text
+//! /run/covey-files-NODE/RUN/root/PATH     what the container has at PATH
+//!                          /variables    its secret variables
+//!                          /state.json   what the next agent needs to go on
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File, Permissions},
+    io::{self, Write as _},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink},
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use agent_core::event::{RunId, StartRun};
+use host::private_files;
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use oci::bundle::{BindKind, Bundle, BundleConfig};
+use placement::{
+    ids::{JobKey, NodeId},
+    job::files::{self, Content, Files, OnChange},
+};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::Rendered;
+
+/// The first of these that is a tmpfs has the files.
+const PLACES: [&str; 2] = ["/run", "/dev/shm"];
+/// Of the tmpfs, one part in so many stays free for the node's other programs.
+const FREE_SHARE: u64 = 4;
+
+/// The directory with the files of all runs. It exists while there are any.
+pub(super) struct Root {
+    /// None: the node has no tmpfs.
+    path: Option<PathBuf>,
+    /// Held while it is created or removed.
+    changing: Mutex<()>,
+}
+
+/// The directory of one run.
+#[derive(Clone)]
+pub(super) struct Directory(PathBuf);
+
+/// What a run should have, and what it has.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct State {
+    pub(super) job: JobKey,
+    pub(super) files: Files,
+    /// The variables of its start, for templates.
+    pub(super) variables: BTreeMap<String, String>,
+    /// The id of the container's root on the host.
+    first_id: u32,
+    /// By path: the SHA-256 of content, mode and owner.
+    written: BTreeMap<String, String>,
+    /// What the task has not got yet for the last changes.
+    pub(super) pending: BTreeSet<OnChange>,
+}
+
+impl State {
+    pub(super) fn new(start: &StartRun, config: &BundleConfig) -> State {
+        State {
+            job: JobKey { owner: start.owner.clone(), name: start.job_name.clone() },
+            files: start.container.files.clone(),
+            variables: start.env.clone(),
+            first_id: config.idmap.map_or(0, |map| map.host),
+            written: BTreeMap::new(),
+            pending: BTreeSet::new(),
+        }
+    }
+}
+
+impl Root {
+    pub(super) fn find(node: NodeId) -> Root {
+        let places = PLACES.into_iter().filter_map(|place| Path::new(place).canonicalize().ok());
+        let mut in_memory =
+            places.filter(|at| statfs(at).is_ok_and(|fs| fs.filesystem_type() == TMPFS_MAGIC));
+        Root {
+            path: in_memory.next().map(|at| at.join(format!("covey-files-{node}"))),
+            changing: Mutex::new(()),
+        }
+    }
+
+    fn path(&self) -> io::Result<&Path> {
+        let none = || io::Error::other(format!("neither {} is a tmpfs on this node", PLACES.join(" nor ")));
+        self.path.as_deref().ok_or_else(none)
+    }
+
+    /// Every user may create files in /dev/shm, so only a directory of root counts.
+    fn is_ours(&self) -> bool {
+        self.path().and_then(fs::symlink_metadata).is_ok_and(|meta| meta.is_dir() && meta.uid() == 0)
+    }
+
+    pub(super) fn of(&self, run: RunId) -> io::Result<Directory> {
+        Ok(Directory(self.path()?.join(run.to_string())))
+    }
+
+    /// The directory of a run and its state, if it has files.
+    pub(super) fn load(&self, run: RunId) -> Option<(Directory, State)> {
+        let directory = self.of(run).ok().filter(|_| self.is_ours())?;
+        let state = serde_json::from_slice(&fs::read(directory.0.join("state.json")).ok()?).ok()?;
+        Some((directory, state))
+    }
+
+    /// An empty directory for the run.
+    pub(super) fn create(&self, run: RunId) -> io::Result<Directory> {
+        self.remove(run)?;
+        let (root, directory) = (self.path()?, self.of(run)?);
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        private_files::create_directory(root)?;
+        if !self.is_ours() {
+            return Err(io::Error::other(format!("{} belongs to another user; delete it", root.display())));
+        }
+        private_files::create_directory(&directory.0)?;
+        Ok(directory)
+    }
+
+    pub(super) fn remove(&self, run: RunId) -> io::Result<()> {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.is_ours() && self.of(run)?.0.exists() {
+            fs::remove_dir_all(self.of(run)?.0)?;
+            // Fails while other runs have files.
+            let _ = fs::remove_dir(self.path()?);
+        }
+        Ok(())
+    }
+
+    /// The runs that have a directory.
+    pub(super) fn runs(&self) -> Vec<RunId> {
+        let entries = self.path().and_then(fs::read_dir).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    }
+}
+
+impl Directory {
+    /// Where the file is that the container has at `path`.
+    pub(super) fn file(&self, path: &str) -> PathBuf {
+        self.0.join("root").join(path.trim_start_matches('/'))
+    }
+
+    /// Makes the files what `rendered` says, and adds to `state.pending` what the task must get for that. Returns the paths that have
+    /// changed.
+    pub(super) fn write(&self, state: &mut State, rendered: &Rendered) -> io::Result<Vec<String>> {
+        let is_gone = |path: &&String| rendered.files.iter().all(|(file, _)| file.path != **path);
+        let mut changed: Vec<String> = state.written.keys().rev().filter(is_gone).cloned().collect();
+        for path in &changed {
+            // A directory stays while a volume is mounted in it.
+            let _ = fs::remove_file(self.file(path)).or_else(|_| fs::remove_dir(self.file(path)));
+            state.written.remove(path);
+        }
+        let mounts: BTreeSet<String> = state.files.mounts().map(|file| file.path.clone()).collect();
+        for (file, bytes) in &rendered.files {
+            let hash = wire::hex(digest(&SHA256, bytes).as_ref());
+            let new = format!("{hash} {:o} {}:{}", file.mode, file.uid, file.gid);
+            match state.written.get(&file.path) {
+                Some(old) if *old == new || file.on_change == OnChange::Restart => continue,
+                _ => self.put(file, bytes, state.first_id, mounts.contains(&file.path))?,
+            }
+            state.written.insert(file.path.clone(), new);
+            state.pending.insert(file.on_change.clone());
+            changed.extend((file.content != Content::Directory).then(|| file.path.clone()));
+        }
+        Ok(changed)
+    }
+
+    /// A mount shows the file that it was made of, so that one is overwritten. Others are replaced atomically.
+    fn put(&self, file: &files::File, bytes: &[u8], first_id: u32, is_mount: bool) -> io::Result<()> {
+        let own = |path: &Path| {
+            chown(path, Some(first_id + file.uid), Some(first_id + file.gid))?;
+            fs::set_permissions(path, Permissions::from_mode(file.mode))
+        };
+        let path = self.file(&file.path);
+        if file.content == Content::Directory {
+            return make_directories(&path, first_id).and_then(|()| own(&path));
+        }
+        let room = statfs(&self.0)?;
+        if room.blocks_available() < room.blocks() / FREE_SHARE {
+            return Err(io::Error::other(format!("the tmpfs with {} is nearly full", self.0.display())));
+        }
+        make_directories(path.parent().unwrap_or(&self.0), first_id)?;
+        let target = if is_mount { path.clone() } else { self.0.join("new") };
+        let mut open = private_files::open_file(&target)?;
+        open.write_all(bytes)?;
+        open.set_len(bytes.len() as u64)?;
+        own(&target)?;
+        if is_mount { Ok(()) } else { fs::rename(target, path) }
+    }
+
+    /// Nothing can be created in a read-only directory later, so the volumes in it get their mount points now.
+    pub(super) fn make_mount_points(
+        &self,
+        state: &State,
+        start: &StartRun,
+        config: &BundleConfig,
+    ) -> io::Result<()> {
+        let binds = config.binds.iter().filter(|bind| bind.kind != BindKind::Files);
+        let binds =
+            binds.map(|bind| (bind.target.to_string_lossy(), bind.source.exists() && !bind.source.is_dir()));
+        let volumes = start.container.volumes.iter().map(|volume| (volume.path.as_str().into(), false));
+        for (target, is_file) in binds.chain(volumes) {
+            let path = self.file(&target);
+            if path.exists() || !state.files.entries().any(|file| file.contains(&target)) {
+                continue;
+            }
+            make_directories(path.parent().filter(|_| is_file).unwrap_or(&path), state.first_id)?;
+            if is_file {
+                File::create(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the shim the secret variables.
+    pub(super) fn link_variables(&self, bundle: &Bundle, rendered: &Rendered) -> io::Result<()> {
+        if rendered.variables.is_empty() {
+            return Ok(());
+        }
+        let path = self.0.join("variables");
+        fs::write(&path, &rendered.variables).and_then(|()| symlink(path, bundle.secret_variables()))
+    }
+
+    pub(super) fn save(&self, state: &State) -> io::Result<()> {
+        let new = self.0.join("state.new");
+        fs::write(&new, serde_json::to_vec(state)?).and_then(|()| fs::rename(new, self.0.join("state.json")))
+    }
+}
+
+/// Creates a directory below that of a run, with its parents, for the container's root.
+fn make_directories(path: &Path, owner: u32) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|at| !at.is_dir()).collect();
+    missing.into_iter().rev().try_for_each(|at| {
+        fs::create_dir(at)?;
+        chown(at, Some(owner), Some(owner))?;
+        fs::set_permissions(at, Permissions::from_mode(0o755))
+    })
+}

@@ -1,0 +1,185 @@
+//! Seals and opens secrets with age (PROTOCOL 160). The cell's key is derived from the key of its certificate authority, so the
+//! same nodes have it. `cache` gets values for the tasks of a node.
+
+mod cache;
+
+use std::{fmt::Display, sync::Arc};
+
+use age::x25519::{Identity, Recipient};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bech32::{ToBase32 as _, Variant};
+use host::clock;
+use placement::{
+    ids::{NodeId, TaskKey},
+    ledger::{Answer, Command, Entry, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
+};
+use ring::hmac;
+use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
+use wire::{AuthorityKey, peer_request::PeerResponse};
+
+pub(crate) use self::cache::{SecretCache, Value};
+use crate::{cell::Cell, identity::IdentityHandle, placer_handle::PlacerHandle};
+
+/// Separates the key for secrets from other uses of the authority's key. Another text would make all secrets unreadable.
+const KEY_PURPOSE: &[u8] = b"covey secrets 1";
+/// The code with which a node refuses a request for a secret that the placer may answer in a moment.
+const NOT_YET: &str = "conflict";
+
+/// Seals a value for the holders of the cell's authority.
+///
+/// # Errors
+/// This node does not have the authority.
+pub fn seal(who: &IdentityHandle, value: &[u8]) -> Result<Sealed, Refusal> {
+    let text = encrypt(&cell_key(who)?.to_public(), value)?;
+    Ok(Sealed { authority: who.identity().cell, text })
+}
+
+/// The value.
+///
+/// # Errors
+/// This node does not have the authority, or the value was sealed for another one.
+pub fn open(who: &IdentityHandle, sealed: &Sealed) -> Result<Vec<u8>, Refusal> {
+    decrypt(&cell_key(who)?, &sealed.text)
+}
+
+/// The value of a secret in this node's ledger. None: there is no such secret, or it is lost.
+///
+/// # Errors
+/// This node does not have the authority.
+pub fn read(cell: &Cell, who: &IdentityHandle, owner: &str, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
+    let record = cell.state().secrets.get(&SecretKey { owner: owner.into(), name: name.into() }).cloned();
+    record.filter(|record| !is_lost(who, record)).map(|record| open(who, &record.sealed)).transpose()
+}
+
+/// Sets a secret in covey's own name. Returns whether its value has changed.
+///
+/// # Errors
+/// This node is not the placer, or the ledger refuses the secret.
+pub async fn store(
+    cell: &Cell,
+    who: &IdentityHandle,
+    owner: &str,
+    name: &str,
+    value: &[u8],
+) -> Result<bool, Refusal> {
+    if read(cell, who, owner, name).is_ok_and(|old| old.as_deref() == Some(value)) {
+        return Ok(false);
+    }
+    let command = change(cell, who, SecretKey { owner: owner.into(), name: name.into() }, value)?;
+    match cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
+        Ok(Answer::Done { changed, .. }) => Ok(changed),
+        Ok(Answer::Refused(refusal)) => Err(refusal),
+        Err(error) => Err(Refusal::new("no_quorum", error, None)),
+    }
+}
+
+/// The command that gives a secret this value. The same value keeps its ciphertext, so that the ledger sees no change.
+pub(crate) fn change(
+    cell: &Cell,
+    who: &IdentityHandle,
+    secret: SecretKey,
+    value: &[u8],
+) -> Result<Command, Refusal> {
+    if value.len() > MAX_SECRET_BYTES {
+        let message = format!("the secret {secret} has more than {} MiB", MAX_SECRET_BYTES >> 20);
+        return Err(Refusal::new("invalid", message, None));
+    }
+    let old =
+        find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
+    let sealed = old.map_or_else(|| seal(who, value), |old| Ok(old.sealed.clone()))?;
+    Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64 })
+}
+
+/// Whether the secret was sealed for an authority that the cell has replaced.
+pub(crate) fn is_lost(who: &IdentityHandle, record: &SecretRecord) -> bool {
+    record.sealed.authority != who.identity().cell
+}
+
+/// The record of a secret that can be opened.
+fn find(cell: &Cell, who: &IdentityHandle, key: &SecretKey) -> Result<Arc<SecretRecord>, Refusal> {
+    let record = cell.state().secrets.get(key).cloned().ok_or_else(|| Refusal::no_secret(key))?;
+    if is_lost(who, &record) {
+        let message = format!("the secret {key} was lost with the cell's earlier authority");
+        return Err(Refusal::new(
+            "not_found",
+            message,
+            Some(&format!("set it again: covey secret set {key} < FILE")),
+        ));
+    }
+    Ok(record)
+}
+
+/// The placer's answer to a node that asks for a secret: it is sealed anew, and only for a task on that node (PROTOCOL 161).
+pub(crate) async fn answer(
+    (cell, who, placer): (&Cell, &IdentityHandle, &PlacerHandle),
+    (node, task): (NodeId, TaskKey),
+    name: String,
+    (recipient, have): (&str, u64),
+) -> Result<PeerResponse, Refusal> {
+    let has_task = placer.read(move |core| core.view()?.1.nodes.get(&node)?.tasks.get(&task).map(drop));
+    let unknown = || Refusal::new(NOT_YET, "it does not know of this task on this node", None);
+    has_task.await.flatten().ok_or_else(unknown)?;
+    let ledger = cell.state();
+    let (job, _) =
+        ledger.job_by_uid(task.uid).filter(|(_, job)| job.has_needed_secret(&name)).ok_or_else(unknown)?;
+    let record = find(cell, who, &SecretKey { owner: job.owner.clone(), name })?;
+    if record.index == have {
+        return Ok(PeerResponse::Secret { index: have, sealed: None });
+    }
+    let sealed = encrypt(&recipient.parse::<Recipient>().map_err(failed)?, &open(who, &record.sealed)?)?;
+    Ok(PeerResponse::Secret { index: record.index, sealed: Some(sealed) })
+}
+
+fn cell_key(who: &IdentityHandle) -> Result<Identity, Refusal> {
+    let held = who.authority_key().map_err(failed)?;
+    derive(&held.ok_or_else(|| failed("this node does not have the cell's authority"))?)
+}
+
+fn derive(authority: &AuthorityKey) -> Result<Identity, Refusal> {
+    let key = PrivatePkcs8KeyDer::from_pem_slice(authority.key.as_bytes());
+    let key = key.map_err(|_| failed("the key of the cell's authority is damaged"))?;
+    // HKDF-Extract (RFC 5869).
+    let bytes = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY_PURPOSE), key.secret_pkcs8_der());
+    let text = bech32::encode("age-secret-key-", bytes.to_base32(), Variant::Bech32).map_err(failed)?;
+    text.parse().map_err(failed)
+}
+
+fn encrypt(to: &Recipient, value: &[u8]) -> Result<String, Refusal> {
+    Ok(STANDARD.encode(age::encrypt(to, value).map_err(failed)?))
+}
+
+fn decrypt(key: &Identity, text: &str) -> Result<Vec<u8>, Refusal> {
+    age::decrypt(key, &STANDARD.decode(text).map_err(failed)?).map_err(failed)
+}
+
+fn failed(error: impl Display) -> Refusal {
+    Refusal::new("failed", format_args!("cannot seal or open a secret: {error}"), None)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use gossip::tls::Authority;
+
+    use super::*;
+
+    #[test]
+    fn only_the_same_authority_opens_a_secret() {
+        let (ours, other) = (Authority::create("a").unwrap(), Authority::create("a").unwrap());
+        let text = encrypt(&derive(&ours).unwrap().to_public(), b"hunter2").unwrap();
+        assert!(STANDARD.decode(&text).unwrap().starts_with(b"age-encryption.org/v1\n"));
+        assert_eq!(decrypt(&derive(&ours).unwrap(), &text).unwrap(), b"hunter2");
+        assert!(decrypt(&derive(&other).unwrap(), &text).is_err());
+    }
+
+    /// Stored secrets depend on it.
+    #[test]
+    fn the_key_is_derived_as_before() {
+        let key = "-----BEGIN PRIVATE KEY-----\nY292ZXk=\n-----END PRIVATE KEY-----\n".into();
+        let derived = derive(&AuthorityKey { version: 1, key, certificate: String::new() }).unwrap();
+        assert_eq!(
+            derived.to_public().to_string(),
+            "age1purnmdnvh75g6jrswfd6dw4w9j2lhn9544lk32dfrdkgun9y6gesrknyqh"
+        );
+    }
+}

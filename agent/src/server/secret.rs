@@ -1,0 +1,88 @@
+//! `covey secret`. No answer, event or error has a value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use host::clock;
+use placement::{
+    ids::Principal,
+    ledger::{Command, Refusal, RequestStamp, SecretKey},
+};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use wire::{
+    EventRecord, Secret,
+    documents::{
+        Coverage,
+        secret::{KnownSecret, SecretChanged},
+    },
+};
+
+use super::{Services, change::propose, forward::ForwardError, invalid};
+use crate::{api, journal::of_cell, secrets};
+
+pub(super) async fn set(
+    services: &Services,
+    stamp: &RequestStamp,
+    key: SecretKey,
+    value: &Secret,
+) -> Result<Value, ForwardError> {
+    let value = value.decode().ok_or_else(|| invalid("the value is not base64".into()))?;
+    // Also if the value is the same here: this node may not be the placer any more.
+    let command = secrets::change(&services.cell, &services.identity, key.clone(), &value)?;
+    let (_, changed) = propose(services, stamp, command).await?;
+    Ok(done(services, stamp, key, changed))
+}
+
+pub(super) async fn remove(
+    services: &Services,
+    stamp: &RequestStamp,
+    key: SecretKey,
+) -> Result<Value, ForwardError> {
+    let (_, changed) = propose(services, stamp, Command::RemoveSecret { secret: key.clone() }).await?;
+    Ok(done(services, stamp, key, changed))
+}
+
+/// Records the event, and makes the answer.
+fn done(services: &Services, stamp: &RequestStamp, key: SecretKey, changed: bool) -> Value {
+    let version = services.cell.state().secrets.get(&key).map(|record| record.version);
+    if changed {
+        let by = &stamp.principal.0;
+        let event = match version {
+            Some(version) => of_cell("secret_set", format!("{by} set version {version} of the secret {key}")),
+            None => of_cell("secret_removed", format!("{by} deleted the secret {key}")),
+        };
+        services.journal.by(&stamp.principal, EventRecord { owner: Some(key.owner.clone()), ..event });
+    }
+    json!(SecretChanged { owner: key.owner, name: key.name, version, changed })
+}
+
+/// The secrets of the owners whose jobs the reader may see, from this node's ledger.
+pub(super) async fn list(services: &Services, reader: Principal) -> Result<Value, Refusal> {
+    services.cell.catch_up().await;
+    let (ledger, who) = (services.cell.state(), services.identity.clone());
+    // It parses jobs.
+    let items = spawn_blocking(move || {
+        let mut jobs: BTreeMap<SecretKey, BTreeSet<String>> = BTreeMap::new();
+        for (job, record) in ledger.jobs.iter().filter(|(job, _)| ledger.may_read(&reader, &job.owner)) {
+            for name in record.needed_secrets() {
+                jobs.entry(SecretKey { owner: job.owner.clone(), name }).or_default().insert(job.base().name);
+            }
+        }
+        let readable = ledger.secrets.iter().filter(|(key, _)| ledger.may_read(&reader, &key.owner));
+        let items = readable.map(|(key, record)| KnownSecret {
+            jobs: jobs.remove(&key).into_iter().flatten().collect(),
+            owner: key.owner,
+            name: key.name,
+            version: record.version,
+            bytes: record.bytes,
+            set: clock::rfc3339(record.at_ms),
+            by: record.by.clone().map(|by| by.0),
+            lost: secrets::is_lost(&who, record),
+        });
+        items.collect::<Vec<_>>()
+    });
+    let items = items.await.map_err(|error| Refusal::new("internal", error, None))?;
+    let cell = &services.cell;
+    let stale = !cell.placer().is_some_and(|placer| cell.peers.is_alive(placer));
+    Ok(json!(api::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items)))
+}

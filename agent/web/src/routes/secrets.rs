@@ -1,0 +1,28 @@
+//! Secrets. No route answers with a value.
+
+use wire::{
+    Call, ChangeCall, Secret,
+    documents::{
+        List,
+        secret::{KnownSecret, SecretChanged},
+    },
+};
+
+use crate::route::{Route, route};
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route!(GET "/v1/secrets", "Lists secrets, without their values", () -> List<KnownSecret>, |_| Call::SecretLs),
+        route!(POST "/v1/secrets/{owner}/{name}", "Creates a secret, or gives it a new value", (
+            /// At most 1 MiB.
+            value: String,
+            /// `value` is the base64 of the value.
+            base64: bool = false,
+        ) -> SecretChanged, |c| {
+            let value = if base64 { Secret(value) } else { Secret::encode(value.as_bytes()) };
+            ChangeCall::SetSecret { secret: c.job()?, value }
+        }),
+        route!(DELETE "/v1/secrets/{owner}/{name}", "Deletes a secret that no job needs", () -> SecretChanged,
+            |c| ChangeCall::RemoveSecret { secret: c.job()? }),
+    ]
+}

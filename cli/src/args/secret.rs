@@ -1,0 +1,35 @@
+//! `covey secret`.
+
+use clap::Subcommand;
+use placement::job::files::{SECRET_NAME_RULE, is_secret_name};
+use wire::JobName;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Secret {
+    /// Create a secret, or give it a new value, from standard input
+    ///
+    /// A job gets it with `secrets = ["NAME"]` below [task], as the file /run/secrets/NAME. A new value reaches the tasks that
+    /// run. A value has at most 1 MiB, and no command shows it again.
+    #[command(after_help = "Example: covey secret set db-password < password.txt")]
+    Set {
+        #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]
+        secret: JobName,
+    },
+    /// List secrets and the jobs that need them, without their values
+    #[command(after_help = "Example: covey secret ls")]
+    Ls,
+    /// Delete a secret that no job needs
+    #[command(after_help = "Example: covey secret rm db-password")]
+    Rm {
+        #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]
+        secret: JobName,
+    },
+}
+
+fn parse_name(text: &str) -> Result<JobName, String> {
+    let (owner, name) = text.split_once('/').map_or((None, text), |(owner, name)| (Some(owner), name));
+    match is_secret_name(name) && owner != Some("") {
+        true => Ok(JobName { owner: owner.map(String::from), name: name.into() }),
+        false => Err(format!("the name of a secret is {SECRET_NAME_RULE}")),
+    }
+}

@@ -1,0 +1,160 @@
+//! The key `from` of `files`: files and directories of the client's machine become part of the job's document.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+};
+
+use placement::job::{
+    DocumentError, PathSegment,
+    document::{CONTENT_KEYS, MAX_DOCUMENT_BYTES, MAX_FILES},
+};
+use serde_json::{Value, json};
+
+/// The items of `files` that give a task a file, or a directory with all that is in it, at the path `target`. Links are followed. All
+/// users of the task may read them, and execute what the owner may.
+///
+/// # Errors
+/// A sentence: it cannot be read, or is too large for a job.
+pub(crate) fn entries(source: &Path, target: &str) -> Result<Vec<Value>, String> {
+    let (mut found, mut left) = (Vec::new(), MAX_DOCUMENT_BYTES);
+    let mut rest = vec![(source.to_path_buf(), target.trim_end_matches('/').to_owned())];
+    while let Some((at, path)) = rest.pop() {
+        let failed = |error: io::Error| format!("cannot read {}: {error}", at.display());
+        let meta = fs::metadata(&at).map_err(failed)?;
+        if meta.is_dir() {
+            let names =
+                fs::read_dir(&at).map_err(failed)?.take(MAX_FILES).map(|entry| Ok(entry?.file_name()));
+            let mut names = names.collect::<io::Result<Vec<_>>>().map_err(failed)?;
+            names.sort();
+            rest.extend(names.iter().rev().map(|name| (at.join(name), format!("{path}/{}", name.display()))));
+            found.push(json!({"path": path, "directory": true}));
+        } else if meta.is_file() {
+            let mut bytes = Vec::new();
+            File::open(&at)
+                .and_then(|file| file.take(left as u64 + 1).read_to_end(&mut bytes))
+                .map_err(failed)?;
+            let (key, text) = match String::from_utf8(bytes) {
+                Ok(text) if !text.contains('\0') => ("content", text),
+                Ok(text) => ("base64", wire::Secret::encode(text.as_bytes()).0),
+                Err(other) => ("base64", wire::Secret::encode(other.as_bytes()).0),
+            };
+            left = left.checked_sub(text.len()).ok_or_else(|| too_large(source))?;
+            let mut item = json!({"path": path, key: text});
+            if meta.permissions().mode() & 0o100 != 0 {
+                item["mode"] = "0555".into();
+            }
+            found.push(item);
+        } else {
+            return Err(format!("{} is neither a file nor a directory", at.display()));
+        }
+        if found.len() + rest.len() > MAX_FILES {
+            return Err(too_large(source));
+        }
+    }
+    Ok(found)
+}
+
+fn too_large(source: &Path) -> String {
+    let most = MAX_DOCUMENT_BYTES >> 10;
+    format!("{} is too large for a job, which may have {MAX_FILES} files and {most} KiB", source.display())
+}
+
+/// Replaces each `from` in a document. `directory`: where relative paths begin.
+pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), DocumentError> {
+    let key = |name: &str| PathSegment::Key(name.into());
+    let overrides = 0..document["override"].as_array().map_or(0, Vec::len);
+    let overrides =
+        overrides.map(|n| (format!("/override/{n}"), vec![key("override"), PathSegment::Index(n)]));
+    for (pointer, table) in [("/task".into(), vec![key("task")])].into_iter().chain(overrides) {
+        let Some(Value::Array(files)) = document.pointer_mut(&format!("{pointer}/files")) else { continue };
+        for at in 0..files.len() {
+            let mut items = read_one(&files[at], directory).map_err(|message| DocumentError {
+                path: [&table[..], &[key("files"), PathSegment::Index(at), key("from")]].concat(),
+                about_key: false,
+                message,
+                hint: None,
+            })?;
+            // The items keep their places, so that later errors name the right lines.
+            files[at] = items.remove(0);
+            files.extend(items);
+            if files.len() > MAX_FILES {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// At least one item. Each gets the other keys of `item` that apply to it.
+fn read_one(item: &Value, directory: &Path) -> Result<Vec<Value>, String> {
+    let Some(from) = item.get("from") else { return Ok(vec![item.clone()]) };
+    let (Some(from), Some(path)) = (from.as_str(), item["path"].as_str()) else {
+        return Err("`from` and `path` must both be strings".into());
+    };
+    if CONTENT_KEYS.iter().chain(&["directory"]).any(|key| item.get(key).is_some()) {
+        return Err("a file has only one of `content`, `from`, `base64` and `directory`".into());
+    }
+    let mut items = entries(&directory.join(from), path)?;
+    for new in &mut items {
+        for (key, value) in item.as_object().into_iter().flatten() {
+            let applies = match key.as_str() {
+                "from" | "path" => false,
+                "mode" => new.get("directory").is_none(),
+                "template" => new.get("content").is_some(),
+                _ => true,
+            };
+            if applies {
+                new[key] = value.clone();
+            }
+        }
+    }
+    Ok(items)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn files_of(dir: &Path, item: &str) -> Result<Value, String> {
+        let file = dir.join("job.toml");
+        fs::write(&file, format!("name = 'a'\n[task]\nimage = 'a'\nfiles = [{item}]\n")).unwrap();
+        let read = crate::jobfile::read(&file, &[]).map_err(|error| error.to_string())?;
+        Ok(read.document["task"]["files"].clone())
+    }
+
+    #[test]
+    fn a_directory_beside_the_job_file_is_sent_with_all_that_is_in_it() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("conf/bin")).unwrap();
+        fs::write(dir.path().join("conf/a"), "$text").unwrap();
+        fs::write(dir.path().join("conf/bin/b"), [0xff, 0]).unwrap();
+        fs::set_permissions(dir.path().join("conf/bin/b"), fs::Permissions::from_mode(0o700)).unwrap();
+        let wanted = json!([
+            {"path": "/etc/c", "directory": true, "signal": "SIGHUP"},
+            {"path": "/etc/c/a", "content": "$text", "signal": "SIGHUP", "template": true},
+            {"path": "/etc/c/bin", "directory": true, "signal": "SIGHUP"},
+            {"path": "/etc/c/bin/b", "base64": "/wA=", "mode": "0555", "signal": "SIGHUP"},
+        ]);
+        let item = "{ path = '/etc/c/', from = 'conf', signal = 'SIGHUP', template = true }";
+        assert_eq!(files_of(dir.path(), item), Ok(wanted));
+    }
+
+    #[test]
+    fn what_cannot_be_sent_is_refused_with_its_line() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("large"), "x".repeat(10_000_000)).unwrap();
+        fs::write(dir.path().join("fits"), "x".repeat(200_000)).unwrap();
+        let of = |from: &str| files_of(dir.path(), &format!("{{ path = '/a', from = '{from}' }}"));
+        assert!(of("fits").is_ok());
+        for (from, why) in
+            [("large", "is too large"), ("none", "No such file"), ("/dev/zero", "neither a file")]
+        {
+            let error = of(from).unwrap_err();
+            assert!(error.contains("job.toml:4:") && error.contains(why), "{error}");
+        }
+    }
+}

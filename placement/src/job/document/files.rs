@@ -1,0 +1,241 @@
+//! Parses the keys `files` and `secrets` of a task.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use super::{
+    super::{
+        Template, expand,
+        field::{DocumentError, Field, Table},
+        files::{
+            Content, File, Files, OnChange, Piece, SECRET_NAME_RULE, SECRETS_DIRECTORY, SecretVariable,
+            is_below, is_secret_name,
+        },
+        keys::{FILE, SECRET, SIGNALS},
+        name,
+    },
+    container::{absolute, reserved},
+    task::command,
+};
+
+/// The most items in `files`, and in `secrets`.
+pub const MAX_FILES: usize = 256;
+/// The longest name in a directory of Linux.
+const MAX_NAME_BYTES: usize = 255;
+/// The last id of a container's user namespace.
+const MAX_ID: u32 = 0xffff;
+const FILE_MODE: u32 = 0o444;
+const DIRECTORY_MODE: u32 = 0o755;
+
+/// Applies the keys that are present to `task`.
+pub(super) fn read(table: &Table<'_>, task: &mut Template) -> Result<(), DocumentError> {
+    let all = &mut task.container.files;
+    if let Some(f) = table.get("files") {
+        let items = f.list("a list of tables such as [{ path = \"/etc/a\", content = \"…\" }]", MAX_FILES)?;
+        all.files = items.iter().map(file).collect::<Result<_, _>>()?;
+    }
+    if let Some(f) = table.get("secrets") {
+        (all.secrets, all.variables) = Default::default();
+        for item in f.list("a list of names such as [\"db-password\"]", MAX_FILES)? {
+            secret(&item, all)?;
+        }
+        if all.secrets.iter().any(|file| is_below(&file.path, SECRETS_DIRECTORY)) {
+            all.secrets.push(plain(SECRETS_DIRECTORY.into(), Content::Directory));
+        }
+    }
+    // The base agrees with itself, so a key of this table causes a conflict.
+    let keys = ["secrets", "files", "volumes", "env", "command", "ports"];
+    match (keys.iter().find_map(|key| table.get(key)), conflict(task)) {
+        (Some(f), Some(problem)) => Err(f.invalid(problem)),
+        _ => Ok(()),
+    }
+}
+
+fn file(item: &Field<'_>) -> Result<File, DocumentError> {
+    let table = item.table(&FILE)?;
+    let path = path(&table.required("path", "say where the task sees it: path = \"/etc/app.conf\"")?)?;
+    if let Some(f) = table.get("from") {
+        return Err(f.key_error("is only for TOML and JSON files that `covey run` reads", "use `content`"));
+    }
+    let is_template = flag(&table, "template")? == Some(true);
+    let content = match (table.get("content"), table.get("base64"), flag(&table, "directory")? == Some(true))
+    {
+        (Some(f), None, false) if is_template => Content::Template(pieces(&f)?.into()),
+        _ if is_template => return Err(item.error("is a `template`, so it needs text in `content`", None)),
+        (Some(f), None, false) => Content::Text(f.text("a string")?.into()),
+        (None, Some(f), false) => Content::Base64(base64(&f)?.into()),
+        (None, None, true) => Content::Directory,
+        _ => return Err(item.error("needs one of `content`, `from`, `base64` and `directory`", None)),
+    };
+    let file = with_options(item, &table, plain(path, content))?;
+    if file.on_change == OnChange::Restart && file.pieces().iter().any(|p| matches!(p, Piece::Label(_))) {
+        let hint = "use `signal` or `command`".to_string();
+        return Err(item.error("has `restart`, but a change of a label restarts no task", Some(hint)));
+    }
+    Ok(file)
+}
+
+fn secret(item: &Field<'_>, all: &mut Files) -> Result<(), DocumentError> {
+    let default = |name: &str| plain(format!("{SECRETS_DIRECTORY}/{name}"), Content::Secret(name.into()));
+    if let Some(name) = item.value.as_str() {
+        all.secrets.push(default(secret_name(name, item)?));
+        return Ok(());
+    }
+    let table = item.table(&SECRET)?;
+    let called = table.required("name", "say which secret: name = \"db-password\"")?;
+    let name = secret_name(called.text("a string")?, &called)?;
+    let Some(f) = table.get("env") else {
+        let mut file = with_options(item, &table, default(name))?;
+        if let Some(f) = table.get("path") {
+            file.path = path(&f)?;
+        }
+        all.secrets.push(file);
+        return Ok(());
+    };
+    if let Some(f) = ["path", "mode", "uid", "gid", "signal", "command"].iter().find_map(|key| table.get(key))
+    {
+        return Err(
+            f.key_error("is for a file, and `env` makes a variable", "list the secret twice for both")
+        );
+    }
+    let variable = f.text("a string")?;
+    if !name::is_variable(variable) || is_ours(variable) {
+        let hint = "a name has no `=`, and those that begin with COVEY_ or PORT_ are covey's".to_string();
+        return Err(f.error(format_args!("cannot be `{variable}`"), Some(hint)));
+    }
+    let restart = flag(&table, "restart")?.unwrap_or(true);
+    all.variables.push(SecretVariable { variable: variable.into(), secret: name.into(), restart });
+    Ok(())
+}
+
+fn plain(path: String, content: Content) -> File {
+    let mode = if content == Content::Directory { DIRECTORY_MODE } else { FILE_MODE };
+    File { path, content, mode, uid: 0, gid: 0, on_change: OnChange::Nothing }
+}
+
+/// Applies the keys that files and secrets have in common.
+fn with_options(item: &Field<'_>, table: &Table<'_>, file: File) -> Result<File, DocumentError> {
+    let id = |key| table.get(key).map_or(Ok(0), |f| f.integer_u32(0..=MAX_ID));
+    let on_change = match (table.get("signal"), table.get("command"), flag(table, "restart")? == Some(true)) {
+        (None, None, false) => OnChange::Nothing,
+        (Some(f), None, false) => match f.text("a string")? {
+            name if SIGNALS.contains(&name) => OnChange::Signal(name.into()),
+            _ => return Err(f.error(format_args!("must be one of {}", SIGNALS.join(", ")), None)),
+        },
+        (None, Some(f), false) => OnChange::Command(command(&f)?),
+        (None, None, true) => OnChange::Restart,
+        _ => return Err(item.error("may have only one of `signal`, `command` and `restart`", None)),
+    };
+    let mode = table.get("mode").map_or(Ok(file.mode), |f| mode(&f))?;
+    Ok(File { mode, uid: id("uid")?, gid: id("gid")?, on_change, ..file })
+}
+
+fn flag(table: &Table<'_>, key: &str) -> Result<Option<bool>, DocumentError> {
+    table
+        .get(key)
+        .map(|f| f.value.as_bool().ok_or_else(|| f.error("must be true or false", None)))
+        .transpose()
+}
+
+fn mode(f: &Field<'_>) -> Result<u32, DocumentError> {
+    let text = f.text("octal digits in a string, such as \"0400\"")?;
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| f.error(format_args!("must be from \"0000\" to \"0777\", not `{text}`"), None))
+}
+
+fn path(f: &Field<'_>) -> Result<String, DocumentError> {
+    let path = normal(&absolute(f)?);
+    if path.is_empty() || reserved(&path) {
+        return Err(f.error("is a path that every container mounts itself", None));
+    }
+    if path.split('/').any(|part| part.len() > MAX_NAME_BYTES) {
+        return Err(f.error(format_args!("has a name of more than {MAX_NAME_BYTES} bytes"), None));
+    }
+    Ok(path)
+}
+
+/// Without `.` and empty parts.
+fn normal(path: &str) -> String {
+    path.split('/').filter(|part| !matches!(*part, "" | ".")).flat_map(|part| ["/", part]).collect()
+}
+
+fn base64<'a>(f: &Field<'a>) -> Result<&'a str, DocumentError> {
+    let text = f.text("a string")?;
+    let digits = text.trim_end_matches('=');
+    let is_valid = text.len() % 4 == 0
+        && text.len() - digits.len() <= 2
+        && digits.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'+' || b == b'/');
+    if is_valid { Ok(text) } else { Err(f.error("must be base64 with padding, in one line", None)) }
+}
+
+fn secret_name<'a>(name: &'a str, f: &Field<'_>) -> Result<&'a str, DocumentError> {
+    match is_secret_name(name) {
+        true => Ok(name),
+        false => Err(f.error(format_args!("cannot name the secret `{name}`"), Some(SECRET_NAME_RULE.into()))),
+    }
+}
+
+fn is_ours(variable: &str) -> bool {
+    variable.starts_with("COVEY_") || variable.starts_with("PORT_")
+}
+
+/// Splits a template at covey's own references. Every other `$` belongs to the program that reads the file.
+fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
+    let mut parts = f.text("a string")?.split("${");
+    let (mut pieces, mut text) = (Vec::new(), parts.next().unwrap_or_default().to_string());
+    for part in parts {
+        let (reference, rest) = part.split_once('}').unwrap_or_default();
+        let piece = match reference.split_once('.') {
+            Some(("secret", name)) => Some(Piece::Secret(secret_name(name, f)?.into())),
+            Some(("label", key)) if name::is_node_label(key) => Some(Piece::Label(key.into())),
+            _ => is_ours(reference).then(|| Piece::Variable(reference.into())),
+        };
+        match piece {
+            None => text.extend(["${", part]),
+            // `$${…}` stands for `${…}`.
+            Some(_) if text.ends_with('$') => text.extend(["{", part]),
+            Some(piece) => pieces.extend([Piece::Text(core::mem::replace(&mut text, rest.into())), piece]),
+        }
+    }
+    pieces.push(Piece::Text(text));
+    Ok(pieces)
+}
+
+/// The first thing in the task that its files or secrets do not agree with.
+fn conflict(task: &Template) -> Option<String> {
+    let all = &task.container.files;
+    let volumes: Vec<String> = task.container.volumes.iter().map(|volume| normal(&volume.path)).collect();
+    for (at, file) in all.entries().enumerate() {
+        let (path, is_directory) = (&file.path, file.content == Content::Directory);
+        let is_same = |other: &File| other.path == *path && !(is_directory && other.content == file.content);
+        if all.entries().take(at).any(is_same) || volumes.contains(path) {
+            return Some(format!("two files, secrets or volumes have the path {path}"));
+        }
+        let mut paths = all.entries().map(|other| &other.path).chain(&volumes);
+        if let Some(below) = paths.find(|other| !is_directory && is_below(other, path)) {
+            return Some(format!("{path} is a file, so {below} cannot be in it"));
+        }
+        for piece in file.pieces() {
+            if let Piece::Variable(name) = piece
+                && !super::consistency::is_set(name, task)
+            {
+                return Some(format!("{path} uses ${{{name}}}, which covey does not set for this task"));
+            }
+        }
+    }
+    let texts = task.command.iter().flatten().chain(task.env.values()).filter(|_| !all.variables.is_empty());
+    let used: Vec<&str> = texts.flat_map(|text| expand::variables(text).unwrap_or_default()).collect();
+    all.variables.iter().enumerate().find_map(|(at, SecretVariable { variable, .. })| {
+        if task.env.contains_key(variable) || all.variables[..at].iter().any(|o| o.variable == *variable) {
+            return Some(format!("the variable {variable} is set twice"));
+        }
+        used.contains(&variable.as_str()).then(|| {
+            format!(
+                "${{{variable}}} is a secret, which only the program gets; write $${{{variable}}} for a shell"
+            )
+        })
+    })
+}

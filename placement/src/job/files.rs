@@ -1,0 +1,157 @@
+//! The files and secrets that a task gets from the cell (docs/secrets.md).
+
+use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// Where a task sees a secret that has neither `path` nor `env`.
+pub const SECRETS_DIRECTORY: &str = "/run/secrets";
+/// The longest name of a secret, in bytes: that of a domain.
+pub const MAX_SECRET_NAME: usize = 253;
+/// What [`is_secret_name`] accepts, for people.
+pub const SECRET_NAME_RULE: &str = "a letter or digit, then letters, digits and . _ -, at most 253";
+
+/// Whether a secret may have this name.
+pub fn is_secret_name(text: &str) -> bool {
+    text.len() <= MAX_SECRET_NAME
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+}
+
+/// The keys `files` and `secrets` of a task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Files {
+    pub files: Vec<File>,
+    /// The secrets that are files, and [`SECRETS_DIRECTORY`] if one of them is in it.
+    pub secrets: Vec<File>,
+    pub variables: Vec<SecretVariable>,
+}
+
+/// A read-only file or directory in the container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct File {
+    /// Absolute, without `.`, `..` and empty parts.
+    pub path: String,
+    pub content: Content,
+    /// Permission bits, at most 0o777.
+    pub mode: u32,
+    /// Its owner and group in the container.
+    pub uid: u32,
+    pub gid: u32,
+    pub on_change: OnChange,
+}
+
+/// What a file contains. The tasks of a job share the texts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Content {
+    /// The other files below its path, and nothing else.
+    Directory,
+    Text(Arc<str>),
+    Base64(Arc<str>),
+    /// The value of the secret with this name.
+    Secret(String),
+    Template(Arc<[Piece]>),
+}
+
+/// A part of a template.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Piece {
+    Text(String),
+    Secret(String),
+    /// A label of the task's node.
+    Label(String),
+    /// One of the variables that covey sets.
+    Variable(String),
+}
+
+/// What happens to a running task when one of its files changes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnChange {
+    /// It only sees the new content.
+    Nothing,
+    /// Its main process gets this signal: `SIGHUP`.
+    Signal(String),
+    /// This command runs in its container.
+    Command(Vec<String>),
+    /// It keeps the old content until it is restarted.
+    Restart,
+}
+
+/// A secret in a variable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretVariable {
+    pub variable: String,
+    pub secret: String,
+    /// Whether a new value restarts the task.
+    pub restart: bool,
+}
+
+impl File {
+    /// Whether this is a directory that contains `path`.
+    pub fn contains(&self, path: &str) -> bool {
+        self.content == Content::Directory && is_below(path, &self.path)
+    }
+
+    /// Of a template. Other files have none.
+    pub fn pieces(&self) -> &[Piece] {
+        if let Content::Template(pieces) = &self.content { pieces } else { &[] }
+    }
+
+    fn secrets(&self) -> impl Iterator<Item = &str> {
+        let whole = if let Content::Secret(name) = &self.content { Some(name) } else { None };
+        let named = self.pieces().iter().filter_map(|piece| match piece {
+            Piece::Secret(name) => Some(name),
+            _ => None,
+        });
+        named.chain(whole).map(String::as_str)
+    }
+}
+
+pub(super) fn is_below(path: &str, directory: &str) -> bool {
+    path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
+}
+
+impl Files {
+    pub fn is_empty(&self) -> bool {
+        *self == Files::default()
+    }
+
+    /// All files and directories.
+    pub fn entries(&self) -> impl Iterator<Item = &File> {
+        self.files.iter().chain(&self.secrets)
+    }
+
+    /// Those that are in no directory. Each is a mount of the container.
+    pub fn mounts(&self) -> impl Iterator<Item = &File> {
+        self.entries().filter(|file| !self.entries().any(|other| other.contains(&file.path)))
+    }
+
+    /// The names of all secrets that the task needs.
+    pub fn secret_names(&self) -> BTreeSet<&str> {
+        let variables = self.variables.iter().map(|variable| variable.secret.as_str());
+        self.entries().flat_map(File::secrets).chain(variables).collect()
+    }
+
+    /// Whether a new value of this secret restarts the task.
+    pub fn restarts_for(&self, secret: &str) -> bool {
+        self.restarting().flat_map(File::secrets).any(|name| name == secret)
+            || self.variables.iter().any(|variable| variable.restart && variable.secret == secret)
+    }
+
+    /// Whether a running task with these files can get `new` instead.
+    pub fn can_become(&self, new: &Files) -> bool {
+        fn mounts(files: &Files) -> BTreeSet<(&str, bool)> {
+            files.mounts().map(|file| (file.path.as_str(), file.content == Content::Directory)).collect()
+        }
+        self.variables == new.variables
+            && self.restarting().eq(new.restarting())
+            && mounts(self) == mounts(new)
+    }
+
+    fn restarting(&self) -> impl Iterator<Item = &File> {
+        self.entries().filter(|file| file.on_change == OnChange::Restart)
+    }
+}

@@ -1,0 +1,207 @@
+//! Secrets. The ledger has only their ciphertext (PROTOCOL 160).
+
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    Answer, JobRecord, Ledger, Refusal,
+    apply::{CHANGED, Context, UNCHANGED},
+};
+use crate::{
+    ids::{CellId, JobKey, Principal},
+    job::{
+        Job, Template,
+        files::{SECRET_NAME_RULE, is_secret_name},
+        name::is_label,
+    },
+};
+
+/// The largest value, in bytes.
+pub const MAX_SECRET_BYTES: usize = 1 << 20;
+/// The most secrets of one owner.
+const MAX_SECRETS: usize = 1000;
+/// The most bytes in the values of one owner.
+const MAX_OWNER_BYTES: u64 = 16 << 20;
+
+/// Secrets are named like jobs: by an owner and a name.
+pub type SecretKey = JobKey;
+
+/// A value that only the holders of the cell's authority can read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sealed {
+    /// The fingerprint of that authority.
+    pub authority: CellId,
+    /// A file of age, in base64.
+    pub text: String,
+}
+
+/// The present version of a secret. Earlier values are not kept.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretRecord {
+    /// Counts from 1.
+    pub version: u64,
+    /// The entry that has set it. Unlike the version, it is never used again.
+    pub index: u64,
+    /// Wall time, milliseconds since 1970.
+    pub at_ms: u64,
+    /// None: covey itself.
+    pub by: Option<Principal>,
+    /// The size of the value.
+    pub bytes: u64,
+    pub sealed: Sealed,
+}
+
+/// All secrets. A clone shares them, and is compared at once.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secrets(Arc<BTreeMap<String, BTreeMap<String, Arc<SecretRecord>>>>);
+
+impl Secrets {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, key: &SecretKey) -> Option<&Arc<SecretRecord>> {
+        self.0.get(&key.owner)?.get(&key.name)
+    }
+
+    /// By owner and name.
+    pub fn iter(&self) -> impl Iterator<Item = (SecretKey, &Arc<SecretRecord>)> {
+        self.0.keys().flat_map(|owner| self.of(owner))
+    }
+
+    /// Those of one owner.
+    pub fn of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (SecretKey, &'a Arc<SecretRecord>)> {
+        let key = |name: &String| SecretKey { owner: owner.into(), name: name.clone() };
+        self.0.get(owner).into_iter().flatten().map(move |(name, record)| (key(name), record))
+    }
+
+    fn remove(&mut self, key: &SecretKey) {
+        let all = Arc::make_mut(&mut self.0);
+        all.get_mut(&key.owner).and_then(|own| own.remove(&key.name));
+        all.retain(|_, own| !own.is_empty());
+    }
+}
+
+impl Refusal {
+    /// The secret does not exist.
+    pub fn no_secret(key: &SecretKey) -> Refusal {
+        let hint = format!("`covey secret set {key} < FILE` creates it");
+        Refusal::new("not_found", format_args!("there is no secret {key}"), Some(&hint))
+    }
+}
+
+/// Whether a job has the key `files` or `secrets`.
+pub(super) fn has_files(document: &Value) -> bool {
+    let mut tables = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
+    tables.any(|table| table.get("files").is_some() || table.get("secrets").is_some())
+}
+
+/// The different templates of a job.
+fn templates(job: &Job) -> impl Iterator<Item = &Template> {
+    let overrides: BTreeMap<_, _> = job.overrides.values().map(|task| (Arc::as_ptr(task), &**task)).collect();
+    overrides.into_values().chain([&job.task])
+}
+
+/// The names of the secrets that a job's document needs.
+fn secrets_in(document: &Value) -> Vec<String> {
+    let job = has_files(document).then(|| Job::from_document(document).ok()).flatten();
+    let names = job.iter().flat_map(templates).flat_map(|task| task.container.files.secret_names());
+    names.map(ToString::to_string).collect()
+}
+
+impl JobRecord {
+    /// Whether one of its versions needs the secret: a task of each may still run.
+    pub fn has_needed_secret(&self, name: &str) -> bool {
+        let needs = |document: &Value| secrets_in(document).iter().any(|needed| needed == name);
+        needs(&self.document) || self.versions.iter().rev().any(|old| needs(&old.document.value()))
+    }
+
+    /// The names of the secrets that it needs now, or if its update goes back. A name may be repeated.
+    pub fn needed_secrets(&self) -> Vec<String> {
+        if self.is_ended() {
+            return Vec::new();
+        }
+        let from = self.open_update().map(|update| update.from);
+        let old = self.versions.iter().filter(|old| Some(old.version) == from);
+        old.flat_map(|old| secrets_in(&old.document.value())).chain(secrets_in(&self.document)).collect()
+    }
+
+    /// The indexes that a new value of the secret restarts (PROTOCOL 163).
+    fn restarted_by(&self, secret: &str) -> Vec<u32> {
+        let job = (!self.is_batch() && has_files(&self.document)).then(|| self.job().ok()).flatten();
+        let Some(job) = job else { return Vec::new() };
+        let restarting: Vec<_> = templates(&job).filter(|t| t.container.files.restarts_for(secret)).collect();
+        let restarts = |index: &u32| restarting.iter().any(|task| core::ptr::eq(*task, job.template(*index)));
+        self.desired_indexes().filter(restarts).collect()
+    }
+}
+
+impl Ledger {
+    pub(super) fn set_secret(
+        &mut self,
+        at: &Context<'_>,
+        key: &SecretKey,
+        (sealed, bytes): (&Sealed, u64),
+    ) -> Result<Answer, Refusal> {
+        let owner = &key.owner;
+        if !is_label(owner) || !is_secret_name(&key.name) {
+            let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
+            return Err(Refusal::new("invalid", message, Some(SECRET_NAME_RULE)));
+        }
+        if self.secrets.get(key).is_some_and(|old| old.sealed == *sealed) {
+            return Ok(UNCHANGED);
+        }
+        let others = self.secrets.of(owner).filter(|(other, _)| other != key);
+        let (count, sum) =
+            others.fold((1, bytes), |(n, sum), (_, other)| (n + 1, sum.saturating_add(other.bytes)));
+        if count > MAX_SECRETS || sum > MAX_OWNER_BYTES {
+            let most = MAX_OWNER_BYTES >> 20;
+            let message =
+                format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
+            return Err(Refusal::new("over_quota", message, Some("`covey secret rm NAME` deletes one")));
+        }
+        let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
+        let (by, sealed) = (at.by.cloned(), sealed.clone());
+        let record = SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed };
+        let own = Arc::make_mut(&mut self.secrets.0).entry(owner.clone()).or_default();
+        // Tasks wait for the first version, so it restarts none.
+        if own.insert(key.name.clone(), Arc::new(record)).is_some() {
+            self.restart_for(at, key);
+        }
+        Ok(CHANGED)
+    }
+
+    fn restart_for(&mut self, at: &Context<'_>, secret: &SecretKey) {
+        let jobs =
+            self.jobs_of(&secret.owner).map(|(job, record)| (job.clone(), record.restarted_by(&secret.name)));
+        for (job, indexes) in jobs.filter(|(_, indexes)| !indexes.is_empty()).collect::<Vec<_>>() {
+            let Some(record) = self.jobs.get_mut(&job).map(Arc::make_mut) else { continue };
+            indexes.into_iter().for_each(|index| record.restart(index, at.index));
+            record.changed_ms = at.ms;
+        }
+    }
+
+    pub(super) fn remove_secret(&mut self, key: &SecretKey) -> Result<Answer, Refusal> {
+        if self.secrets.get(key).is_none() {
+            return Err(Refusal {
+                hint: Some("`covey secret ls` lists all".into()),
+                ..Refusal::no_secret(key)
+            });
+        }
+        if let Some((job, _)) =
+            self.jobs_of(&key.owner).find(|(_, job)| job.needed_secrets().contains(&key.name))
+        {
+            let hint = format!("first remove it from that job, or: covey stop {job}");
+            return Err(Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint));
+        }
+        self.secrets.remove(key);
+        Ok(CHANGED)
+    }
+}

@@ -1,0 +1,180 @@
+//! Secrets in the ledger, and what a change of files needs.
+
+use std::collections::BTreeSet;
+
+use placement::{
+    change::{Change, required_change},
+    ids::{CellId, NodeId},
+    job::{
+        Job,
+        document::{difference, hide_env},
+    },
+    ledger::{Answer, Command, Entry, Ledger, RecoveryStep, Sealed},
+    task::TaskSpec,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    formats::frozen,
+    world::{World, job, pending, three},
+};
+
+fn set(name: &str, text: &str, bytes: u64) -> Command {
+    let sealed = Sealed { authority: CellId("c".into()), text: text.into() };
+    Command::SetSecret { secret: job("ann", name), sealed, bytes }
+}
+
+fn remove(name: &str) -> Command {
+    Command::RemoveSecret { secret: job("ann", name) }
+}
+
+/// `changed`, `same`, or the message of the refusal.
+fn apply(ledger: &mut Ledger, command: Command) -> String {
+    match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command)) {
+        Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),
+        Answer::Refused(refusal) => refusal.message,
+    }
+}
+
+fn task(mut keys: Value) -> Value {
+    keys["image"] = json!("hello:1");
+    keys
+}
+
+fn cell() -> World {
+    three().at_newest_level()
+}
+
+#[test]
+fn a_new_value_restarts_only_the_tasks_of_services_that_ask_for_it() {
+    let mut world = cell();
+    let variable = task(json!({"secrets": [{"name": "pw", "env": "PW"}]}));
+    let template = json!({"path": "/a", "content": "${secret.pw}", "template": true, "restart": true});
+    let second = json!([{"index": [1], "files": [template]}]);
+    world.submit("ann", "variable", json!({"count": 3, "task": variable}));
+    world.submit("ann", "second", json!({"count": 2, "task": task(json!({})), "override": second}));
+    world.submit(
+        "ann",
+        "signal",
+        json!({"task": task(json!({"secrets": [{"name": "pw", "signal": "SIGHUP"}]}))}),
+    );
+    world.submit("ann", "batch", json!({"kind": "batch", "task": variable}));
+    world.submit("bob", "other", json!({"task": variable}));
+    world.entry(Command::Stop { job: job("ann", "variable"), index: Some(2) });
+    let restarted = |ledger: &Ledger| {
+        let all =
+            ledger.jobs.iter().flat_map(|(key, job)| job.restarts.keys().map(move |n| format!("{key}/{n}")));
+        all.collect::<Vec<_>>()
+    };
+    assert_eq!(apply(&mut world.ledger, set("pw", "a", 1)), "changed");
+    assert_eq!(apply(&mut world.ledger, set("pw", "a", 1)), "same");
+    assert_eq!(restarted(&world.ledger), [""; 0]);
+    assert_eq!(apply(&mut world.ledger, set("pw", "b", 1)), "changed");
+    assert_eq!(restarted(&world.ledger), ["ann/second/1", "ann/variable/0", "ann/variable/1"]);
+    assert_eq!(world.ledger.secrets.get(&job("ann", "pw")).unwrap().version, 2);
+}
+
+#[test]
+fn a_secret_stays_while_a_job_needs_it() {
+    let mut world = cell();
+    world.entry(set("pw", "a", 1));
+    world.submit("ann", "web", json!({"task": task(json!({"secrets": ["pw"]}))}));
+    let web = &world.ledger.jobs[&job("ann", "web")];
+    assert!(web.has_needed_secret("pw") && !web.has_needed_secret("other"));
+    assert_eq!(apply(&mut world.ledger, remove("pw")), "the job ann/web needs the secret ann/pw");
+    world.entry(Command::Stop { job: job("ann", "web"), index: None });
+    assert_eq!(apply(&mut world.ledger, remove("pw")), "changed");
+    assert_eq!(apply(&mut world.ledger, remove("pw")), "there is no secret ann/pw");
+    assert!(world.ledger.secrets.is_empty());
+}
+
+#[test]
+fn the_secrets_of_an_owner_are_bounded() {
+    let (mut ledger, full) = (cell().ledger, "`ann` may have at most 1000 secrets, with 16 MiB together");
+    assert_eq!(apply(&mut ledger, set("../a", "a", 1)), "a secret cannot be named `ann/../a`");
+    (0..1000).for_each(|n| assert_eq!(apply(&mut ledger, set(&format!("s{n}"), "a", 1)), "changed"));
+    assert_eq!(apply(&mut ledger, set("more", "a", 1)), full);
+    assert_eq!(apply(&mut ledger, set("s0", "b", 15 << 20)), "changed");
+    assert_eq!(apply(&mut ledger, set("s1", "b", 1 << 20)), full);
+}
+
+#[test]
+fn a_value_that_a_recovery_lacks_is_held_and_can_be_adopted() {
+    let mut copy = cell().ledger;
+    apply(&mut copy, set("pw", "a", 1));
+    let (mut old, mut new) = (copy.clone(), copy.recovered(&copy, (2, NodeId(1)), &BTreeSet::new(), 0));
+    apply(&mut old, set("pw", "b", 1));
+    for held in old.surplus(NodeId(2), &new).held {
+        apply(&mut new, Command::Recovery(RecoveryStep::Hold(held)));
+    }
+    let names = BTreeSet::from(["secret:ann/pw".to_string()]);
+    assert!(new.recoveries.held.keys().eq(&names));
+    apply(&mut new, Command::Recovery(RecoveryStep::Decide { names, adopt: true, jobs: BTreeSet::new() }));
+    assert_eq!(new.secrets.get(&job("ann", "pw")).unwrap().sealed.text, "b");
+}
+
+#[test]
+fn a_node_that_would_ignore_secrets_gets_no_offer() {
+    let mut world = cell();
+    world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 5);
+    world.submit("ann", "web", json!({"count": 1, "task": task(json!({"secrets": ["pw"]}))}));
+    let text = "n1, n2 and n3 have a version of covey without files and secrets";
+    assert_eq!(pending(&world.plan(), world.key("ann", "web", 0)), [text]);
+}
+
+fn spec(keys: Value) -> TaskSpec {
+    let read = Job::from_submission(&json!({"name": "web", "task": task(keys)})).unwrap();
+    read.task_spec(0, &job("ann", "web"), &[("hello:1".into(), "sha256:1".into())].into(), 0).unwrap()
+}
+
+#[test]
+fn files_change_in_place_unless_the_mounts_change_or_the_job_asks_for_a_restart() {
+    let file = |path: &str, content: &str| json!({"path": path, "content": content});
+    let restarting = |content: &str| json!({"path": "/a", "content": content, "restart": true});
+    let directory = json!({"path": "/d", "directory": true});
+    for (old, new, change) in [
+        (json!([file("/a", "1")]), json!([file("/a/", "1")]), Change::None),
+        (json!([file("/a", "1")]), json!([file("/a", "2")]), Change::InPlace),
+        (json!([directory, file("/d/a", "1")]), json!([directory, file("/d/b/c", "1")]), Change::InPlace),
+        (
+            json!([restarting("1"), file("/b", "1")]),
+            json!([restarting("1"), file("/b", "2")]),
+            Change::InPlace,
+        ),
+        (json!([file("/a", "1")]), json!([file("/b", "1")]), Change::Restart),
+        (json!([file("/d", "1")]), json!([directory]), Change::Restart),
+        (json!([restarting("1")]), json!([restarting("2")]), Change::Restart),
+    ] {
+        let found = required_change(&spec(json!({"files": old})), &spec(json!({"files": new})));
+        assert_eq!(found, change, "{old} → {new}");
+    }
+    let variable = |name: &str| spec(json!({"secrets": [{"name": name, "env": "PW"}]}));
+    assert_eq!(required_change(&variable("a"), &variable("b")), Change::Restart);
+}
+
+#[test]
+fn the_content_of_files_is_hidden_like_variables() {
+    let of = |content: &str| json!({"name": "web", "task": task(json!({"files": [{"path": "/a", "content": content}]}))});
+    let mut shown = of("s3cret");
+    assert_eq!(difference(&of("a"), &shown), "task.files");
+    hide_env(&mut shown);
+    assert!(!shown.to_string().contains("s3cret"));
+    assert!(Job::from_submission(&shown).unwrap_err().message.contains("is a hidden value"));
+}
+
+#[test]
+fn formats() {
+    let mut ledger = cell().ledger;
+    ledger.applied = 10;
+    apply(&mut ledger, set("pw", "YWdl", 3));
+    let files = json!([
+        {"path": "/a", "content": "${secret.pw}${label.zone}${COVEY_JOB}", "template": true, "command": ["a"]},
+        {"path": "/b", "base64": "AA==", "mode": "0500", "uid": 1, "gid": 2, "restart": true},
+        {"path": "/c", "content": "c", "signal": "SIGHUP"},
+    ]);
+    let spec = spec(json!({"files": files, "secrets": ["pw", {"name": "pw", "env": "PW"}]}));
+    let entries = [set("pw", "YWdl", 3), remove("pw")].map(|command| Entry::new(None, 0, command));
+    let written = frozen("secrets", &json!({"entries": entries, "secrets": ledger.secrets, "spec": spec}));
+    assert_eq!(serde_json::from_value::<TaskSpec>(written["spec"].clone()).unwrap(), spec);
+    assert_eq!(ledger.secrets, serde_json::from_value(written["secrets"].clone()).unwrap());
+}
