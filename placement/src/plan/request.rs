@@ -46,7 +46,8 @@ fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
         .chain([&job.task])
         .any(|task| !task.container.files.is_empty());
     let files = has_files.then_some((6, "files and secrets"));
-    files.or(strict).or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
+    let stack = job.task.container.stack.as_ref().map(|_| (6, "stacks"));
+    files.or(stack).or(strict).or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
 }
 
 impl<'a> Request<'a> {
