@@ -36,7 +36,10 @@ use tokio::{
 };
 
 pub(crate) use self::stored::read;
-use self::{dns::{Dns, DnsChange}, published::PublishedPorts};
+use self::{
+    dns::{Dns, DnsChange},
+    published::PublishedPorts,
+};
 use crate::{
     accept_queue::AcceptQueue, cell::Cell, journal::Journal, node_handle::NodeHandle, runner::Containers,
     task_dns::DnsState,

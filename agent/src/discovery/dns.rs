@@ -162,7 +162,8 @@ impl Dns {
 
     /// The aliases of the stacks that have a task on this node. Their clients are not filled in.
     fn stacks(&self, services: &LocalServices, cell: &Cell) -> Stacks {
-        let here = services.clients.iter().filter_map(|(owner, stack, _)| Some((owner.clone(), stack.clone()?)));
+        let here =
+            services.clients.iter().filter_map(|(owner, stack, _)| Some((owner.clone(), stack.clone()?)));
         let mut stacks: Stacks = here.map(|key| (key, Stack::default())).collect();
         for service in services.list.iter() {
             let Some(member) = &service.stack else { continue };
