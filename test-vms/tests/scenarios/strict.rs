@@ -84,9 +84,11 @@ fn old_voters_give_way_to_nodes_that_joined_after_the_recovery() {
     assert!(refused.contains("h5 is not off"), "{refused}");
 
     old.iter().for_each(|host| cell.boot(host, None).unwrap());
-    cell.wait_settled("h1", &[old, new].concat());
+    cell.wait_settled("h1", &[old, new.clone()].concat());
     let events = cell.json("h1", &["events", "--job", "db"]).unwrap();
     let leased = events["items"].as_array().unwrap().iter().filter(|event| event["kind"] == "leased");
     let tokens: Vec<u64> = leased.map(|event| event["detail"]["token"].as_u64().unwrap()).collect();
-    assert!(tokens.len() >= 2 && tokens.is_sorted(), "the old voters have started a copy: {tokens:?}");
+    // The events of h1 and h3 may have been lost in their crashes; that of the running copy was not.
+    assert!(!tokens.is_empty() && tokens.is_sorted(), "the old voters have started a copy: {tokens:?}");
+    cell.wait_running("h1", "db", 1, &new);
 }
