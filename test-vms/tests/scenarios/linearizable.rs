@@ -27,7 +27,8 @@ enum Fault {
     OneWayCut,
 }
 
-/// `ROUNDS=N` repeats all faults N times; a round has two crashes. `SEED=N` chooses the same faults again.
+/// `ROUNDS=N` repeats the faults N times; a round has two crashes. `SEED=N` chooses the same faults again. Virtual machines
+/// repeat only the crashes: the other faults are the same there as on hosts, and take minutes each.
 #[test]
 fn requests_take_effect_once_and_in_order_while_hosts_fail() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
@@ -41,9 +42,11 @@ fn requests_take_effect_once_and_in_order_while_hosts_fail() {
     thread::scope(|scope| {
         let _running = clients.start(scope, seed);
         let mut random = Random(seed);
-        for _ in 0..number("ROUNDS").unwrap_or(1) {
-            let mut faults =
-                vec![Fault::AgentKilled, Fault::Crash, Fault::CrashOfAll, Fault::Cut, Fault::OneWayCut];
+        for round in 0..number("ROUNDS").unwrap_or(1) {
+            let mut faults = vec![Fault::Crash, Fault::CrashOfAll];
+            if round == 0 || !vms {
+                faults.extend([Fault::AgentKilled, Fault::Cut, Fault::OneWayCut]);
+            }
             while !faults.is_empty() {
                 let fault = faults.swap_remove(random.below(faults.len() as u64) as usize);
                 wait_for_changes(&cell, &clients);
