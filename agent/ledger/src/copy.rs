@@ -13,7 +13,7 @@ use redb::{Database, DatabaseError, ReadableTable, ReadableTableMetadata, Storag
 use serde_json::Value;
 
 use super::{LedgerView, file::guarded};
-use crate::read_entry;
+use crate::{log_limit::MIN_SNAPSHOT_INTERVAL_BYTES, read_entry};
 
 /// The whole ledger as JSON, under `ledger`.
 const FULL: TableDefinition<&str, &[u8]> = TableDefinition::new("whole");
@@ -63,6 +63,8 @@ pub struct LedgerCopy {
     view: Arc<LedgerView>,
     /// The last entry in the file.
     stored_index: u64,
+    /// How many more bytes of entries it takes before the whole ledger is written again, as with the log of a voter.
+    room_bytes: usize,
     /// The cell generation of the last pull; before the first, that of the file.
     generation: CellGeneration,
 }
@@ -90,7 +92,8 @@ impl LedgerCopy {
         if kept > 0 && (generation == entered || generation.number > entered.number) {
             view.set_copy(Arc::new(ledger));
         }
-        Ok(LedgerCopy { db, path: path.to_owned(), view, stored_index: kept, generation })
+        let (path, room_bytes) = (path.to_owned(), MIN_SNAPSHOT_INTERVAL_BYTES);
+        Ok(LedgerCopy { db, path, view, stored_index: kept, room_bytes, generation })
     }
 
     /// The cell generation to ask another node for. What is pulled is refused if this node has entered another one meanwhile.
@@ -153,7 +156,11 @@ impl LedgerCopy {
         let rewrite = written.map_err(|source| CopyError::Write { path: self.path.clone(), source })?;
         self.stored_index = whole.map_or(self.stored_index, |ledger| ledger.applied);
         self.stored_index = new.last().map_or(self.stored_index, |(index, _)| *index);
-        if rewrite {
+        self.room_bytes = match text {
+            Some(text) => text.len().max(MIN_SNAPSHOT_INTERVAL_BYTES),
+            None => self.room_bytes.saturating_sub(new.iter().map(|(_, text)| text.len()).sum()),
+        };
+        if rewrite || self.room_bytes == 0 {
             // So the next `append` writes the whole ledger.
             self.stored_index = 0;
         }
@@ -265,6 +272,22 @@ mod tests {
         let last = Arc::<LedgerView>::default();
         let _copy = LedgerCopy::open(&path, last.clone()).unwrap();
         assert_eq!(last.ledger().roster.len(), 8);
+    }
+
+    #[test]
+    fn large_entries_do_not_pile_up() {
+        use redb::ReadableDatabase as _;
+        let temp = tempfile::tempdir().unwrap();
+        let mut copy = LedgerCopy::open(&temp.path().join("copy.redb"), Arc::default()).unwrap();
+        copy.append(1, &entries(0..2)).unwrap();
+        copy.room_bytes = 10_000;
+        let large = Command::RemoveToken { hash: "x".repeat(6_000) };
+        let large = [serde_json::to_value(Entry::new(None, 0, large)).unwrap()];
+        let stored = [3, 4, 5, 6].map(|index| {
+            copy.append(index, &large).unwrap();
+            copy.db.begin_read().unwrap().open_table(ENTRIES).unwrap().len().unwrap()
+        });
+        assert_eq!(stored, [3, 4, 0, 1]);
     }
 
     #[test]

@@ -1,10 +1,15 @@
 //! openraft's network between voters, over any transport that carries a request to a node and returns its
 //! reply.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use openraft::{
-    AsyncRuntime, EmptyNode, EntryPayload, RaftNetwork, RaftNetworkFactory,
+    AsyncRuntime, EmptyNode, EntryPayload, LogId, RaftNetwork, RaftNetworkFactory,
     error::{
         InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
     },
@@ -24,6 +29,10 @@ use super::{
 /// Most bytes of entries in one message. One entry is always sent. openraft gives a message one heartbeat interval, and then
 /// sends the same again: with larger ones a new leader may never get an answer.
 pub(super) const MAX_APPEND_BYTES: usize = 128 << 10;
+/// How long one call of openraft waits for the reply to a larger entry: half of the time that openraft gives it.
+const LARGE_ENTRY_WAIT: Duration = Duration::from_millis(50);
+/// After so many waits, about 5 s, the entry counts as lost and is sent again.
+const MAX_LARGE_ENTRY_WAITS: u32 = 100;
 /// Time between two attempts to reach a node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time until a leader checks again whether the entry that takes a node's vote away is committed.
@@ -58,6 +67,15 @@ pub struct RaftTransport(pub SendRpc);
 pub struct VoterConnection {
     send: SendRpc,
     to: NodeId,
+    large: Option<LargeEntry>,
+}
+
+/// An entry of more than [`MAX_APPEND_BYTES`] that is on its way to the voter.
+struct LargeEntry {
+    id: Option<LogId<NodeId>>,
+    /// The lock only makes it `Sync`.
+    reply: Mutex<RpcFuture>,
+    waits: u32,
 }
 
 type RpcError<E = openraft::error::Infallible> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
@@ -69,7 +87,42 @@ impl VoterConnection {
         chunk: &[u8],
     ) -> Result<RaftReply, RpcError<E>> {
         let call = call.encode(chunk).map_err(malformed)?;
-        let answer = (self.send)(self.to, call).await;
+        self.reply((self.send)(self.to, call).await)
+    }
+
+    /// Sends a heartbeat, and then a large entry. A slow link or disk needs more time for that than openraft gives, so the next call
+    /// goes on waiting for the same reply. None: the voter has only answered the heartbeat so far.
+    async fn append_large<C: LedgerTypeConfig>(
+        &mut self,
+        request: AppendEntriesRequest<C>,
+    ) -> Result<Option<RaftReply>, RpcError> {
+        let AppendEntriesRequest { vote, prev_log_id, leader_commit, .. } = request;
+        let heartbeat = AppendEntriesRequest::<C> { vote, prev_log_id, leader_commit, entries: Vec::new() };
+        // The leader takes each reply as a sign of life from the time of this call.
+        match self.call(&RaftCall::append(heartbeat), &[]).await? {
+            RaftReply::Appended => {}
+            other => return Ok(Some(other)),
+        }
+        let id = request.entries.last().map(|entry| entry.log_id);
+        let large = match self.large.take().filter(|sent| sent.id == id && sent.waits < MAX_LARGE_ENTRY_WAITS)
+        {
+            Some(sent) => sent,
+            None => {
+                let call = RaftCall::append(request).encode(&[]).map_err(malformed)?;
+                LargeEntry { id, reply: Mutex::new((self.send)(self.to, call)), waits: 0 }
+            }
+        };
+        let large = self.large.insert(LargeEntry { waits: large.waits + 1, ..large });
+        let reply = large.reply.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let Ok(answer) = C::AsyncRuntime::timeout(LARGE_ENTRY_WAIT, reply).await else { return Ok(None) };
+        self.large = None;
+        self.reply(answer).map(Some)
+    }
+
+    fn reply<E: std::error::Error>(
+        &self,
+        answer: Result<Vec<u8>, VoterUnreachable>,
+    ) -> Result<RaftReply, RpcError<E>> {
         let answer = answer.map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
         match decode_reply(&answer).map_err(malformed)? {
             RaftReply::NotAdmitted => {
@@ -94,7 +147,7 @@ impl<C: LedgerTypeConfig> RaftNetworkFactory<C> for RaftTransport {
     type Network = VoterConnection;
 
     async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> VoterConnection {
-        VoterConnection { send: self.0.clone(), to: target }
+        VoterConnection { send: self.0.clone(), to: target, large: None }
     }
 }
 
@@ -115,14 +168,19 @@ fn hold_removal<C: LedgerTypeConfig>(request: &mut AppendEntriesRequest<C>, to: 
     true
 }
 
+/// In bytes.
+fn size<C: LedgerTypeConfig>(entry: &openraft::Entry<C>) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(batch) => batch.size(),
+        _ => 0,
+    }
+}
+
 /// Limits the entries to one message. Returns whether some were removed.
 fn truncate_to_limit<C: LedgerTypeConfig>(request: &mut AppendEntriesRequest<C>) -> bool {
     let mut bytes = 0;
     let mut fits = |entry: &openraft::Entry<C>| {
-        bytes += match &entry.payload {
-            EntryPayload::Normal(batch) => batch.size(),
-            _ => 0,
-        };
+        bytes += size(entry);
         bytes <= MAX_APPEND_BYTES
     };
     let count = request.entries.iter().take_while(|entry| fits(entry)).count().max(1);
@@ -144,7 +202,14 @@ impl<C: LedgerTypeConfig> RaftNetwork<C> for VoterConnection {
             // openraft sends the rest as soon as this call returns.
             C::AsyncRuntime::sleep(HOLD_INTERVAL).await;
         }
-        match self.call(&RaftCall::append(request), &[]).await? {
+        let prev = request.prev_log_id;
+        let reply = if request.entries.iter().any(|entry| size(entry) > MAX_APPEND_BYTES) {
+            self.append_large(request).await?
+        } else {
+            Some(self.call(&RaftCall::append(request), &[]).await?)
+        };
+        let Some(reply) = reply else { return Ok(AppendEntriesResponse::PartialSuccess(prev)) };
+        match reply {
             RaftReply::Appended if partial => Ok(AppendEntriesResponse::PartialSuccess(last)),
             RaftReply::Appended => Ok(AppendEntriesResponse::Success),
             RaftReply::Conflict => Ok(AppendEntriesResponse::Conflict),

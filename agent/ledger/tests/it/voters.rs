@@ -254,6 +254,32 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_entry_that_takes_longer_than_openraft_waits_is_committed() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let fast = nodes.ask();
+    let slow: SendRpc = Arc::new(move |node, call| {
+        let (delay, sent) = (if call.len() > 200_000 { 1_200 } else { 0 }, fast(node, call));
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            sent.await
+        })
+    });
+    let leader = LedgerHandle::open_with_peers(&dir.path().join("1.redb"), NodeId(1), slow).await.unwrap();
+    leader.initialize(vec![found(), admit(1)]).await.unwrap();
+    nodes.0.lock().unwrap().insert(NodeId(1), leader.clone());
+    let mut ledgers = BTreeMap::from([(1, leader)]);
+    for id in [2, 3] {
+        let ledger = nodes.start(&dir, id).await;
+        // Their links are fast.
+        ledger.allow_candidacy(false);
+        ledgers.insert(id, ledger);
+    }
+    follow(&ledgers, &[1, 2, 3], 3).await;
+    let large = entry(Command::RemoveToken { hash: "a".repeat(200_000) });
+    tokio::time::timeout(Duration::from_secs(60), insist(&ledgers, &large)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
     let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
     let mut ledgers = start_three(&nodes, &dir).await;
