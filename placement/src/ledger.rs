@@ -67,6 +67,7 @@ pub use roster::Member;
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
+pub use several::Submission;
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
@@ -312,18 +313,6 @@ pub enum Command {
     Complete {
         done: Vec<Completion>,
     },
-}
-
-/// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Submission {
-    pub job: JobKey,
-    pub document: Value,
-    pub images: BTreeMap<String, String>,
-    pub expect: Expect,
-    /// The configuration that the document was rendered from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Origin>,
 }
 
 /// The expected present state, for compare-and-set.

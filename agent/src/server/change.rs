@@ -1,6 +1,8 @@
 //! Requests that change something. Each change becomes one ledger entry and is acknowledged when the entry is
 //! committed.
 
+mod digests;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use host::clock;
@@ -16,14 +18,13 @@ use placement::{
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use wire::{
-    Call, ChangeCall, EventRecord, JobName, ReadCall, ReadVersion, RunJob,
+    ChangeCall, EventRecord, JobName, ReadVersion, RunJob,
     access::Action,
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-use super::{
-    Services, access, cell, forward::ForwardError, image, invalid, member, quota, recover, remark::remark,
-};
+pub(super) use self::digests::{digests_of, images};
+use super::{Services, access, cell, forward::ForwardError, invalid, member, quota, recover, remark::remark};
 use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -149,33 +150,6 @@ async fn leads(services: &Services) -> Result<(), ForwardError> {
     // After the timeout, the proposal to the ledger returns the reason.
     let _ = timeout(PLACER_START_TIMEOUT, async { drop(acts.await) }).await;
     Ok(())
-}
-
-/// For a `Run`: the digests of the job's images, resolved by the node that received the request.
-pub(super) async fn images(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: &Call,
-) -> Result<Option<BTreeMap<String, String>>, Refusal> {
-    let documents = match call {
-        Call::Change(ChangeCall::Run { document, keep_images: false, .. }) => std::slice::from_ref(document),
-        Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents,
-        Call::Read(ReadCall::WhatIf(call)) => call.documents(),
-        Call::Change(ChangeCall::RunAll { jobs, .. }) => {
-            &jobs.iter().map(|job| job.document.clone()).collect::<Vec<Value>>()
-        }
-        _ => return Ok(None),
-    };
-    let mut images = BTreeMap::new();
-    for document in documents {
-        images.extend(resolve(services, stamp, &Job::from_submission(document)?).await?);
-    }
-    Ok(Some(images))
-}
-
-/// The digests that one job of a request needs. With all of them for each job, the size would be quadratic.
-pub(super) fn digests_of(job: &Job, all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    job.images().into_iter().filter_map(|name| Some((name.to_string(), all.get(name)?.clone()))).collect()
 }
 
 /// How a `Run` treats an existing job of the same name.
@@ -427,26 +401,6 @@ pub(super) async fn propose(
         // It is unknown whether the entry was committed. A retry with the same request id applies it once.
         Err(error) => Err(ForwardError::Broken(format!("its ledger could not commit it: {error}"))),
     }
-}
-
-/// Resolves every image of the job to a digest, with the image names of this node or of the other nodes.
-async fn resolve(
-    services: &Services,
-    stamp: &RequestStamp,
-    job: &Job,
-) -> Result<BTreeMap<String, String>, Refusal> {
-    let mut images = BTreeMap::new();
-    for name in job.images() {
-        let digest =
-            services.storage.images.resolve_for(name, image::namespace(services, stamp)).await.map_err(
-                |refusal| Refusal {
-                    message: format!("image `{name}` of job {}: {}", job.name, refusal.message),
-                    ..refusal
-                },
-            )?;
-        images.insert(name.to_string(), digest.to_string());
-    }
-    Ok(images)
 }
 
 #[cfg(test)]

@@ -179,9 +179,6 @@ impl Keys {
 
     fn refuse(&self, key: &str, at: &Field<'_>) -> DocumentError {
         let (others, where_to) = self.elsewhere;
-        if self.planned.contains(&key) {
-            return at.key_error("is not supported yet", "leave it out");
-        }
         let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
         let usual = USUAL_KEYS.iter().find(|(tried, ours)| *tried == key && self.knows(ours));
         let hint = match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {

@@ -11,8 +11,6 @@ mod stack;
 #[derive(Debug)]
 pub struct Keys {
     pub known: &'static [Key],
-    /// Keys that a later version will support.
-    pub(super) planned: &'static [&'static str],
     /// Keys that belong into another table, and the hint that says so: TOML makes it easy to write a key below the wrong
     /// `[table]`.
     pub(super) elsewhere: (&'static Keys, &'static str),
@@ -193,7 +191,6 @@ pub static JOB: Keys = Keys {
         required("task", Form::Table(&TASK), "What each task runs."),
         key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
     ],
-    planned: &[],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
 pub static TASK: Keys = Keys {
@@ -297,14 +294,10 @@ pub static TASK: Keys = Keys {
             "Contracts that it needs of other jobs. An update that would break one is refused.",
         ),
     ],
-    planned: &[],
     elsewhere: (&JOB, "it belongs above [task]"),
 };
-pub(super) static OVERRIDE: Keys = Keys {
-    known: &OVERRIDE_KEYS,
-    planned: &[],
-    elsewhere: (&JOB, "it applies to all indexes: it belongs above [task]"),
-};
+pub(super) static OVERRIDE: Keys =
+    Keys { known: &OVERRIDE_KEYS, elsewhere: (&JOB, "it applies to all indexes: it belongs above [task]") };
 
 /// Of `TASK.known`. The compiler refuses another number.
 const TASK_COUNT: usize = 38;
@@ -352,7 +345,6 @@ pub(super) static UPDATE: Keys = Keys {
         ),
         key("gate", Form::Table(&GATE), "Judges the new version by a metric of its own tasks."),
     ],
-    planned: &[],
     elsewhere: (&JOB, "it belongs to the job, not to its updates"),
 };
 
@@ -369,7 +361,6 @@ pub(super) static GATE: Keys = Keys {
         required("above", Form::Amount, "The limit: a number, or `\"5%\"` with `of`."),
         key("for", Form::Time, "How long it must be exceeded. Default `10s`."),
     ],
-    planned: &[],
     elsewhere: (&UPDATE, "it belongs to `update`, not to its gate"),
 };
 
@@ -388,12 +379,11 @@ pub(super) static HEALTH: Keys = Keys {
             "Failures do not count for so long after the start, until the first success. Default `30s`.",
         ),
     ],
-    planned: &[],
     elsewhere: (&TASK, "it belongs to the task, not to its health check"),
 };
 
 const fn of_task(known: &'static [Key]) -> Keys {
-    Keys { known, planned: &[], elsewhere: (&TASK, "it belongs below [task] itself") }
+    Keys { known, elsewhere: (&TASK, "it belongs below [task] itself") }
 }
 
 pub(super) static IO: Keys = of_task(&[
@@ -405,7 +395,7 @@ pub(super) static VOLUME: Keys = of_task(&[
     key(
         "name",
         Form::Text,
-        "A persistent directory of the task's index, on its node. It begins with the `files` in `/.covey/fill/NAME`, else with what the image has at `path`.",
+        "A persistent directory of the task's index, on its node. It begins with what is mounted at `/.covey/fill/NAME`, else with what the image has at `path`.",
     ),
     key(
         "shared",
@@ -414,6 +404,7 @@ pub(super) static VOLUME: Keys = of_task(&[
     ),
     key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task."),
     key("host", Form::Text, "A directory of the node, read-only. Needs the right `host.path:PATH`."),
+    stack::IMAGE_VOLUME,
     stack::WRITE,
     stack::STAY,
     stack::READ_ONLY_VOLUME,

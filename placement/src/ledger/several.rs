@@ -8,14 +8,27 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, JobRecord, Ledger, Refusal, Submission, UpdateState,
+    Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState,
     apply::{CHANGED, Context, UNCHANGED},
     summary::SUMMARY_LEVEL,
 };
 use crate::ids::JobKey;
+
+/// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Submission {
+    pub job: JobKey,
+    pub document: Value,
+    pub images: BTreeMap<String, String>,
+    pub expect: Expect,
+    /// The configuration that the document was rendered from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
 
 impl Ledger {
     pub(super) fn submit_all(
