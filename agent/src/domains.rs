@@ -41,6 +41,11 @@ const RETRY_STEP: Duration = Duration::from_secs(5);
 /// The shortest time between two looks, however fast the ledger changes.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
+/// Whether covey sets this secret itself, also after it was lost.
+pub(crate) fn is_own_secret(key: &placement::ledger::SecretKey) -> bool {
+    key.owner == ROOT && [ACCOUNT, proxy::CONFIGURATION].contains(&key.name.as_str())
+}
+
 /// The parts of the agent that domains need. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Keeper {

@@ -16,7 +16,7 @@ use host::ticks::tick;
 use oci::bundle::{Bind, BindKind, Bundle, BundleConfig};
 use placement::{
     job::files::{Files, Piece},
-    ledger::{Refusal, SecretKey, Secrets},
+    ledger::{Refusal, SecretKey},
     node::NodeInfo,
 };
 use tokio::{
@@ -159,12 +159,15 @@ impl Containers {
     /// Tells the runs of changes in the ledger, and forgets the secrets that no task needs any more.
     pub async fn watch_secrets(self: Arc<Self>, node: NodeHandle) {
         let (files, mut applied) = (&self.files, self.cell.ledger.applied_index());
-        let mut known = (Secrets::default(), BTreeMap::new());
+        let mut known = None;
         let announce = async {
             loop {
-                let now = (self.cell.state().secrets.clone(), files.labels_in_ledger());
-                if now != known {
-                    known = now;
+                let now = {
+                    let ledger = self.cell.state();
+                    Some((ledger.cell_generation(), ledger.secrets.clone(), files.labels_in_ledger()))
+                };
+                // Also equal secrets are replaced: only shared ones are compared at once.
+                if std::mem::replace(&mut known, now) != known {
                     files.changed.send_replace(());
                 }
                 if applied.changed().await.is_err() {

@@ -9,12 +9,12 @@ use std::{
 use age::x25519::Identity;
 use placement::{
     ids::TaskKey,
-    ledger::{Refusal, SecretKey},
+    ledger::{CellGeneration, Refusal, SecretKey},
 };
 use tokio::time::{sleep, timeout};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use super::{NOT_YET, decrypt, failed, find, open};
+use super::{NOT_YET, decrypt, failed, find, is_lost, open};
 use crate::{cell::Cell, identity::IdentityHandle, peers::AskError};
 
 /// How long a node asks the placer before it uses what it has.
@@ -28,8 +28,18 @@ pub(crate) type Value = Arc<[u8]>;
 struct Cached {
     /// The ledger entry that has set it.
     index: u64,
+    /// Of this node's ledger at that time. After a recovery the same index may be another entry.
+    generation: CellGeneration,
     value: Value,
     tasks: BTreeSet<TaskKey>,
+}
+
+/// What a node does while the placer does not know the task for which it asks.
+#[derive(PartialEq)]
+enum Refused {
+    AskAgain,
+    /// The task may be ending, and the others wait for their turn.
+    GiveUp,
 }
 
 pub(crate) struct SecretCache {
@@ -55,7 +65,7 @@ impl SecretCache {
 
     /// The value for a task that starts. The placer is asked first, since this node's ledger may be behind (PROTOCOL 162).
     pub(crate) async fn newest(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
-        match self.ask(task, key).await {
+        match self.ask(task, key, Refused::AskAgain).await {
             Some(answer) => answer,
             None => self.own(task, key).unwrap_or_else(|| Err(unanswered(key))),
         }
@@ -69,7 +79,7 @@ impl SecretCache {
         let _turn = self.turn.lock().await;
         match self.own(task, key) {
             Some(value) => value,
-            None => self.ask(task, key).await.unwrap_or_else(|| Err(unanswered(key))),
+            None => self.ask(task, key, Refused::GiveUp).await.unwrap_or_else(|| Err(unanswered(key))),
         }
     }
 
@@ -88,8 +98,13 @@ impl SecretCache {
     fn cached(&self, task: TaskKey, key: &SecretKey) -> Option<Value> {
         let (ledger, mut values) = (self.cell.state(), self.values());
         let cached = values.get_mut(key)?;
-        let is_present = ledger.secrets.get(key).is_some_and(|record| record.index == cached.index);
-        (is_present || cached.index > ledger.applied).then(|| {
+        let record = ledger.secrets.get(key).filter(|record| record.index == cached.index);
+        let is_current = match cached.generation == ledger.cell_generation() {
+            true => record.is_some() || cached.index > ledger.applied,
+            // No node can give it again.
+            false => record.is_some_and(|record| is_lost(&self.who, record)),
+        };
+        is_current.then(|| {
             cached.tasks.insert(task);
             cached.value.clone()
         })
@@ -100,19 +115,22 @@ impl SecretCache {
         if let Some(value) = self.cached(task, key) {
             return Some(Ok(value));
         }
+        let generation = self.cell.state().cell_generation();
         match find(&self.cell, &self.who, key) {
             Ok(_) if self.who.authority().is_none() => None,
             Ok(record) => {
                 let value = open(&self.who, &record.sealed);
-                Some(value.map(|value| self.keep(task, key, record.index, value.into())))
+                Some(value.map(|value| self.keep(task, key, (generation, record.index), value.into())))
             }
             Err(refusal) => Some(Err(refusal)),
         }
     }
 
     /// None: no other node has answered as the placer.
-    async fn ask(&self, task: TaskKey, key: &SecretKey) -> Option<Result<Value, Refusal>> {
-        let had = self.values().get(key).map(|cached| (cached.index, cached.value.clone()));
+    async fn ask(&self, task: TaskKey, key: &SecretKey, refused: Refused) -> Option<Result<Value, Refusal>> {
+        let generation = self.cell.state().cell_generation();
+        let usable = |cached: &&Cached| cached.generation == generation;
+        let had = self.values().get(key).filter(usable).map(|cached| (cached.index, cached.value.clone()));
         let (have, old) = had.unwrap_or_default();
         let recipient = self.key.to_public().to_string();
         let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have };
@@ -128,6 +146,7 @@ impl SecretCache {
                     Err(AskError::Refused { refusal, .. }) if refusal.code != NOT_YET => {
                         return Some(Err(refusal));
                     }
+                    Err(AskError::Refused { .. }) if refused == Refused::GiveUp => return None,
                     Err(_) => sleep(pause).await,
                 }
                 pause *= 2;
@@ -135,16 +154,26 @@ impl SecretCache {
         };
         Some(timeout(ASK_TIMEOUT, asked).await.ok()??.and_then(|(index, sealed)| {
             let new = sealed.map(|text| decrypt(&self.key, &text)).transpose()?;
-            Ok(self.keep(task, key, index, new.map_or(old, Value::from)))
+            Ok(self.keep(task, key, (generation, index), new.map_or(old, Value::from)))
         }))
     }
 
-    fn keep(&self, task: TaskKey, key: &SecretKey, index: u64, value: Value) -> Value {
+    /// Returns the newer of this value and the one that the node has: answers may arrive in any order.
+    fn keep(
+        &self,
+        task: TaskKey,
+        key: &SecretKey,
+        (generation, index): (CellGeneration, u64),
+        value: Value,
+    ) -> Value {
         let mut values = self.values();
-        let mut tasks = values.remove(key).map(|old| old.tasks).unwrap_or_default();
-        tasks.insert(task);
-        values.insert(key.clone(), Cached { index, value: value.clone(), tasks });
-        value
+        let new = || Cached { index, generation, value: value.clone(), tasks: BTreeSet::new() };
+        let cached = values.entry(key.clone()).or_insert_with(new);
+        if cached.generation != generation || cached.index < index {
+            *cached = Cached { tasks: std::mem::take(&mut cached.tasks), ..new() };
+        }
+        cached.tasks.insert(task);
+        cached.value.clone()
     }
 
     fn values(&self) -> MutexGuard<'_, BTreeMap<SecretKey, Cached>> {

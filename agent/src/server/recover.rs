@@ -65,7 +65,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
         unheard: names(&copy, unheard),
         off: names(&copy, off.iter().copied()),
         new_authority,
-        lost_secrets: copy.secrets.iter().filter(|_| new_authority).map(|(key, _)| key.to_string()).collect(),
+        lost_secrets: if new_authority { secrets_of_users(&copy) } else { Vec::new() },
         ..Recovered::default()
     };
     if call.dry_run {
@@ -97,6 +97,12 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let followers = survey.into_keys().filter(|_| !new_authority).collect();
     let ledger = await_followers(services, followers).await;
     Ok(Recovered { generation: Some(number), unheard: names(&ledger, ledger.unheard()), ..document })
+}
+
+/// The names of all secrets but those that covey sets itself.
+fn secrets_of_users(ledger: &Ledger) -> Vec<String> {
+    let of_users = ledger.secrets.iter().filter(|(key, _)| !crate::domains::is_own_secret(key));
+    of_users.map(|(key, _)| key.to_string()).collect()
 }
 
 /// If `source` has a newer generation, this node gives way to it first: else the changes that only it has would be lost.

@@ -58,9 +58,13 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
     assert!(text(set(&node, "key", b"")).contains("no value on standard input"));
     assert!(set(&node, "large", &vec![0; 1 << 20]).status.success());
     assert!(set(&node, "key", b"hunter2-key1\n").status.success());
-    submit(&node, keys);
-    let waiting = "there is no secret root/pw; `covey secret set root/pw < FILE` creates it";
-    node.until("app/0", |task| task["reason"] == waiting);
+    // The corrected version needs only other files, but it does not wait for the start of the misspelt one.
+    for name in ["wp", "pw"] {
+        submit(&node, &keys.replace("'pw'", &format!("'{name}'")));
+        let waiting =
+            format!("there is no secret root/{name}; `covey secret set root/{name} < FILE` creates it");
+        node.until("app/0", |task| task["reason"] == waiting);
+    }
     set(&node, "pw", b"hunter2-pw1");
     let first = after_signals(&node, 0);
     let show =
@@ -113,7 +117,8 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
 fn changed_files_reach_the_running_task_and_a_version_whose_command_fails_is_taken_back() {
     let node = Node::start("cpu=2,memory=1GiB");
     let conf = node.dir.path().join("conf");
-    fs::create_dir(&conf).unwrap();
+    fs::create_dir_all(conf.join("y")).unwrap();
+    ["x", "y/z"].into_iter().for_each(|name| fs::write(conf.join(name), "").unwrap());
     fs::write(conf.join("old"), [0xff, 0]).unwrap();
     fs::write(conf.join("check"), "#!/busybox sh\n! /busybox grep -q bad /etc/one && echo ok >> /checked\n")
         .unwrap();
@@ -138,21 +143,27 @@ fn changed_files_reach_the_running_task_and_a_version_whose_command_fails_is_tak
     node.covey(&["label", &name, "zone=a"]);
     let first = after_signals(&node, 0);
     let show = "cd /etc/conf; echo * $(/busybox cat /etc/one /zone /checked 2>/dev/null)";
-    assert_eq!(shell(&node, show), "cache check old firsta/0\n");
+    assert_eq!(shell(&node, show), "cache check old x y firsta/0\n");
     has_passed(1);
+    // The agent writes here as root, so the container's root must not be able to make a link.
+    let attack = "cd /etc/conf; /busybox mount -o remount,rw .; /busybox ln -s /etc/passwd new";
+    assert!(shell(&node, attack).ends_with("Read-only file system\n"));
 
     node.covey(&["label", &name, "zone=b"]);
     after_signals(&node, 1);
     fs::rename(conf.join("old"), conf.join("new")).unwrap();
+    // A file becomes a directory, and a directory a file.
+    fs::remove_file(conf.join("x")).and_then(|()| fs::create_dir(conf.join("x"))).unwrap();
+    fs::remove_dir_all(conf.join("y")).and_then(|()| fs::write(conf.join("y"), "")).unwrap();
     submit(&node, &keys("2"));
     has_passed(2);
     after_signals(&node, 2);
-    assert_eq!(shell(&node, show), "cache check new 2b/0ok\n");
+    assert_eq!(shell(&node, show), "cache check new x y 2b/0ok\n");
 
     submit(&node, &keys("bad"));
     node.until("app/0", |_| text(node.covey(&["job", "app"])).contains("taken back"));
     let job = text(node.covey(&["job", "app"])).split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(job.contains("`/etc/conf/check` exited with code 1"), "{job}");
-    let last = node.until("app/0", |_| shell(&node, show) == "cache check new 2b/0ok ok\n");
+    let last = node.until("app/0", |_| shell(&node, show) == "cache check new x y 2b/0ok ok\n");
     assert_eq!(last["pid"], first["pid"]);
 }

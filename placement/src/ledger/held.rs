@@ -178,6 +178,7 @@ impl Ledger {
         surplus.held.retain(|held| match &held.item {
             _ if held.change == HeldChange::Removed => false,
             Item::Job(_, job) => job.changed_ms > lost_ms,
+            Item::Secret(_, secret) => secret.at_ms > lost_ms,
             _ => true,
         });
         surplus
@@ -298,6 +299,12 @@ impl Ledger {
             && self.job_by_uid(job.uid).is_some_and(|(other, _)| other != key)
         {
             return refuse("another job has its uid, so its file has to be run again");
+        }
+        if let Item::Secret(key, secret) = &held.item
+            && held.change != HeldChange::Removed
+            && self.secrets.get(key).is_some_and(|now| now.sealed.authority != secret.sealed.authority)
+        {
+            return refuse("only an earlier authority can read this value, and the secret was set again");
         }
         let Item::Node(id, member) = &held.item else { return Ok(()) };
         let is_namesake =

@@ -114,6 +114,35 @@ fn a_value_that_a_recovery_lacks_is_held_and_can_be_adopted() {
 }
 
 #[test]
+fn a_held_value_of_a_lost_authority_does_not_replace_one_that_was_set_again() {
+    let mut copy = cell().ledger;
+    apply(&mut copy, set("pw", "a", 1));
+    let (mut old, mut new) = (copy.clone(), copy.recovered(&copy, (2, NodeId(1)), &BTreeSet::new(), 0));
+    apply(&mut old, set("pw", "b", 1));
+    let sealed = Sealed { authority: CellId("new".into()), text: "c".into() };
+    apply(&mut new, Command::SetSecret { secret: job("ann", "pw"), sealed, bytes: 1 });
+    for held in old.surplus(NodeId(2), &new).held {
+        apply(&mut new, Command::Recovery(RecoveryStep::Hold(held)));
+    }
+    let names = BTreeSet::from(["secret:ann/pw".to_string()]);
+    let adopt = RecoveryStep::Decide { names, adopt: true, jobs: BTreeSet::new() };
+    assert!(apply(&mut new, Command::Recovery(adopt)).contains("only an earlier authority can read"));
+    assert_eq!(new.secrets.get(&job("ann", "pw")).unwrap().sealed.text, "c");
+}
+
+#[test]
+fn the_path_of_a_file_is_bounded() {
+    let read = |path: String| {
+        let job = json!({"name": "web", "task": task(json!({"files": [{"path": path, "content": ""}]}))});
+        Job::from_submission(&job).map(drop).map_err(|error| error.message)
+    };
+    assert_eq!(read("/a".repeat(16)), Ok(()));
+    for path in ["/a".repeat(17), format!("/{}", "a".repeat(255)).repeat(5)] {
+        assert!(read(path).unwrap_err().contains("at most 16 names, with 1024 bytes"));
+    }
+}
+
+#[test]
 fn a_node_that_would_ignore_secrets_gets_no_offer() {
     let mut world = cell();
     world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 5);

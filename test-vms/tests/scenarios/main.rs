@@ -31,6 +31,7 @@ mod preemption;
 mod private_network;
 mod recovery;
 mod remote_access;
+mod secrets;
 mod split;
 mod strict;
 mod system_job;

@@ -1,8 +1,8 @@
 //! Updates in place: a task gets the limits of a newer version and keeps its process and generation.
 //!
 //! An update is admitted like an offer, by the node's allocations, and stored (`record.pending_update`) before it is applied. A
-//! container that is being started gets it once it runs; without a container only the record changes. Then the record and the
-//! reports show the new version. Until then the allocations count the larger value of each resource.
+//! container that is being started gets it once it runs, unless the files differ; without a container only the record changes.
+//! Then the record and the reports show the new version. Until then the allocations count the larger value of each resource.
 
 use placement::{
     change::{Change as Asked, describe, growth, required_change},
@@ -113,6 +113,14 @@ impl NodeCore {
         }
         let run = task.run.as_mut().filter(|run| !matches!(run.stage, Stage::Ended { .. }));
         let Some(run) = run else { return self.store_next_update(copy) };
+        // The start may wait for a secret or a label that only the old version needs.
+        let is_starting = task.goal == Goal::Run && run.stage == Stage::Starting;
+        if is_starting && next.spec.container.files != task.record.spec.container.files {
+            let (version, why) = (next.version, "it has not started with its old files".into());
+            task.record.pending_update = None;
+            self.save(copy.key);
+            return self.refuse_update(copy, version, UpdateRefusal::NeedsRestart { why });
+        }
         if task.goal != Goal::Run || run.stage == Stage::Starting || run.updating_to.is_some() {
             return;
         }

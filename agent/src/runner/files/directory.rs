@@ -30,7 +30,7 @@ use super::Rendered;
 
 /// The first of these that is a tmpfs has the files.
 const PLACES: [&str; 2] = ["/run", "/dev/shm"];
-/// Of the tmpfs, one part in so many stays free for the node's other programs.
+/// Of the bytes and of the inodes of the tmpfs, one part in so many stays free for the node's other programs.
 const FREE_SHARE: u64 = 4;
 
 /// The directory with the files of all runs. It exists while there are any.
@@ -173,19 +173,29 @@ impl Directory {
             fs::set_permissions(path, Permissions::from_mode(file.mode))
         };
         let path = self.file(&file.path);
-        if file.content == Content::Directory {
-            return make_directories(&path, first_id).and_then(|()| own(&path));
-        }
         let room = statfs(&self.0)?;
-        if room.blocks_available() < room.blocks() / FREE_SHARE {
+        if room.blocks_available() < room.blocks() / FREE_SHARE
+            || room.files_free() < room.files() / FREE_SHARE
+        {
             return Err(io::Error::other(format!("the tmpfs with {} is nearly full", self.0.display())));
+        }
+        // An earlier version may have had the other kind at this path.
+        let is_directory = file.content == Content::Directory;
+        match fs::symlink_metadata(&path) {
+            Ok(old) if old.is_dir() && !is_directory => fs::remove_dir_all(&path)?,
+            Ok(old) if !old.is_dir() && is_directory => fs::remove_file(&path)?,
+            _ => {}
+        }
+        if is_directory {
+            return make_directories(&path, first_id).and_then(|()| own(&path));
         }
         make_directories(path.parent().unwrap_or(&self.0), first_id)?;
         let target = if is_mount { path.clone() } else { self.0.join("new") };
         let mut open = private_files::open_file(&target)?;
+        // First: the old mode may let more users read it.
+        own(&target)?;
         open.write_all(bytes)?;
         open.set_len(bytes.len() as u64)?;
-        own(&target)?;
         if is_mount { Ok(()) } else { fs::rename(target, path) }
     }
 
@@ -196,7 +206,10 @@ impl Directory {
         start: &StartRun,
         config: &BundleConfig,
     ) -> io::Result<()> {
-        let binds = config.binds.iter().filter(|bind| bind.kind != BindKind::Files);
+        let is_volume =
+            |target: &Path| start.container.volumes.iter().any(|volume| target == Path::new(&volume.path));
+        let binds =
+            config.binds.iter().filter(|bind| bind.kind != BindKind::Files || is_volume(&bind.target));
         let binds =
             binds.map(|bind| (bind.target.to_string_lossy(), bind.source.exists() && !bind.source.is_dir()));
         let volumes = start.container.volumes.iter().map(|volume| (volume.path.as_str().into(), false));

@@ -1,10 +1,12 @@
 //! Parses the keys `files` and `secrets` of a task.
 
 use alloc::{
+    collections::{BTreeMap, BTreeSet},
     format,
     string::{String, ToString},
     vec::Vec,
 };
+use core::ops::Bound::{Included, Unbounded};
 
 use super::{
     super::{
@@ -25,6 +27,10 @@ use super::{
 pub const MAX_FILES: usize = 256;
 /// The longest name in a directory of Linux.
 const MAX_NAME_BYTES: usize = 255;
+/// The most names in a path. Each may be a directory in the node's memory.
+const MAX_DEPTH: usize = 16;
+/// Leaves room for the directory of the run in the 4,096 bytes of a path on the node.
+const MAX_PATH_BYTES: usize = 1024;
 /// The last id of a container's user namespace.
 const MAX_ID: u32 = 0xffff;
 const FILE_MODE: u32 = 0o444;
@@ -154,6 +160,10 @@ fn path(f: &Field<'_>) -> Result<String, DocumentError> {
     if path.split('/').any(|part| part.len() > MAX_NAME_BYTES) {
         return Err(f.error(format_args!("has a name of more than {MAX_NAME_BYTES} bytes"), None));
     }
+    if path.len() > MAX_PATH_BYTES || path.matches('/').count() > MAX_DEPTH {
+        let most = format_args!("may have at most {MAX_DEPTH} names, with {MAX_PATH_BYTES} bytes together");
+        return Err(f.error(most, None));
+    }
     Ok(path)
 }
 
@@ -207,15 +217,21 @@ fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
 /// The first thing in the task that its files or secrets do not agree with.
 fn conflict(task: &Template) -> Option<String> {
     let all = &task.container.files;
-    let volumes: Vec<String> = task.container.volumes.iter().map(|volume| normal(&volume.path)).collect();
-    for (at, file) in all.entries().enumerate() {
+    let volumes: BTreeSet<String> =
+        task.container.volumes.iter().map(|volume| normal(&volume.path)).collect();
+    let paths: BTreeSet<&str> =
+        all.entries().map(|file| &*file.path).chain(volumes.iter().map(|path| &**path)).collect();
+    // Whether the last entry with this path is a directory.
+    let mut seen = BTreeMap::new();
+    for file in all.entries() {
         let (path, is_directory) = (&file.path, file.content == Content::Directory);
-        let is_same = |other: &File| other.path == *path && !(is_directory && other.content == file.content);
-        if all.entries().take(at).any(is_same) || volumes.contains(path) {
+        let is_repeated = seen.insert(path, is_directory).is_some_and(|other| !(other && is_directory));
+        if is_repeated || volumes.contains(path) {
             return Some(format!("two files, secrets or volumes have the path {path}"));
         }
-        let mut paths = all.entries().map(|other| &other.path).chain(&volumes);
-        if let Some(below) = paths.find(|other| !is_directory && is_below(other, path)) {
+        let inside = format!("{path}/");
+        let next = paths.range::<str, _>((Included(&*inside), Unbounded)).next();
+        if let Some(below) = next.filter(|other| !is_directory && is_below(other, path)) {
             return Some(format!("{path} is a file, so {below} cannot be in it"));
         }
         for piece in file.pieces() {
