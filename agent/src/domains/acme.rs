@@ -22,6 +22,7 @@ use rustls::{
 };
 
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
+const MAX_FAILURE_CHARS: usize = 400;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 /// The types of problems (RFC 8555, 6.7) which say that the server did not get the cell's answer at the name.
@@ -62,6 +63,9 @@ pub(super) async fn order(
             why.downcast_ref().and_then(|Unanswered(problem)| problem.r#type.as_deref()?.rsplit(':').next());
         let causes = std::iter::successors(Some(&*why as &dyn Error), |&why| why.source());
         let text = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        // It can quote what the name has answered, and goes into events and to terminals.
+        let text =
+            text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_FAILURE_CHARS).collect();
         OrderFailure { text, leads_elsewhere: kind.is_some_and(|kind| ELSEWHERE.contains(&kind)) }
     })
 }

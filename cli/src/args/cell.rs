@@ -262,7 +262,7 @@ pub(crate) enum CellVerb {
     /// acme, acme-ca: the URL of the ACME server that issues the certificates of domains (default: Let's Encrypt), and a PEM file
     /// with the authority of that server's own certificate (default: those of the node). An empty value restores the default.
     ///
-    /// proxy-image: an image with Caddy 2.7 or newer, for the proxy of domains; default caddy:2.11.2-alpine.
+    /// proxy-image: an image with Caddy 2.7 or newer, for the proxy of domains; default: caddy:2.11.4-alpine, by its digest.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     Set {
         /// The setting and its new value

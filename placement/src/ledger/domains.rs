@@ -31,8 +31,9 @@ pub const MAX_CHAIN_BYTES: usize = 8 << 10;
 const MAX_FAILURE_BYTES: usize = 400;
 
 const DEFAULT_ACME: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// It is resolved to a digest once, when the proxy is created.
-const DEFAULT_PROXY_IMAGE: &str = "caddy:2.11.2-alpine";
+/// The digest is that of the official image's index. docs/domains.md says where it comes from, and what another image must have.
+const DEFAULT_PROXY_IMAGE: &str =
+    "caddy:2.11.4-alpine@sha256:5f5c8640aae01df9654968d946d8f1a56c497f1dd5c5cda4cf95ab7c14d58648";
 
 /// The cell's settings for domains. None: the default. In a command: no change, and an empty text restores the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -169,6 +170,11 @@ fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
     let items =
         document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
     items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
+}
+
+/// Whether the job has a domain. `domain = []` is none.
+pub(super) fn has_routes(document: &Value) -> bool {
+    routes_in(document).next().is_some()
 }
 
 impl Ledger {

@@ -77,7 +77,7 @@ impl JobIndex {
         set(&mut self.by_uid, record.uid, key.clone(), sign);
         record.service_address.into_iter().for_each(|number| count_use(&mut self.addresses, number, sign));
         after(key, record).into_iter().for_each(|other| count_use(&mut self.awaited, other, sign));
-        if record.document.get("domain").is_some() {
+        if super::domains::has_routes(&record.document) {
             set(&mut self.with_domain, key.clone(), (), sign);
         }
         if !self.owners.contains_key(&key.owner) {

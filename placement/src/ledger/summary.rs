@@ -101,8 +101,8 @@ impl Ledger {
         owners.iter().for_each(|owner| self.shrink_ended(owner));
     }
 
-    /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless volumes
-    /// or other jobs depend on them.
+    /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless volumes,
+    /// domains or other jobs depend on them.
     pub(super) fn shrink_ended(&mut self, owner: &str) {
         let index = self.update_index().owner(owner);
         let key = |(_, name): &Age| JobKey { owner: owner.into(), name: name.clone() };
@@ -127,7 +127,9 @@ impl Ledger {
                 (!record.stopped || record.document.get("stack").is_some())
                     && record.summary.as_ref().is_some_and(|summary| summary.volumes)
             };
-            if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(has_volumes) {
+            let is_needed =
+                |record: &Arc<JobRecord>| has_volumes(record) || super::domains::has_routes(&record.document);
+            if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
                 self.jobs.remove(&key);
             }
         }

@@ -76,6 +76,25 @@ fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
 }
 
 #[test]
+fn a_stopped_job_with_a_domain_is_not_deleted_with_the_oldest_ended_jobs() {
+    let ledger = &mut cell(6);
+    for (job, domain) in [("ann/web", json!("a.org")), ("ann/other", json!([]))] {
+        assert_eq!(submit(ledger, &[(job, domain)]), "");
+        apply(ledger, Command::Stop { job: key(job), index: None });
+    }
+    let wait = |ledger: &mut Ledger, days: u64| {
+        ledger
+            .apply(ledger.applied + 1, &Entry::new(None, days * 24 * 3_600_000, Command::Rebalancing(false)))
+    };
+    wait(ledger, 8);
+    let mut newer = ledger.jobs[&key("ann/other")].clone();
+    std::sync::Arc::make_mut(&mut newer).changed_ms += 1;
+    ledger.jobs.extend((0..5_000).map(|n| (key(&format!("ann/j{n}")), newer.clone())));
+    wait(ledger, 9);
+    assert_eq!(["ann/web", "ann/other"].map(|job| ledger.jobs.contains_key(&key(job))), [true, false]);
+}
+
+#[test]
 fn no_job_publishes_a_port_of_the_proxy() {
     let publish = |ledger: &mut Ledger| {
         let document =
@@ -89,6 +108,8 @@ fn no_job_publishes_a_port_of_the_proxy() {
     let (first, second) = (&mut cell(6), &mut cell(6));
     let refused = "job bob/own publishes the port 443, which the proxy of domains needs";
     assert_eq!([publish(first), submit(first, &[("ann/web", json!("a.org"))])], ["", refused]);
+    let third = &mut cell(6);
+    assert_eq!([submit(third, &[("ann/web", json!([]))]), publish(third)], ["", ""]);
     assert_eq!([submit(second, &[("ann/web", json!("a.org"))]), publish(second)], ["", refused]);
 }
 

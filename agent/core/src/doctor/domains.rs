@@ -5,6 +5,9 @@ use placement::ledger::JobRoute;
 use super::{Finding, Severity, approximate_duration, finding};
 use crate::domains::{Domains, orders, proxy};
 
+const IMAGE_HINT: &str =
+    "covey events --kind warning says why; for another image: covey cell set proxy-image=IMAGE";
+
 pub(super) fn domains(domains: &Domains, now_ms: u64, found: &mut Vec<Finding>) {
     let names = domains.names();
     if !names.is_empty() {
@@ -25,13 +28,11 @@ pub(super) fn domains(domains: &Domains, now_ms: u64, found: &mut Vec<Finding>) 
 }
 
 fn of_proxy(domains: &Domains) -> Option<Finding> {
-    let (job, ready) = (proxy::key(), domains.ready_proxies);
+    let (job, ready, image) = (proxy::key(), domains.ready_proxies, domains.settings.proxy_image());
     let (text, hint) = match &domains.proxy {
-        None => (
-            format!("the proxy {job} is not created yet, with the image {}", domains.settings.proxy_image()),
-            "a warning of the placer says why; for another image: covey cell set proxy-image=IMAGE"
-                .to_owned(),
-        ),
+        None => {
+            (format!("the proxy {job} is not created yet, with the image {image}"), IMAGE_HINT.to_owned())
+        }
         Some(record) if record.stopped => {
             (format!("the proxy {job} is stopped"), format!("covey rm {job}; then covey creates it again"))
         }
@@ -45,7 +46,11 @@ fn of_proxy(domains: &Domains) -> Option<Finding> {
             format!("the proxy is ready on {ready} of {} public nodes", record.nodes.active()),
             format!("covey why {job}; it needs the ports 80 and 443"),
         ),
-        Some(_) => return None,
+        Some(_) => {
+            proxy::change(domains)?;
+            let text = format!("the proxy {job} does not have the image {image} yet");
+            return Some(finding("proxy", Vec::new(), text, "it runs with its old image", IMAGE_HINT));
+        }
     };
     let means = "domains do not answer on nodes without the proxy, and get no certificates there";
     Some(finding("proxy", Vec::new(), text, means, &hint))

@@ -1,6 +1,6 @@
 //! Which certificate is ordered when (PROTOCOL 171 to 173). All times are milliseconds since 1970.
 
-use placement::ledger::{DomainRecord, DomainStep, JobRoute, Order};
+use placement::ledger::{DomainRecord, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
 
 use super::Domains;
 
@@ -14,17 +14,14 @@ const MAX_PAUSE_MS: u64 = 6 * HOUR_MS;
 const MAX_NEW_NAMES: usize = 50;
 /// How long after its order an unused certificate is kept. Let's Encrypt issues five for a name in this time.
 const UNUSED_CERTIFICATE_MS: u64 = 7 * 24 * HOUR_MS;
+/// With more records than this, unused certificates are not kept.
+const MAX_RECORDS: usize = 2 * MAX_CELL_ROUTES;
 /// How long the orders wait for all tasks of a new proxy. Later one is enough.
 const PROXY_START_MS: u64 = 120_000;
 
 /// What to do now, and for which name.
 pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
-    let is_unused = |(name, record): &(&String, &DomainRecord)| {
-        let kept_ms = if record.certificate.is_some() { UNUSED_CERTIFICATE_MS } else { HOUR_MS };
-        record.order.began_ms.abs_diff(now_ms) >= kept_ms
-            && domains.routes.iter().all(|it| it.route.name != **name)
-    };
-    if let Some((name, _)) = domains.records.iter().find(is_unused) {
+    if let Some(name) = to_forget(domains, now_ms) {
         return Some((name.clone(), DomainStep::Forget));
     }
     let proxy = domains.proxy.as_ref().filter(|_| domains.ready_proxies > 0)?;
@@ -41,6 +38,17 @@ pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
         name.into(),
         DomainStep::Order { owner, server, after_ms: order(name).map_or(0, |it| it.began_ms) },
     ))
+}
+
+/// The oldest record that no route needs, if its time is over. Each stays for an hour, since it counts as a new name of its owner.
+fn to_forget(domains: &Domains, now_ms: u64) -> Option<&String> {
+    let is_over = |(name, record): &(&String, &DomainRecord)| {
+        let is_kept = record.certificate.is_some() && domains.records.len() <= MAX_RECORDS;
+        record.order.began_ms.abs_diff(now_ms) >= if is_kept { UNUSED_CERTIFICATE_MS } else { HOUR_MS }
+            && domains.routes.iter().all(|it| it.route.name != **name)
+    };
+    let oldest = domains.records.iter().filter(is_over).min_by_key(|(_, record)| record.order.began_ms);
+    oldest.map(|(name, _)| name)
 }
 
 /// When the next order for the name of this route is due.
@@ -60,8 +68,12 @@ pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
     if order.server != server || order.began_ms > now_ms + MAX_PAUSE_MS {
         return renewal_ms;
     }
-    // Who has changed or restarted the job may have removed the cause.
-    let doublings =
-        if route.changed_ms > order.began_ms { 0 } else { order.attempts.saturating_sub(1).min(16) };
-    renewal_ms.max(order.began_ms + (MIN_PAUSE_MS << doublings).min(MAX_PAUSE_MS))
+    let mut pause_ms = (MIN_PAUSE_MS << order.attempts.saturating_sub(1).min(16)).min(MAX_PAUSE_MS);
+    // Who has changed or restarted the job may have removed the cause. All his names together gain one order in the shortest pause.
+    if route.changed_ms > order.began_ms {
+        let has_failed = |it: &&DomainRecord| it.order.owner == order.owner && it.order.attempts > 0;
+        pause_ms =
+            pause_ms.min(MIN_PAUSE_MS * domains.records.values().filter(has_failed).count().max(1) as u64);
+    }
+    renewal_ms.max(order.began_ms + pause_ms)
 }

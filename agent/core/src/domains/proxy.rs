@@ -1,6 +1,6 @@
 //! The proxy: a system job with Caddy on the public nodes, and its configuration (PROTOCOL 174, 175).
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use placement::{
     ids::JobKey,
@@ -75,6 +75,7 @@ fn job(image: &str) -> Value {
 }
 
 /// Caddy's configuration. It depends on no task and no order, so only a change of routes or certificates reloads the proxy.
+/// It has only the routes of names with a certificate.
 ///
 /// `zone`: the DNS domain of the cell's jobs. `thumbprint`: of the ACME account's key. `key`: opens the key of a name's certificate.
 ///
@@ -92,10 +93,13 @@ pub fn configuration<E>(
     let certificates =
         names.filter_map(|name| domains.certificate(name)).map(pair).collect::<Result<Vec<_>, E>>()?;
 
-    let mut routes: Vec<&JobRoute> = domains.routes.iter().filter(|it| !it.is_stopped).collect();
+    // Caddy refuses its whole configuration for one name with invalid Punycode. Such a name gets no certificate.
+    let is_served = |it: &&JobRoute| !it.is_stopped && domains.certificate(&it.route.name).is_some();
+    let mut routes: Vec<&JobRoute> = domains.routes.iter().filter(is_served).collect();
     routes.sort_by_key(|it| (&it.route.name, Reverse(&it.route.path)));
     let answer = |status: u16, body: &str| json!([{ "handler": "static_response", "status_code": status, "body": body }]);
-    let unknown = json!({ "handle": answer(404, "no job has this domain and path\n") });
+    let unknown = answer(404, "no job has this domain and path, or the domain has no certificate yet\n");
+    let unknown = json!({ "handle": unknown });
     let https: Vec<Value> = routes.iter().map(|it| route(it, zone)).chain([unknown.clone()]).collect();
     // The answer to a challenge follows from its token and the account (RFC 8555, 8.1), so every proxy has it before it is asked.
     let challenge = json!({
@@ -103,7 +107,7 @@ pub fn configuration<E>(
         "handle": answer(200, &format!("{{http.regexp.token.1}}.{thumbprint}")),
     });
     let redirect = json!({
-        "match": [{ "host": domains.names().into_keys().collect::<Vec<_>>() }],
+        "match": [{ "host": routes.iter().map(|it| &it.route.name).collect::<BTreeSet<_>>() }],
         "handle": [{
             "handler": "static_response",
             "status_code": 308,
@@ -144,8 +148,8 @@ fn route(JobRoute { route, job, port, .. }: &JobRoute, zone: &str) -> Value {
         None => json!({ "handler": "static_response", "status_code": 502 }),
         Some(port) => json!({
             "handler": "reverse_proxy",
-            // By name, since the range of service addresses can differ between nodes.
-            "upstreams": [{ "dial": format!("{}.{}.{zone}.:{port}", job.name, job.owner) }],
+            // By name, since the range of service addresses can differ between nodes. `tcp4` saves the query for IPv6.
+            "upstreams": [{ "dial": format!("tcp4/{}.{}.{zone}.:{port}", job.name, job.owner) }],
             // A kept connection would stay with a task that stops, and could be closed just as a request is sent.
             "transport": { "protocol": "http", "keep_alive": { "enabled": false }, "dial_timeout": "1s" },
             // Any request that got no connection is repeated, and a GET that got no response.

@@ -150,13 +150,48 @@ fn an_owner_who_changes_his_names_all_the_time_gets_fifty_orders_an_hour() {
 }
 
 #[test]
+fn an_owner_who_restarts_his_jobs_all_the_time_gains_thirty_orders_an_hour() {
+    let mut domains = with((0..50).map(|n| route("web", &format!("n{n}.org"))).collect());
+    run(&mut domains, (START, DAY), false);
+    let mut orders = 0;
+    for now in (0..600).map(|minute| START + DAY + minute * MINUTE) {
+        domains.routes.iter_mut().for_each(|route| route.changed_ms = now);
+        orders += run(&mut domains, (now, MINUTE), false).len();
+    }
+    assert_eq!(orders, 300);
+}
+
+#[test]
+fn unused_certificates_are_bounded() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    for hour in 0..6 {
+        domains.routes = (0..50).map(|n| route("web", &format!("n{hour}-{n}.org"))).collect();
+        assert_eq!(run(&mut domains, (START + hour * 60 * MINUTE, MINUTE), true).len(), 50);
+    }
+    assert_eq!(domains.records.len(), 2 * MAX_CELL_ROUTES);
+    assert!(!domains.records.contains_key("n1-0.org") && domains.records.contains_key("n2-0.org"));
+}
+
+/// Caddy would refuse the configuration of all domains for this name.
+#[test]
+fn a_name_without_a_certificate_does_not_reach_the_proxy() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    run(&mut domains, (START, MINUTE), true);
+    let before = configuration(&domains);
+    domains.routes.push(route("bad", "xn--0.org"));
+    assert_eq!(run(&mut domains, (START, MINUTE), false), [0]);
+    assert_eq!(configuration(&domains), before);
+}
+
+#[test]
 fn longer_paths_come_first_and_stopped_jobs_have_no_route() {
     let stopped = JobRoute { is_stopped: true, ..route("old", "a.org/old") };
-    let domains =
+    let mut domains =
         with(vec![route("web", "a.org"), route("api", "a.org/api"), stopped, route("v2", "a.org/api/v2")]);
+    run(&mut domains, (START, MINUTE), true);
     let routes = configuration(&domains)["apps"]["http"]["servers"]["https"]["routes"].take();
     let job = |route: &Value| {
-        Some(route["handle"][0]["upstreams"][0]["dial"].as_str()?.split('.').next()?.to_owned())
+        Some(route["handle"][0]["upstreams"][0]["dial"].as_str()?.split(['/', '.']).nth(1)?.to_owned())
     };
     assert_eq!(routes.as_array().unwrap().iter().filter_map(job).collect::<Vec<_>>(), ["v2", "api", "web"]);
 }
@@ -185,6 +220,8 @@ fn the_proxy_keeps_what_an_admin_has_set() {
     assert_eq!(change(&mut domains, |it| it.document["task"]["cpu"] = 2.into()), None);
     domains.settings.proxy_image = Some("mine:1".into());
     let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
+    let found = diagnose(&CellFacts { domains: domains.clone(), ..CellFacts::default() });
+    assert!(found.iter().any(|it| it.text.ends_with("does not have the image mine:1 yet")), "{found:?}");
     let task = Job::from_submission(&document).unwrap().task;
     assert_eq!((task.image.as_str(), task.limit.get(placement::resources::CPU)), ("mine:1", 2000));
     assert_eq!(change(&mut domains, |it| it.stopped = true), None);
