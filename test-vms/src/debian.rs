@@ -79,7 +79,15 @@ impl PackageSet {
                 ] {
                     apt.arg("-o").arg(format!("{option}={}", path.display()));
                 }
-                apt.current_dir(scratch).args(["-q", "-o", "APT::Sandbox::User=root", verb]);
+                apt.current_dir(scratch).args([
+                    "-q",
+                    "-o",
+                    "APT::Sandbox::User=root",
+                    "-o",
+                    "Acquire::Retries=3",
+                ]);
+                // Without this, `update` only warns of a list that it cannot get or verify, and the error names a missing package.
+                apt.args(["-o", "APT::Update::Error-Mode=any", verb]);
                 output_of(apt.args(packages)).map(drop)
             };
             apt("update", &[]).and_then(|()| apt("download", packages))

@@ -18,13 +18,16 @@ use crate::image::ImageBuilder;
 use crate::lab::{self, Lab, Result};
 use crate::steady_load::enter_network;
 
-/// The image that covey takes for the proxy by default.
-const CADDY: &str = "caddy:2.11.2-alpine";
+/// The image of `examples/site`.
+const CADDY: &str = "caddy:2.11.4-alpine";
+/// `cap_net_bind_service=+ep`, which the program has in the official image. It takes the place of the task's ambient capabilities.
+const FILE_CAPABILITY: &str = "0x0100000200040000000000000000000000000000";
 /// The host on which the ACME server runs.
 pub const ACME_HOST: &str = "h1";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Loads the Caddy of trixie-backports into the cell, under the name of the official image. Debian 12's is too old.
+/// Loads the Caddy of trixie-backports into the cell, under the name of the official image, and makes it the proxy's. Debian 12's
+/// is too old.
 ///
 /// # Errors
 /// When the package is not available, or the cell refuses the image.
@@ -33,8 +36,15 @@ pub fn load_caddy(lab: &Lab) -> Result<()> {
     let root = tempfile::tempdir().map_err(failed)?;
     let copy = r#"cd "$1"; chmod 755 .; install -D "$0" usr/bin/caddy; cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') ."#;
     output_of(Command::new("sh").args(["-ec", copy]).arg(set.root.join("usr/bin/caddy")).arg(root.path()))?;
+    let mut setfattr = Command::new("setfattr");
+    output_of(
+        setfattr
+            .args(["-n", "security.capability", "-v", FILE_CAPABILITY])
+            .arg(root.path().join("usr/bin/caddy")),
+    )?;
     let image = ImageBuilder::new(CADDY, json!({})).dir(root.path()).finish();
-    lab.covey(ACME_HOST, &["image", "load", &image.path().display().to_string(), "--name", CADDY]).map(drop)
+    lab.covey(ACME_HOST, &["image", "load", &image.path().display().to_string(), "--name", CADDY])?;
+    lab.covey(ACME_HOST, &["cell", "set", &format!("proxy-image={CADDY}")]).map(drop)
 }
 
 /// The address of a port on a host.

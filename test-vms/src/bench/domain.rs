@@ -18,13 +18,15 @@ const NAME: &str = "app.example.org";
 /// The addresses of the domain. The job's three tasks run there too, so the crash hits a proxy and a task.
 const PUBLIC: [&str; 3] = ["h2", "h3", "h4"];
 const CRASHED: &str = "h3";
-const KEYS: &str = "count = 3\nprefer = [\"public=true\"]\ndomain = \"app.example.org\"";
+/// A short watch only makes the updates follow each other faster.
+const KEYS: &str =
+    "count = 3\nprefer = [\"public=true\"]\ndomain = \"app.example.org\"\nupdate.watch = \"100ms\"";
 const REQUESTS_PER_SECOND: u32 = 500;
 /// A lower share of that rate means that the machine is too busy for a valid result.
 const MIN_RATE_SHARE: f64 = 0.9;
 const CLIENTS: u32 = 24;
-/// A client keeps a connection for so many requests.
-const REQUESTS_PER_CONNECTION: u32 = 50;
+/// A client keeps a connection for so many requests. So there is one TLS handshake in a second.
+const REQUESTS_PER_CONNECTION: u32 = 500;
 /// A client tries the next address if it has no connection after this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -85,6 +87,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     println!(
         "  {count} updates of three tasks in {took:.0?}; latency: p50 {p50}, p99 {p99}, slowest {slowest}"
     );
+    println!("  {CRASHED} ({dead}) crashed from {:.1?} to {:.1?}", crashed.0 - begun, crashed.1 - begun);
     let first = others.iter().min_by_key(|it| it.sent);
     let first =
         first.map(|it| format!("; the first after {:.1?}: {}", it.sent - begun, it.why)).unwrap_or_default();
@@ -110,8 +113,8 @@ fn update(cell: &Cell, count: usize) -> Result<(Instant, Instant)> {
     (1..middle).try_for_each(release)?;
     let crashed = scope(|scope| {
         let crash = scope.spawn(|| {
-            // The first new task is in its watch then.
-            sleep(Duration::from_millis(500));
+            // The first task is being replaced then.
+            sleep(Duration::from_millis(200));
             let begun = Instant::now();
             cell.crash(CRASHED).map(|_| (begun, Instant::now()))
         });
@@ -128,7 +131,7 @@ fn send(client: &Client, servers: &[SocketAddr], number: u32, end: &AtomicBool) 
     let first = number as usize % servers.len();
     servers.rotate_left(first);
     let mut kept: Option<(Stream, Instant)> = None;
-    for turn in (number..).take_while(|_| !end.load(Ordering::Relaxed)) {
+    for turn in (number * REQUESTS_PER_CONNECTION / CLIENTS..).take_while(|_| !end.load(Ordering::Relaxed)) {
         // A client that is late sends at once until it has caught up.
         sleep(due.saturating_duration_since(Instant::now()));
         due += gap;

@@ -37,15 +37,15 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 
 /// Submits a version of a job of web servers, which replaces all tasks of the version before, and waits until it is settled.
 fn release(cell: &Cell, job: &str, tasks: usize, version: usize) -> Result<()> {
-    release_with(cell, job, &format!("count = {tasks}"), version)
+    // A short watch only makes the updates follow each other faster.
+    release_with(cell, job, &format!("count = {tasks}\nupdate.watch = \"1s\""), version)
 }
 
 /// The same with any keys of the job.
 pub(crate) fn release_with(cell: &Cell, job: &str, keys: &str, version: usize) -> Result<()> {
-    // A short watch only makes the updates follow each other faster.
     // The servers have enough CPU: a throttled program would answer late, and the clients would measure that.
     let text = format!(
-        "name = \"{job}\"\n{keys}\nupdate = {{ watch = \"1s\" }}\n[task]\nimage = \"hello:1\"\ncpu = \"1\"\nmemory = \"64MiB\"\nports = [\"http\"]\n\
+        "name = \"{job}\"\n{keys}\n[task]\nimage = \"hello:1\"\ncpu = \"1\"\nmemory = \"64MiB\"\nports = [\"http\"]\n\
          command = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\nenv = {{ RELEASE = \"{version}\" }}\n\
          health = {{ http = \"/healthz\", port = \"http\" }}\n"
     );

@@ -1,4 +1,5 @@
-//! The site of `examples/` gets HTTPS on all public nodes, from a real ACME server and a real Caddy.
+//! The site of `examples/` gets HTTPS on all public nodes, from a real ACME server and a real Caddy. The benchmark `domain` has
+//! the updates and the crash.
 
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -20,7 +21,7 @@ const PUBLIC: [&str; 2] = ["h2", "h3"];
 const API: &str = r#"name = "api"
 domain = "example.org/api"
 [task]
-image = "caddy:2.11.2-alpine"
+image = "caddy:2.11.4-alpine"
 command = ["caddy", "run", "--config", "/Caddyfile"]
 cpu = 1
 grace = "1s"
@@ -37,6 +38,16 @@ files = [{ path = "/Caddyfile", content = """
   }
 }
 """ }]
+"#;
+
+/// The proxy takes the place of its published port.
+const COMPOSE: &str = r#"name: shop
+services:
+  web:
+    image: hello:1
+    entrypoint: [/hello, --listen, ":3000"]
+    ports: ["80:3000"]
+    x-covey: { domain: [new.example.org, else.example.org] }
 "#;
 
 #[test]
@@ -71,11 +82,9 @@ fn a_domain_has_https_on_all_public_nodes() {
     let connect = || client.connect(at("h2", 443), NAME, Duration::from_secs(10)).unwrap();
     let (mut socket, upgrade) = (connect(), "Connection: Upgrade\r\nUpgrade: websocket\r\n");
     assert_eq!(request(&mut socket, "GET /api/socket", NAME, upgrade).unwrap().status, 101);
-    let more = std::fs::read_to_string(cell.web_job("more", 1)).unwrap();
-    let names = "domain = [\"new.example.org\", \"else.example.org\"]";
-    cell.submit("h1", &cell.file("more.toml", &format!("{names}\n{more}")));
+    cell.submit("h1", &cell.file("compose.yaml", COMPOSE));
     wait_for(&cell, &client, ("h2", "new.example.org", "/env"), "COVEY_JOB");
-    let elsewhere = finding(&cell, "domain", "else.example.org of root/more does not lead to this cell");
+    let elsewhere = finding(&cell, "domain", "else.example.org of root/shop-web does not lead to this cell");
     assert_eq!(elsewhere["means"], "HTTPS does not work for else.example.org");
     assert_echoes(&mut socket);
 
@@ -83,10 +92,10 @@ fn a_domain_has_https_on_all_public_nodes() {
     let mut kept = connect();
     assert_eq!(request(&mut kept, "GET /", NAME, "").unwrap().status, 200);
     cell.covey("h1", &["cell", "set", &format!("acme=https://{}/dir", at("h1", 1))]).unwrap();
-    cell.covey("h1", &["scale", "more", "2"]).unwrap();
+    cell.covey("h1", &["scale", "shop-web", "2"]).unwrap();
     let refused = finding(&cell, "certificate", "www.example.org of root/site gets no certificate");
     assert!(refused["means"].as_str().unwrap().starts_with("its old certificate stays"), "{refused}");
-    cell.wait_running("h1", "more", 2, &cell.others(&[]));
+    cell.wait_running("h1", "shop-web", 2, &cell.others(&[]));
     assert_eq!(request(&mut kept, "GET /", NAME, "").unwrap().status, 200);
 
     let snapshot = cell.file("snapshot", "");
@@ -94,10 +103,7 @@ fn a_domain_has_https_on_all_public_nodes() {
     let ledger = String::from_utf8_lossy(&std::fs::read(snapshot).unwrap()).into_owned();
     assert!(ledger.contains("BEGIN CERTIFICATE") && !ledger.contains("PRIVATE KEY"));
 
-    cell.crash("h2").unwrap();
-    wait_for(&cell, &client, ("h3", NAME, "/"), "It runs on covey");
-    cell.wait_settled("h1", &cell.others(&["h2"]));
-    for job in ["site", "api", "more"] {
+    for job in ["site", "api", "shop-web"] {
         cell.covey("h1", &["stop", job]).unwrap();
         cell.covey("h1", &["rm", job]).unwrap();
     }
