@@ -8,9 +8,11 @@ use crate::{ids::JobKey, job::stack::Published};
 
 /// Each takes a socket and packet rules on every node.
 const MAX_PUBLISHED_IN_CELL: usize = 1_000;
+/// So that one owner cannot take them all.
+const MAX_PUBLISHED_OF_OWNER: usize = 250;
 
 impl Ledger {
-    /// Refuses a submission that publishes a port of another job that has not ended.
+    /// Refuses a submission that publishes a port of another job that is not stopped. One that has finished can be restarted.
     pub(super) fn check_published<'a>(
         &self,
         jobs: impl IntoIterator<Item = (&'a JobKey, &'a Value)>,
@@ -21,11 +23,11 @@ impl Ledger {
         }
         let mut taken = BTreeMap::new();
         for (job, record) in
-            self.jobs.iter().filter(|(job, record)| !record.is_ended() && !jobs.contains_key(job))
+            self.jobs.iter().filter(|(job, record)| !record.stopped && !jobs.contains_key(job))
         {
             taken.extend(published(&record.document).iter().map(|port| (port.key(), job)));
         }
-        let has_domain = jobs.values().any(|document| document.get("domain").is_some());
+        let has_domain = jobs.values().any(|document| super::domains::has_routes(document));
         for (&job, document) in &jobs {
             for port in published(document) {
                 if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
@@ -47,10 +49,13 @@ impl Ledger {
                 "give that job a `domain` instead, or publish another port",
             ));
         }
-        match taken.len() <= MAX_PUBLISHED_IN_CELL {
+        let mut of_owners = BTreeMap::<&str, usize>::new();
+        taken.values().for_each(|job| *of_owners.entry(&job.owner).or_default() += 1);
+        let fits = |job: &&JobKey| of_owners.get(&*job.owner).is_none_or(|n| *n <= MAX_PUBLISHED_OF_OWNER);
+        match taken.len() <= MAX_PUBLISHED_IN_CELL && jobs.keys().all(fits) {
             true => Ok(()),
             false => Err(Refusal::invalid(format_args!(
-                "a cell has at most {MAX_PUBLISHED_IN_CELL} published ports"
+                "a cell has at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
             ))),
         }
     }

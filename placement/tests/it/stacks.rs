@@ -56,6 +56,18 @@ fn a_published_port_belongs_to_one_job_until_that_ends() {
 }
 
 #[test]
+fn one_owner_cannot_take_all_published_ports() {
+    let mut run = Run::default();
+    run.line("found lab");
+    run.line("level 6");
+    let names: Vec<_> = (0..251).map(|n| (format!("ann/a{n}"), format!("{}:80", 2000 + n))).collect();
+    let jobs: Vec<_> = names.iter().map(|(job, port)| (job.as_str(), port.as_str())).collect();
+    assert_eq!(submit(&mut run.ledger, &jobs[1..]), "");
+    assert!(submit(&mut run.ledger, &jobs[..1]).ends_with("an owner 250"));
+    assert_eq!(submit(&mut run.ledger, &[("bob/b", "2000:80")]), "");
+}
+
+#[test]
 fn what_reaches_into_the_node_needs_a_right() {
     let mut job = document("a", &["443:80"]);
     job["task"]["volumes"] =
@@ -69,6 +81,7 @@ fn what_reaches_into_the_node_needs_a_right() {
         ("sysctls", json!({"net.../kernel/core_pattern": "|/x"})),
         ("hosts", json!({"a\nb": "self"})),
         ("ports", json!(["other=81"])),
+        ("volumes", json!([{"image": "site:1", "path": "/a"}])),
     ] {
         let mut bad = job.clone();
         bad["task"][key] = value;
