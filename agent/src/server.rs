@@ -310,6 +310,9 @@ async fn execute(
             ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
         return attach::client(services, forwarded, call, &stamp, read, out).await;
     }
+    if let Call::ImageUpload { name, bytes } = &request.call {
+        return image::upload(services, &stamp, (name, *bytes), read, out).await;
+    }
     tokio::select! {
         result = route::route(request, stamp, client, services, out) => result,
         () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),

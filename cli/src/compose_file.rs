@@ -1,19 +1,22 @@
 //! Jobs from Compose files. The crate `compose` converts them; this reads the disk, asks the cell and builds images.
 
 mod build;
+mod disk;
+mod upload;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     env,
-    fs::{self, File},
-    io::{self, Read as _},
-    path::{self, Path, PathBuf},
+    path::{self, PathBuf},
 };
 
-use compose::{Disk, Facts, Input, Message, Place, Stack};
+use compose::{Facts, ImageFacts, Input, Message, Place, Stack};
 use futures_util::{StreamExt as _, stream};
 use placement::{
-    job::{Job, PathSegment, stack::STACK_LABEL},
+    job::{
+        Job, PathSegment,
+        stack::{Published, STACK_LABEL},
+    },
     ledger::Origin,
 };
 use serde_json::Value;
@@ -27,11 +30,12 @@ use wire::{
     },
 };
 
+use self::disk::RealDisk;
 use crate::{
     args::stack::ComposeOptions,
     document,
     failure::Failure,
-    jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError, MAX_SIZE},
+    jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
     output::{current_user, printable},
     session::Session,
 };
@@ -62,6 +66,36 @@ pub(crate) struct Converted {
     pub(crate) origin: Origin,
     /// The values of the secrets that the files define, by name.
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
+    pub(crate) places: Places,
+}
+
+/// Where in the files the jobs come from.
+#[derive(Default)]
+pub(crate) struct Places(Vec<compose::Job>);
+
+impl Places {
+    /// Puts the file and the line before a refusal of the cell that names a port, a domain or a job of the stack.
+    pub(crate) fn add_to(&self, failure: Failure) -> Failure {
+        let Failure::Refused(mut refusal) = failure else { return failure };
+        let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
+        let words: Vec<&str> = words.collect();
+        let named = |word: &&str| self.0.iter().find(|job| word.rsplit('/').next() == Some(&job.name));
+        let position = |job: &compose::Job, key: &str, shown: fn(&str) -> Option<String>| {
+            let mut items = job.document[key].as_array()?.iter().map(|item| shown(item.as_str()?));
+            let at = items.position(|item| item.is_some_and(|item| words.contains(&&*item)))?;
+            Some(job.place_of(&[key.to_owned(), at.to_string()]).clone())
+        };
+        let of_job = words.iter().find_map(named).map(|job| {
+            let port = |text: &str| Some(text.parse::<Published>().ok()?.to_string());
+            position(job, "publish", port).filter(|_| words.contains(&"port")).unwrap_or(job.place.clone())
+        });
+        let domain = |route: &str| route.split(['/', '=']).next().map(str::to_owned);
+        if let Some(place) = self.0.iter().find_map(|job| position(job, "domain", domain)).or(of_job) {
+            refusal.message =
+                format!("{}:{}: {}", place.source.path.display(), place.line(), refusal.message);
+        }
+        refusal.into()
+    }
 }
 
 /// Whether these are Compose files.
@@ -87,10 +121,10 @@ pub(crate) async fn read(
     let (input, first) = input(request)?;
     let owner = request.owner.map_or(current_user(), String::as_str);
     let cell = ask_cell(owner, session).await;
-    let mut facts = Facts::default();
+    let (mut facts, disk) = (Facts::default(), RealDisk::default());
     facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
     // The files are checked before anything is built. The port of a domain may still come from the image.
-    let draft = compose::convert(&input, &RealDisk, &facts).map_err(failure)?;
+    let draft = compose::convert(&input, &disk, &facts).map_err(failure)?;
     check(&draft, |key| key != "domain")?;
     let jobs = match cell {
         Ok((jobs, _)) => {
@@ -98,7 +132,7 @@ pub(crate) async fn read(
             if purpose == Purpose::Run {
                 build::all(&draft, session).await?;
             }
-            facts.exposed = exposed_ports(&draft, purpose, session).await?;
+            facts.images = describe_images(&draft, purpose, session).await?;
             jobs
         }
         Err(why) if purpose == Purpose::Run => return Err(why),
@@ -107,13 +141,20 @@ pub(crate) async fn read(
             Vec::new()
         }
     };
-    let stack = compose::convert(&input, &RealDisk, &facts).map_err(failure)?;
+    let stack = compose::convert(&input, &disk, &facts).map_err(failure)?;
     check(&stack, |_| true)?;
     let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
     let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();
     notes.sort_by_key(|note| (&note.place.source.path, note.place.span.start));
     notes.iter().for_each(|note| say!("{}", printable(&note.to_string())));
-    let documents: Vec<Value> = stack.jobs.into_iter().map(|job| job.document).collect();
+    match purpose {
+        Purpose::Run => disk.send_images(session).await?,
+        Purpose::Show if disk.has_images() => {
+            say!("note: only `covey run` sends the images with large files")
+        }
+        Purpose::Show => {}
+    }
+    let documents: Vec<Value> = stack.jobs.iter().map(|job| job.document.clone()).collect();
     let origin = Origin {
         file: first.display().to_string(),
         digest: oci::digest::Digest::of(Value::from(documents.clone()).to_string().as_bytes()).hex(),
@@ -121,7 +162,8 @@ pub(crate) async fn read(
         selectors: vec![STACK_LABEL.to_owned()],
     };
     let files = documents.into_iter().map(|document| jobfile::from_document(document, "--set", request.sets));
-    Ok(Converted { files: files.collect::<Result<_, _>>()?, origin, secrets: stack.secrets })
+    let files = files.collect::<Result<_, _>>()?;
+    Ok(Converted { files, origin, secrets: stack.secrets, places: Places(stack.jobs) })
 }
 
 /// With the absolute path of the first file.
@@ -172,11 +214,11 @@ fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn exposed_ports(
+async fn describe_images(
     stack: &Stack,
     purpose: Purpose,
     session: &Session,
-) -> Result<BTreeMap<String, BTreeSet<u16>>, Failure> {
+) -> Result<BTreeMap<String, ImageFacts>, Failure> {
     let named = stack.jobs.iter().filter(|job| !job.image.starts_with("file://"));
     let images: BTreeMap<&String, &compose::Job> = named.map(|job| (&job.image, job)).collect();
     let ask = |(image, job): (&String, &compose::Job)| {
@@ -187,7 +229,10 @@ async fn exposed_ports(
     let (mut all, mut errors) = (BTreeMap::new(), Vec::new());
     for (image, place, answer) in answers {
         match (answer, purpose) {
-            (Ok(answer), _) => _ = all.insert(image, document::read::<ImagePorts>(&answer)?.ports),
+            (Ok(answer), _) => {
+                let ImagePorts { ports, volumes, .. } = document::read(&answer)?;
+                all.insert(image, ImageFacts { ports, volumes });
+            }
             (Err(Failure::Refused(why)), Purpose::Run) => errors.push(at(&place, why.message, why.hint)),
             (Err(why), Purpose::Run) => return Err(why),
             (Err(why), Purpose::Show) => {
@@ -233,25 +278,5 @@ fn at(Place { source, span }: &Place, message: String, hint: Option<String>) -> 
             message,
             hint,
         },
-    }
-}
-
-struct RealDisk;
-
-impl Disk for RealDisk {
-    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        match File::open(path)?.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64 {
-            0..=MAX_SIZE => Ok(bytes),
-            _ => Err(io::Error::other(format!("it has more than {} MiB", MAX_SIZE >> 20))),
-        }
-    }
-
-    fn is_directory(&self, path: &Path) -> Option<bool> {
-        fs::metadata(path).ok().map(|found| found.is_dir())
-    }
-
-    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String> {
-        jobfile::files::entries(path, target)
     }
 }

@@ -318,7 +318,9 @@ impl Job {
 
     /// The images of all indexes, including overrides beyond the count.
     pub fn images(&self) -> BTreeSet<&str> {
-        let overrides = self.overrides.values().map(|task| task.image.as_str());
-        overrides.chain([self.task.image.as_str()]).filter(|_| self.kind != Kind::Alloc).collect()
+        let tasks = self.overrides.values().map(|task| &**task).chain([&self.task]);
+        let images =
+            tasks.flat_map(|task| task.container.images().map(|(name, _)| name).chain([&*task.image]));
+        images.filter(|_| self.kind != Kind::Alloc).collect()
     }
 }

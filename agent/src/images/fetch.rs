@@ -106,11 +106,7 @@ impl Images {
     }
 
     /// What an image says of itself. Fetches its manifest and its config if they are missing, but no layer.
-    pub(crate) async fn describe(
-        &self,
-        name: &str,
-        digest: Digest,
-    ) -> Result<oci::content::Image, FetchError> {
+    pub async fn describe(&self, name: &str, digest: Digest) -> Result<oci::content::Image, FetchError> {
         let (phase, mut leases) = (watch::Sender::new(FetchPhase::Locating), Vec::new());
         // The manifest, then the config, which is listed before the layers.
         for _ in 0..2 {

@@ -116,9 +116,9 @@ impl Images {
         }
     }
 
-    /// Like [`Images::resolve`], for a job that `user` submits: what he has pulled counts, unless an admin has set the name since.
+    /// Like [`Images::resolve`], for a job that `user` submits: what he has pulled or sent counts, unless an admin has set the name since.
     pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<Digest, Refusal> {
-        if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
+        if let (Some(user), Some(shared)) = (user, Reference::from_str(text).ok())
             && shared.digest().is_none()
             && let Ok(own) = name_of_user(&shared, user)
             && let Ok((pulled_ms, digest)) = self.look_up(&own).await
@@ -128,6 +128,24 @@ impl Images {
             return Ok(digest);
         }
         self.resolve(text).await
+    }
+
+    /// The name of an image that a client sends. `user`: as for a pull. Where users may pull only from some registries, they
+    /// send no images.
+    pub(crate) fn name_of_upload(&self, text: &str, user: Option<&str>) -> Result<Reference, Refusal> {
+        let reference = Reference::from_str(text).map_err(invalid)?;
+        match user {
+            None => Ok(reference),
+            Some(_) if self.0.registries.are_listed() => {
+                let message = format!("only admins may send the image {text}: `registry.allow` is set");
+                Err(Refusal::new(
+                    "denied",
+                    message,
+                    Some("push it to one of those registries, or ask an admin"),
+                ))
+            }
+            Some(user) => name_of_user(&reference, user),
+        }
     }
 
     /// Checks the registry of an image for a user who is not an admin. What the cell has needs no registry, unless he `pulls` it.

@@ -87,6 +87,11 @@ impl Registries {
         (!self.0.settings.endpoints(&reference).is_empty()).then_some(reference)
     }
 
+    /// Whether the configuration lists the registries from which users may pull.
+    pub(super) fn are_listed(&self) -> bool {
+        self.0.settings.allowed.is_some()
+    }
+
     /// The registry of an image, if only admins may pull from it.
     pub(super) fn restricted(&self, name: &str) -> Option<String> {
         Some(self.registry_host(&self.reference(name)?)).filter(|host| !self.0.settings.is_allowed(host))

@@ -24,7 +24,7 @@ use placement::{
 
 use super::{
     Containers,
-    prepare::{Failure, lasting, transient},
+    prepare::{Failure, impossible, lasting, transient},
 };
 use crate::volumes::{MAX_VOLUMES_PER_OWNER, anonymous};
 
@@ -69,6 +69,7 @@ pub(super) fn of(
                 let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
                 (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
             }
+            Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
             Source::Host(path) if volume.write => {
                 (writable_path(&containers.cell.state(), &start.owner, path)?, BindKind::HostWritable)
             }
@@ -109,6 +110,20 @@ pub(super) fn of(
         }
     }
     Ok(Surroundings { capabilities, tmpfs, binds })
+}
+
+/// Where the last layer of an image has `path`. A link in the image could lead to a file of the node.
+fn in_image(containers: &Containers, image: &str, path: &str) -> Result<PathBuf, Failure> {
+    let digest = image.rsplit('@').next().unwrap_or(image).parse().map_err(impossible)?;
+    let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
+    layers.first().and_then(|layer| without_links(layer, path)).ok_or_else(|| {
+        impossible(format!("the last layer of {image} has no {path}, or a symbolic link on the way to it"))
+    })
+}
+
+fn without_links(dir: &Path, path: &str) -> Option<PathBuf> {
+    let named = dir.canonicalize().ok()?.join(path.trim_start_matches('/'));
+    named.canonicalize().ok().filter(|real| *real == named)
 }
 
 /// A path of the node without symbolic links. The right for `path` itself was checked when the job was submitted. But whoever
@@ -181,6 +196,8 @@ mod tests {
             |owner, path: &Path| writable_path(&Ledger::default(), owner, path.to_str().unwrap()).ok();
         assert_eq!(written("ann", &link.join("covey-test")), None);
         assert!(written("ann", &dir.join("new/below")).unwrap().is_dir());
+        let in_layer = ["/new/below", "/link", "/link/passwd"].map(|path| without_links(&dir, path));
+        assert_eq!(in_layer, [Some(dir.join("new/below")), None, None]);
         assert_eq!(mounted("ann", &dir), Some(dir));
     }
 }

@@ -30,14 +30,27 @@ pub(super) struct Hold {
 }
 
 impl Watched {
-    /// Ensures that the image is complete and unpacked. Keep the returned value until the run is registered:
-    /// it protects the image from garbage collection.
-    pub(super) async fn have_image(
+    /// Ensures that the task's image and those of its volumes are complete and unpacked. Keep the returned value until the run
+    /// is registered: it protects them from garbage collection.
+    pub(super) async fn have_images(
         &self,
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
+    ) -> Result<Vec<Hold>, Failure> {
+        let mut all = vec![self.have_image(&start.image, &start.digest, called_off).await?];
+        for (name, digest) in Vec::from_iter(start.container.images()) {
+            all.push(self.have_image(name, digest, called_off).await?);
+        }
+        Ok(all)
+    }
+
+    async fn have_image(
+        &self,
+        name: &str,
+        digest: &str,
+        called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Hold, Failure> {
-        let digest = Digest::from_str(&start.digest).map_err(lasting)?;
+        let digest = Digest::from_str(digest).map_err(lasting)?;
         let images = &self.containers.storage.images;
         let mut lease = images.store().lease();
         lease.pin(&digest);
@@ -45,25 +58,25 @@ impl Watched {
         if images.store().is_unpacked(&digest) {
             return Ok(Hold { _image: lease, _fetch: None });
         }
-        let mut phase = images.fetch(&start.image, digest);
+        let mut phase = images.fetch(name, digest);
         let begun = Instant::now();
         let fetched = tokio::select! {
-            fetched = self.fetched(start, &mut phase) => fetched?,
+            fetched = self.fetched(name, &mut phase) => fetched?,
             _ = called_off => {
                 return Err(Failure { why: "its start was called off".into(), fault: Fault::External });
             }
         };
         if fetched.bytes > 0 {
-            let text = format!("fetched {}: {fetched}", start.image);
+            let text = format!("fetched {name}: {fetched}");
             self.over("fetched", text, begun);
         }
-        self.tell(RunEvent::Phase(format!("unpacking {}", start.image)));
+        self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
         let store = images.store().clone();
         let unpacked = spawn_blocking(move || store.ensure_unpacked(&digest)).await;
         unpacked.map_err(transient)?.map_err(lasting)?;
-        self.over("unpacked", format!("unpacked {}", start.image), begun);
-        images.name_pulled_image(&start.image, digest, &fetched).await;
+        self.over("unpacked", format!("unpacked {name}"), begun);
+        images.name_pulled_image(name, digest, &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })
     }
 
@@ -72,11 +85,7 @@ impl Watched {
         self.tell(RunEvent::PhaseDone { kind, text: format!("{text} in {ms} ms"), duration_ms: ms });
     }
 
-    async fn fetched(
-        &self,
-        start: &StartRun,
-        phase: &mut watch::Receiver<FetchPhase>,
-    ) -> Result<Fetched, Failure> {
+    async fn fetched(&self, name: &str, phase: &mut watch::Receiver<FetchPhase>) -> Result<Fetched, Failure> {
         let mut said = String::new();
         loop {
             let now = phase.borrow_and_update().clone();
@@ -84,7 +93,7 @@ impl Watched {
                 FetchPhase::Done(fetched) => return Ok(fetched),
                 FetchPhase::Failed(error) => return Err(lasting(error)),
                 FetchPhase::Locating => String::new(),
-                FetchPhase::Fetching(moving) => format!("fetching {}{moving}", start.image),
+                FetchPhase::Fetching(moving) => format!("fetching {name}{moving}"),
                 FetchPhase::Waiting(error) => error.to_string(),
             };
             if text != said {
@@ -99,7 +108,7 @@ impl Watched {
                 }
             }
             if phase.changed().await.is_err() {
-                return Err(transient(format_args!("the fetch of {} was interrupted", start.image)));
+                return Err(transient(format_args!("the fetch of {name} was interrupted")));
             }
         }
     }

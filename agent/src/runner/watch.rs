@@ -48,7 +48,7 @@ impl Watched {
     }
 
     pub(super) async fn start(self, start: StartRun, mut called_off: oneshot::Receiver<()>) {
-        let _held = match self.have_image(&start, &mut called_off).await {
+        let _held = match self.have_images(&start, &mut called_off).await {
             Ok(held) => held,
             Err(failure) => return self.failed(failure).await,
         };

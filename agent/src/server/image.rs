@@ -2,19 +2,27 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     path::PathBuf,
     str::FromStr,
     time::Duration,
 };
 
 use host::clock;
-use oci::{layout::LoadedImage, reference::Reference};
+use oci::{
+    layout::{LoadedImage, Upload},
+    reference::Reference,
+};
 use placement::{
     ids::NodeId,
     ledger::{Refusal, RequestStamp, Role},
 };
 use serde_json::{Value, json};
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _},
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use wire::{
     Reply,
     documents::{
@@ -33,6 +41,9 @@ use crate::{
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
 /// node as dead.
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+/// A client that sends an archive must send so much in this time.
+const UPLOAD_CHUNK_BYTES: u64 = 256 << 10;
+const UPLOAD_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `covey image load`: reads the archive on this node, then replicates the image to other nodes. Sends the
 /// progress of both steps.
@@ -49,9 +60,43 @@ pub(super) async fn load(
         );
     }
     let name = name.as_deref().map(Reference::from_str).transpose().map_err(|e| invalid(e.to_string()))?;
+    let what = format!("loading {}", path.display());
+    load_file(services, path, name, what, out).await
+}
+
+/// Receives an archive from the client, and loads it.
+pub(super) async fn upload(
+    services: &Services,
+    stamp: &RequestStamp,
+    (name, bytes): (&str, u64),
+    read: &mut (impl AsyncRead + Unpin),
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let images = &services.storage.images;
+    let reference = images.name_of_upload(name, namespace(services, stamp))?;
+    let failed = |why: io::Error| invalid(format!("cannot receive the image {name}: {why}"));
+    let mut archive = Upload::new(images.store(), bytes).map_err(failed)?;
+    out.item(json!({})).await?;
+    while archive.missing() > 0 {
+        let mut chunk = vec![0; archive.missing().min(UPLOAD_CHUNK_BYTES) as usize];
+        let received = timeout(UPLOAD_CHUNK_TIMEOUT, read.read_exact(&mut chunk)).await;
+        received.unwrap_or_else(|late| Err(late.into())).map_err(failed)?;
+        let written = tokio::task::spawn_blocking(move || archive.write(&chunk).map(|()| archive)).await;
+        archive = written.unwrap_or_else(|ended| Err(ended.into())).map_err(failed)?;
+    }
+    load_file(services, archive.path().into(), Some(reference), format!("loading {name}"), out).await
+}
+
+/// `what`: for the progress.
+async fn load_file(
+    services: &Services,
+    path: PathBuf,
+    name: Option<Reference>,
+    what: String,
+    out: &mut Out,
+) -> Result<(), Stopped> {
     let store = services.storage.images.store().clone();
     let (tell, mut told) = mpsc::channel(1);
-    let what = format!("loading {}", path.display());
     let work = tokio::task::spawn_blocking(move || {
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
@@ -170,7 +215,8 @@ pub(super) async fn ports(services: &Services, stamp: &RequestStamp, name: &str)
     let digest = images.resolve_for(name, namespace(services, stamp)).await?;
     let image = images.describe(name, digest).await.map_err(|why| Refusal::new("unreachable", why, None))?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
-    Ok(json!(ImagePorts { digest: digest.to_string(), ports: ports.collect() }))
+    let volumes = image.volumes.iter().cloned().collect();
+    Ok(json!(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes }))
 }
 
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task

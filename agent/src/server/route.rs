@@ -97,7 +97,9 @@ pub(super) async fn route(
         Call::Snapshot => snapshot::save(services, &stamp, out).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
-        Call::Attach(_) => Err(invalid("this request opens a stream".to_string()).into()),
+        Call::Attach(_) | Call::ImageUpload { .. } => {
+            Err(invalid("this request opens a stream".to_string()).into())
+        }
     }
 }
 

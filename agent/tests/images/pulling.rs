@@ -61,6 +61,15 @@ async fn a_pulled_image_has_a_name_and_an_event() {
     );
 }
 
+/// As `covey run compose.yaml` does for `EXPOSE`.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_is_described_without_its_layers() {
+    let (fake, name, image, nodes) = one_image(&["h1"]).await;
+    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image);
+    let described = nodes[0].images.describe(&name, image).await.unwrap();
+    assert_eq!((described.layers.len(), fake.layers().len()), (LAYERS.len(), 0));
+}
+
 /// Two nodes need the image at the same time: only one of them downloads it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_layer_is_downloaded_once() {

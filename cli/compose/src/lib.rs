@@ -34,6 +34,8 @@ pub trait Disk {
     fn is_directory(&self, path: &Path) -> Option<bool>;
     /// The entries of `task.files` that show a file or a directory at `target`. The error is a sentence.
     fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String>;
+    /// An image that has a file or a directory at `target`: `NAME@DIGEST`. If there is none yet, it gets this name.
+    fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String>;
 }
 
 /// What to convert.
@@ -55,10 +57,19 @@ pub struct Input {
 /// What the cell knows.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// The ports that images expose, by the name in the file.
-    pub exposed: BTreeMap<String, BTreeSet<u16>>,
+    /// By the name in the file.
+    pub images: BTreeMap<String, ImageFacts>,
     /// The owner's volumes: job and name.
     pub volumes: BTreeSet<(String, String)>,
+}
+
+/// What an image says of itself.
+#[derive(Debug, Clone, Default)]
+pub struct ImageFacts {
+    /// Of `EXPOSE`.
+    pub ports: BTreeSet<u16>,
+    /// Of `VOLUME`.
+    pub volumes: BTreeSet<String>,
 }
 
 /// What the files describe.
@@ -93,6 +104,7 @@ pub struct Job {
 pub struct Build {
     /// A directory, or a URL.
     pub context: PathBuf,
+    pub is_url: bool,
     /// None: `Dockerfile` in the context.
     pub dockerfile: Option<PathBuf>,
     pub target: Option<String>,

@@ -45,8 +45,8 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     let name = input.stack.as_ref().unwrap_or(&input.directory);
     let is_named = loader.variables.values.contains_key("COMPOSE_PROJECT_NAME");
     loader.variables.values.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_lowercase());
-    let beside =
-        override_of(first).filter(|path| input.files.len() == 1 && disk.is_directory(path) == Some(false));
+    let mut beside = ["yml", "yaml"].into_iter().filter_map(|ending| override_of(first, ending));
+    let beside = beside.find(|path| input.files.len() == 1 && disk.is_directory(path) == Some(false));
     let mut all = loader.file(first, base, None)?;
     for path in input.files.iter().skip(1).chain(&beside) {
         merge("", &mut all, loader.file(path, base, None)?);
@@ -59,9 +59,9 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
 }
 
 /// `compose.override.yaml` for `compose.yaml`.
-fn override_of(file: &Path) -> Option<PathBuf> {
+fn override_of(file: &Path, ending: &str) -> Option<PathBuf> {
     let stem = file.file_stem()?.to_str().filter(|stem| ["compose", "docker-compose"].contains(stem))?;
-    Some(file.with_file_name(format!("{stem}.override.{}", file.extension()?.to_str()?)))
+    Some(file.with_file_name(format!("{stem}.override.{ending}")))
 }
 
 fn directory(file: &Path) -> &Path {

@@ -1,6 +1,7 @@
 //! Converts one service into a job. Each key is converted, named in a note, or refused.
 
 mod deploy;
+mod files;
 mod mounts;
 mod ports;
 mod process;
@@ -28,6 +29,8 @@ pub(crate) struct Project<'a> {
     pub(crate) variables: Variables,
     pub(crate) notes: Vec<Message>,
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
+    /// Of the files in all jobs.
+    pub(crate) sent_bytes: usize,
 }
 
 /// A service, and what has become of it so far.
@@ -41,7 +44,7 @@ pub(crate) struct Service<'a> {
     pub(crate) published: Vec<ports::Published>,
     /// Those of `ports` and `expose`, inside the container.
     ports: BTreeSet<u16>,
-    /// The names of its volumes in covey.
+    /// The names in covey of the volumes that it can share.
     pub(crate) volumes: BTreeSet<String>,
     /// Another service depends on it; and waits until it has ended.
     pub(crate) is_needed: bool,
@@ -169,7 +172,7 @@ impl<'a> Service<'a> {
             "secrets" | "configs" => {
                 node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
             }
-            "devices" => node.items()?.iter().try_for_each(|item| self.device(item))?,
+            "devices" => node.items()?.iter().try_for_each(|item| self.device(item, project))?,
             "cap_add" => node.items()?.iter().try_for_each(|item| self.capability(item, project))?,
             "userns_mode" if node.text()? == "host" => {
                 self.set(&["task", "privileges", "host_users"], true, at)
@@ -199,6 +202,7 @@ impl<'a> Service<'a> {
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
         self.finish_ports(project)?;
+        self.volumes_of_image(project);
         self.default_limits();
         self.names();
         Ok(self.job)
@@ -268,14 +272,23 @@ impl<'a> Service<'a> {
         let context = node.text_of("context")?.unwrap_or(".");
         let is_url = context.contains("://") || context.starts_with("git@");
         let at = &node.get("context").unwrap_or(node).at;
-        let context = if is_url { context.into() } else { at.resolve(context) };
+        let context: std::path::PathBuf = if is_url { context.into() } else { at.resolve(context) };
         let dockerfile =
             node.text_of("dockerfile")?.map(|file| if is_url { file.into() } else { context.join(file) });
         let arguments = node.get("args").map(|args| process::pairs(args, &project.variables)).transpose()?;
         let arguments =
             arguments.into_iter().flatten().map(|(name, value, _)| (name.to_owned(), value)).collect();
         let target = node.text_of("target")?.map(str::to_owned);
-        self.job.build = Some(Build { context, dockerfile, target, arguments });
+        // Projects publish one file for those who have their sources and those who have not.
+        let usual = ["Dockerfile", "Containerfile"].map(|name| context.join(name));
+        let files = dockerfile.as_ref().map_or(&usual[..], std::slice::from_ref);
+        let is_missing = !is_url && files.iter().all(|file| project.disk.is_directory(file).is_none());
+        if is_missing && self.node.get("image").is_some() {
+            let text = format!("there is no {}, so `image` is used as it is", files[0].display());
+            project.notes.push(node.at.says(text));
+            return Ok(());
+        }
+        self.job.build = Some(Build { context, is_url, dockerfile, target, arguments });
         Ok(())
     }
 

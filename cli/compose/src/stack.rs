@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 
 use crate::{
-    Disk, Facts, Input, Stack,
+    Disk, Facts, Input, Job, Stack,
     load::{MAX_SERVICES, load},
     message::{Message, Result},
     service::{Project, Service},
@@ -24,20 +24,26 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> std::result::Re
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
     let name = input.stack.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME")).map(|name| label(name));
     let name = name.unwrap_or_default();
-    let mut project =
-        Project { name, top: &top, disk, facts, variables, notes: Vec::new(), secrets: BTreeMap::new() };
+    let (notes, secrets) = (Vec::new(), BTreeMap::new());
+    let mut project = Project { name, top: &top, disk, facts, variables, notes, secrets, sent_bytes: 0 };
     let active = active_services(input, &mut project).map_err(|error| vec![error])?;
     let mut errors = Vec::new();
     let mut services: Vec<Service<'_>> =
         active.iter().map(|(name, node)| Service::read(name, node, &mut project, &mut errors)).collect();
     let steps = [check_names, link, order, share_volumes];
     errors.extend(steps.iter().find_map(|step| step(&mut services, &mut project).err()));
-    let mut finished = Vec::new();
+    let mut finished: Vec<Job> = Vec::new();
     for service in services {
         finished.extend(service.finish(&mut project).map_err(|error| errors.push(error)).ok());
     }
     if !errors.is_empty() {
         return Err(sorted(errors));
+    }
+    // Docker opens only what is published, so people rely on it.
+    if let Some(job) = finished.iter_mut().find(|job| job.document["task"].get("ports").is_some()) {
+        let text = "every port of a task, published or not, also answers at a high port of its node";
+        job.remarks
+            .push(job.place.says(text).hint("a firewall must close 20000 to 31999 to all but the nodes"));
     }
     let notes = sorted(project.notes.into_iter().chain(project.variables.warnings).collect());
     Ok(Stack { name: project.name, jobs: finished, secrets: project.secrets, notes })

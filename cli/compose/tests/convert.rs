@@ -3,7 +3,7 @@
 
 use std::{io, path::Path};
 
-use compose::{Build, Disk, Facts, Input, Stack, convert};
+use compose::{Build, Disk, Facts, ImageFacts, Input, Stack, convert};
 use serde_json::{Value, json};
 
 /// Paths and texts.
@@ -28,6 +28,10 @@ impl Disk for Files<'_> {
         let directory =
             self.is_directory(path).ok_or("missing")?.then(|| json!({"path": target, "directory": true}));
         Ok(directory.into_iter().chain(files).collect())
+    }
+
+    fn image(&self, path: &Path, _: &str, name: &str) -> io::Result<String> {
+        self.is_directory(path).map(|_| format!("{name}@digest")).ok_or(io::ErrorKind::NotFound.into())
     }
 }
 
@@ -88,6 +92,7 @@ fn keys_become_those_of_a_job() {
             json!({"a": "self", "x": "1.2.3.4", "y": "node"}),
         ),
         ("scale: 2", "/task/hosts", Value::Null),
+        ("scale: 2, volumes: [/own]", "/task/volumes_of", Value::Null),
         (
             "healthcheck: {test: a b, interval: 1m30s, retries: 5}",
             "/task/ready",
@@ -146,6 +151,9 @@ fn keys_become_those_of_a_job() {
 fn what_has_no_effect_is_named_with_its_line() {
     for (keys, named) in [
         ("dns: 1.1.1.1", "`dns`"),
+        ("devices: ['/dev/dri:/dev/dri']", "gets /dev/dri/renderD128"),
+        ("build: .", "no ./Dockerfile, so `image` is used"),
+        ("volumes: ['/etc/timezone:/etc/timezone:ro']", "/etc/timezone is not mounted"),
         ("ulimits: {nofile: 9}", "`ulimits`"),
         ("restart: on-failure", "`restart: on-failure`"),
         ("labels: [traefik.enable=true]", "traefik.enable"),
@@ -243,7 +251,7 @@ services:
     let base = "services:\n  base: { build: { context: ., args: [SET], target: t }, user: ann }\n";
     let files = [
         ("compose.yaml", first),
-        ("compose.override.yaml", second),
+        ("compose.override.yml", second),
         ("lib/base.yaml", base),
         ("other.yaml", "{}"),
     ];
@@ -259,10 +267,16 @@ services:
     let arguments = [("SET".into(), "1".into())].into();
     assert_eq!(
         stack.jobs[0].build,
-        Some(Build { context: "lib".into(), dockerfile: None, target: Some("t".into()), arguments })
+        Some(Build {
+            context: "lib".into(),
+            is_url: false,
+            dockerfile: None,
+            target: Some("t".into()),
+            arguments
+        })
     );
     let place = stack.jobs[0].place_of(&["task".into(), "env".into(), "B".into()]);
-    assert_eq!((place.source.path.to_str(), place.line()), (Some("compose.override.yaml"), 4));
+    assert_eq!((place.source.path.to_str(), place.line()), (Some("compose.override.yml"), 4));
 
     let named = with(&files, &Facts::default(), |input| {
         input.files.push("other.yaml".into());
@@ -284,8 +298,10 @@ services:
   my_db: { image: exposes, healthcheck: { test: ok } }
   cache: { image: i }
 ";
+    let volumes = ["/var/lib/db", "/tmp/a", "/"].map(String::from).into();
+    let exposes = ImageFacts { ports: [5432].into(), volumes };
     let facts = Facts {
-        exposed: [("exposes".into(), [5432].into()), ("i".into(), [].into())].into(),
+        images: [("exposes".into(), exposes), ("i".into(), ImageFacts::default())].into(),
         ..Facts::default()
     };
     let stack = with(&[("c.yaml", text)], &facts, |_| {}).unwrap();
@@ -301,6 +317,7 @@ services:
         (&json!(["shop-migrate"]), &json!("batch"), &json!(2))
     );
     assert_eq!((&db["aliases"], &db["task"]["ports"]), (&json!(["my_db", "sql"]), &json!(["p5432=5432"])));
+    assert_eq!(db["task"]["volumes"], json!([{"name": "my-db-var-lib-db", "path": "/var/lib/db"}]));
     let note = "c.yaml:9: others depend on `cache`, but cannot connect to it: it has no port, nor has its image; add `expose: [PORT]` to it\n";
     assert_eq!(notes(&stack), note);
 }
@@ -356,4 +373,18 @@ configs: { inline: { content: 'is ${SET}' } }
             .unwrap_err()
             .contains("both have data")
     );
+}
+
+#[test]
+fn what_does_not_fit_into_the_job_becomes_an_image() {
+    let (text, large) = (one("volumes: ['./a:/a:ro', './b:/b:ro', './c:/c']"), "x".repeat(150_000));
+    let stack = stack(&[("c.yaml", &text), ("a/1", &large), ("b/1", &large), ("c/1", &large)]);
+    let task = &job(&stack, "shop-a")["task"];
+    let wanted = json!([
+        {"image": "files.invalid/shop-a/b@digest", "path": "/b"},
+        {"name": "dir-c", "path": "/c"},
+        {"image": "files.invalid/shop-a/covey-fill-dir-c@digest", "path": "/.covey/fill/dir-c"},
+    ]);
+    assert_eq!((&task["volumes"], task["files"].as_array().unwrap().len()), (&wanted, 2));
+    assert_eq!(notes(&stack).matches("every user of the cell can read").count(), 2);
 }

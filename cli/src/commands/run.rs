@@ -12,7 +12,7 @@ use wire::{
 use super::{once::once, stack, update, wait};
 use crate::{
     args,
-    compose_file::{self, Request},
+    compose_file::{self, Places, Request},
     configuration::{self, Described},
     document,
     failure::Failure,
@@ -27,15 +27,16 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
     }
     let mut sets = args.set;
     sets.extend(args.count.map(DocumentOverride::count));
-    let described = if compose_file::is_compose(&args.sources)? {
+    let (described, places) = if compose_file::is_compose(&args.sources)? {
         let request =
             Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
         stack::prepare(&request, args.dry_run, session).await?
     } else {
-        configuration::read(&args.sources, &sets, session).await?
+        (configuration::read(&args.sources, &sets, session).await?, Places::default())
     };
     if args.dry_run {
-        return out.print(&update::changes(&described, args.owner, session).await?, output::diff);
+        let changes = update::changes(&described, args.owner, session).await;
+        return out.print(&changes.map_err(|why| places.add_to(why))?, output::diff);
     }
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
@@ -64,7 +65,7 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
             ChangeCall::RunAll { jobs, owner: args.owner.clone(), again, force }
         }
     };
-    let done = session.ask(Call::Change(call)).await?;
+    let done = session.ask(Call::Change(call)).await.map_err(|why| places.add_to(why))?;
     let SubmittedAll { jobs: submitted, dropped } = match is_one {
         true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
         false => document::read(&done)?,

@@ -16,7 +16,7 @@ use wire::{
 use super::{render, secret, update};
 use crate::{
     args::stack::{Compose, Stack},
-    compose_file::{self, Purpose, Request},
+    compose_file::{self, Places, Purpose, Request},
     configuration::{self, Described},
     document,
     failure::Failure,
@@ -30,19 +30,20 @@ pub(super) async fn prepare(
     request: &Request<'_>,
     dry_run: bool,
     session: &Session,
-) -> Result<Vec<Described>, Failure> {
+) -> Result<(Vec<Described>, Places), Failure> {
     let mut converted =
         compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
     let (secrets, owner) = (std::mem::take(&mut converted.secrets), request.owner.cloned());
+    let places = std::mem::take(&mut converted.places);
     let jobs = configuration::of_stack(converted);
     if !dry_run && !secrets.is_empty() {
         // No secret changes for jobs that will be refused.
-        update::changes(&jobs, owner.clone(), session).await?;
+        update::changes(&jobs, owner.clone(), session).await.map_err(|why| places.add_to(why))?;
         for (name, value) in secrets {
             secret::set(session, JobName { owner: owner.clone(), name }, &value).await?;
         }
     }
-    Ok(jobs)
+    Ok((jobs, places))
 }
 
 pub(super) async fn convert(args: Compose, session: &Session, out: &mut Output) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! `build:`: a builder of this machine writes an archive, and the node loads it.
+//! `build:`: a builder of this machine writes an archive, which is sent to the cell.
 
 use std::{
     io,
@@ -7,9 +7,8 @@ use std::{
 };
 
 use compose::{Build, Job, Stack};
-use wire::Call;
 
-use super::at;
+use super::{at, upload};
 use crate::{failure::Failure, output::printable, session::Session};
 
 /// The builders, each with arguments that succeed if it can work.
@@ -28,13 +27,6 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
         Failure::from(at(job.place_of(&["task".into(), "image".into()]), message, Some(hint.to_owned())))
     };
     let way = "or push the image to a registry, and replace `build` by `image`";
-    if !session.is_local() {
-        return Err(failed(
-            first,
-            "only a node's own machine can load one".into(),
-            &format!("run this on a node, {way}"),
-        ));
-    }
     let works = |(program, args): &(&str, &[&str])| {
         let quiet = Command::new(program).args(*args).stdin(Stdio::null()).output();
         quiet.is_ok_and(|output| output.status.success())
@@ -58,9 +50,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
             };
             return Err(failed(job, why, "its output is above; nothing was started"));
         }
-        session
-            .ask_with_progress(Call::ImageLoad { path: archive, name: Some(job.image.clone()) }, |_, _, _| {})
-            .await?;
+        upload::send(Path::new(&archive), &job.image, session).await?;
     }
     Ok(())
 }
@@ -70,15 +60,19 @@ fn steps(builder: &str, build: &Build, image: &str, archive: &str) -> Vec<Vec<St
     let (context, mut args) = (build.context.display().to_string(), vec!["build".to_owned()]);
     let arguments = build.arguments.iter().map(|(name, value)| format!("{name}={value}"));
     if builder == "buildctl" {
-        let file = build.dockerfile.clone().unwrap_or_else(|| build.context.join("Dockerfile"));
-        let directory = file.parent().filter(|path| *path != Path::new("")).unwrap_or(Path::new("."));
-        args.extend([
-            "--frontend=dockerfile.v0".to_owned(),
-            format!("--local=context={context}"),
-            format!("--local=dockerfile={}", directory.display()),
-            format!("--opt=filename={}", file.file_name().unwrap_or_default().display()),
-            format!("--output=type=oci,dest={archive}"),
-        ]);
+        args.extend(["--frontend=dockerfile.v0".to_owned(), format!("--output=type=oci,dest={archive}")]);
+        if build.is_url {
+            args.push(format!("--opt=context={context}"));
+            args.extend(build.dockerfile.iter().map(|file| format!("--opt=filename={}", file.display())));
+        } else {
+            let file = build.dockerfile.clone().unwrap_or_else(|| build.context.join("Dockerfile"));
+            let directory = file.parent().filter(|path| *path != Path::new("")).unwrap_or(Path::new("."));
+            args.extend([
+                format!("--local=context={context}"),
+                format!("--local=dockerfile={}", directory.display()),
+                format!("--opt=filename={}", file.file_name().unwrap_or_default().display()),
+            ]);
+        }
         args.extend(build.target.iter().map(|target| format!("--opt=target={target}")));
         args.extend(arguments.map(|argument| format!("--opt=build-arg:{argument}")));
         return vec![args];

@@ -90,6 +90,7 @@ const CALLS: &str = r#"
 "image_ls"
 {"image_ports": {"reference": "hello:1"}}
 {"image_load": {"path": "/none"}}
+{"image_upload": {"name": "none:1", "bytes": 0}}
 {"image_rm": {"reference": "none:1"}}
 {"image_pull": {"reference": "NONE"}}
 {"image_prune": {"unused_ms": 999999999}}

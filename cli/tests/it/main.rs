@@ -8,6 +8,7 @@ mod agent;
 mod attach;
 mod bad_input;
 mod cell;
+mod compose;
 mod dev;
 mod devices;
 mod disk;

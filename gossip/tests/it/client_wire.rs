@@ -137,6 +137,7 @@ pub(crate) fn requests() -> Vec<Request> {
             since_ms: Some(1_790_000_000_000),
         },
         Call::ImageLoad { path: "/a.tar".into(), name: Some("a:1".into()) },
+        Call::ImageUpload { name: "a:1".into(), bytes: 1024 },
         Call::ImageLs,
         Call::ImageRm { reference: "a:1".into() },
         Call::ImagePull { reference: "a:1".into() },

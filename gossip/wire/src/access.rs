@@ -79,6 +79,7 @@ verbs! {
     ImageLs: "image ls", Login, IfDenied;
     SecretLs: "secret ls", Login, IfDenied;
     ImagePull: "image pull", Login, AtEnd;
+    ImageUpload: "image upload", Login, AtEnd;
     UiKey: "ui --on-node", Login, AtEnd;
     UiEnd: "ui --end", Login, AtEnd;
     History: "history", Read, IfDenied;

@@ -129,6 +129,7 @@ impl Call {
                 job.check()?;
                 each(from, |LogPosition { run, stdout: _, stderr: _ }| text("from.run", run, MAX_RUN))
             }
+            Call::ImageUpload { name, bytes: _ } => text("name", name, MAX_IMAGE),
             Call::ImageLoad { path, name } => {
                 text("path", path, MAX_PATH)?;
                 each(name, |name| text("name", name, MAX_IMAGE))

@@ -92,6 +92,12 @@ pub enum Call {
         path: String,
         name: Option<String>,
     },
+    /// Loads an image from an archive of the client, which is not compressed. After an empty `Item` the client sends its bytes.
+    /// The rest of the answer is that of `ImageLoad`. Of a user who is no admin, the name counts only for him.
+    ImageUpload {
+        name: String,
+        bytes: u64,
+    },
     /// A `List<documents::image::Image>`.
     ImageLs,
     /// Answered by a `documents::image::ImageRemoved`.

@@ -31,7 +31,7 @@ pub enum BindKind {
     Host,
     /// The same, writable. The container's ids are those of the host there, if the file system can map them.
     HostWritable,
-    /// As `Host`, for what the agent has written. Programs in it can be executed, whatever its file system allows.
+    /// As `Host`, for what the agent has written or unpacked. Programs in it can be executed, whatever its file system allows.
     Files,
     /// A device. Its node is owned by the container's user.
     Device,

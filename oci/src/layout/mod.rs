@@ -5,11 +5,15 @@ mod docker;
 mod error;
 mod files;
 mod oci;
+mod pack;
+mod upload;
 
 use std::io::Read;
 use std::path::Path;
 
 pub use error::Error;
+pub use pack::pack;
+pub use upload::Upload;
 
 use crate::content::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer};
 use crate::content::{ExistingLayer, Lease, Store};

@@ -96,6 +96,14 @@ impl Container {
         }
     }
 
+    /// The images of its volumes, each with its digest.
+    pub fn images(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Image(image) => Some((image.as_str(), image.rsplit_once('@')?.1)),
+            _ => None,
+        })
+    }
+
     /// The volumes that keep a task on its node. A path of the node does so by an empty one.
     pub fn kept_volumes(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match &volume.source {
@@ -187,6 +195,8 @@ pub enum Source {
     Host(String),
     /// A directory of the task's alloc. All its tasks that use this name see the same one. It ends with the alloc's copy.
     Shared(String),
+    /// `NAME@sha256:…`: what the last layer of this image has at the volume's path, read-only.
+    Image(String),
 }
 
 /// An additional process of a task.

@@ -122,7 +122,7 @@ fn of_container(container: &Container) -> Vec<String> {
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
         Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),
         Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
-        Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) => None,
+        Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) | Source::Image(_) => None,
     });
     let users = privileges.host_users.then(|| HOST_USERS.to_string());
     let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));

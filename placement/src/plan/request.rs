@@ -44,7 +44,7 @@ fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
         .values()
         .map(|task| &**task)
         .chain([&job.task])
-        .any(|task| !task.container.files.is_empty());
+        .any(|task| !task.container.files.is_empty() || task.container.images().next().is_some());
     let files = has_files.then_some((6, "files and secrets"));
     let stack = job.task.container.stack.as_ref().map(|_| (6, "stacks"));
     files.or(stack).or(strict).or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))

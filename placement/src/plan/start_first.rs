@@ -92,7 +92,11 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
 fn is_safe(job: &Job, task: &Template, index: u32) -> bool {
     let names_index = |text: &str| variables(text).unwrap_or_default().contains(&"COVEY_INDEX");
     let mut texts = task.command.iter().chain(&task.container.args).flatten().chain(task.env.values());
-    let shares_data = task.container.volumes.iter().any(|volume| !matches!(volume.source, Source::Tmpfs(_)));
+    let shares_data = task
+        .container
+        .volumes
+        .iter()
+        .any(|volume| !matches!(volume.source, Source::Tmpfs(_) | Source::Image(_)));
     !task.ports.is_empty()
         && !shares_data
         && !job.overrides.contains_key(&index)

@@ -1,6 +1,5 @@
 use std::{fs, net::Ipv4Addr, path::PathBuf};
 
-use serde_json::json;
 use test_vms::{
     lab,
     servers::{prometheus_image, write},
@@ -35,8 +34,7 @@ services:
   migrate: { <<: *hello, command: --exit-after 1 }
   tool: { <<: *hello, command: "--listen :8001", network_mode: host, volumes: ["./data:/shared:ro"] }
 "#;
-const BLOG: &str =
-    "services: { my_db: { image: 'hello:1', command: '--listen :8000', ports: ['${PORT:-81}:8000'] } }";
+const BLOG: &str = "services: { my_db: { image: 'hello:1', command: '--listen :8000', expose: [8000] } }";
 
 /// The file of a task, as it sees it.
 fn inside(task: &Task, path: &str) -> PathBuf {
@@ -85,8 +83,6 @@ fn compose_files_run_on_three_hosts() {
             expect(job, &|| cell.run_script(from, &ask(&url)));
         }
     }
-    let refused = cell.run_script("h1", &format!("PORT=80 covey run {blog} 2>&1 || true"));
-    assert!(refused.contains("cannot publish the port 80: job root/shop-web has it"), "{refused}");
 
     let read = |task: &Task, path| fs::read_to_string(inside(task, path)).unwrap();
     assert_eq!(
@@ -126,18 +122,7 @@ fn compose_files_run_on_three_hosts() {
     expect("shop-web", &|| cell.run_script("h3", &ask("127.0.0.1:80")));
     assert_eq!(read(&task("shop-my-db"), "/data/seed"), "written");
 
-    let states = || {
-        let list = cell.json("h3", &["stack", "ls"]).unwrap();
-        list["items"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|stack| json!([stack["name"], stack["state"]]))
-            .collect::<Vec<_>>()
-    };
-    cell.covey("h3", &["stack", "stop", "blog"]).unwrap();
     cell.covey("h3", &["stack", "rm", "shop"]).unwrap();
-    assert_eq!(states(), [json!(["blog", "stopped"])]);
     expect("refused", &|| cell.run_script("h3", &ask("127.0.0.1:80")));
 }
 

@@ -30,7 +30,10 @@ impl NodeCore {
 
     /// The digests of the images of all copies.
     pub fn images(&self) -> BTreeSet<String> {
-        self.tasks.values().map(|task| task.record.spec.digest.clone()).collect()
+        let specs = self.tasks.values().map(|task| &task.record.spec);
+        let all =
+            specs.flat_map(|spec| spec.container.images().map(|(_, digest)| digest).chain([&*spec.digest]));
+        all.map(str::to_owned).collect()
     }
 
     /// The copy of a job's index, by the job's name. If there are several, that of the newest job uid.

@@ -1,8 +1,11 @@
-//! `volumes`, `tmpfs`, `secrets` and `configs`.
+//! `volumes` and `tmpfs`.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Project, Service};
 use crate::{
@@ -16,6 +19,10 @@ const FILL: &str = "/.covey/fill";
 const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
 /// Every node has these, and no task should change them.
 const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];
+/// An image's `VOLUME` below these holds nothing that must be kept.
+const TRANSIENT: [&str; 8] = ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
+/// Further ones of an image are deleted with the task.
+const MAX_IMAGE_VOLUMES: usize = 8;
 /// A missing path with such an ending is meant to be a file.
 const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
@@ -75,7 +82,7 @@ fn written_paths(top: &Node) -> Vec<PathBuf> {
 }
 
 /// The name of a volume in covey. Of a long one the end is kept.
-fn volume_name(text: &str) -> String {
+pub(super) fn volume_name(text: &str) -> String {
     let name = label(text);
     match name.starts_with(|c: char| c.is_ascii_lowercase()) && name.len() <= 63 {
         true => name,
@@ -122,9 +129,37 @@ impl Service<'_> {
             (_, Some(path)) => self.beside(&mount, &path, project),
             (Some(path), None) if mount.is_path => self.of_node(&mount, path, project),
             (Some(name), None) => self.named(&mount, name, project),
-            (None, None) => {
-                self.volume(&mount, &format!("{}{}", self.name, mount.target), mount.target).map(drop)
-            }
+            (None, None) => self.anonymous(&mount, mount.target),
+        }
+    }
+
+    /// Each task has its own.
+    fn anonymous(&mut self, mount: &Mount<'_>, shown: &str) -> Result {
+        let name = self.volume(mount, &format!("{}{}", self.name, mount.target), shown)?;
+        self.volumes.remove(&name);
+        Ok(())
+    }
+
+    /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. Several tasks are free to move instead.
+    pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
+        let (document, at) =
+            (&self.job.document, self.job.place_of(&["task".into(), "image".into()]).clone());
+        if document["count"].as_u64() > Some(1) || document["kind"] == "batch" {
+            return;
+        }
+        let mounts = ["volumes", "files"].iter().filter_map(|key| document["task"][key].as_array()).flatten();
+        let mounts: Vec<&str> = mounts.filter_map(|mount| mount["path"].as_str()).chain(TRANSIENT).collect();
+        let is_open = |path: &&String| {
+            let is_plain = path.starts_with('/') && !path.contains("..") && !label(path).is_empty();
+            is_plain && !mounts.iter().any(|mount| Path::new(path).starts_with(mount))
+        };
+        let paths = project.facts.images.get(&self.job.image).into_iter().flat_map(|image| &image.volumes);
+        let paths: BTreeMap<String, &String> =
+            paths.filter(is_open).map(|path| (label(path), path)).collect();
+        for target in paths.into_values().take(MAX_IMAGE_VOLUMES) {
+            let mount = Mount { source: None, target, is_path: false, read_only: false, at: &at };
+            // If the file has a volume of that name, the image's is deleted with the task.
+            let _ = self.anonymous(&mount, &format!("{target} of the image"));
         }
     }
 
@@ -192,12 +227,18 @@ impl Service<'_> {
         let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
         let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
         if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
-            let hint =
-                "`covey ui` shows and changes what runs, and `x-covey: { domain: NAME }` replaces a proxy";
+            let hint = "remove the line if the program can do without; `covey ui` shows what runs, and `x-covey: { domain: NAME }` replaces a proxy";
             return Err(mount
                 .at
                 .says(format!("covey runs containers without Docker, so there is no {path}"))
                 .hint(hint));
+        }
+        // Docker would create it.
+        if path == "/etc/timezone" && project.disk.is_directory(Path::new(&path)).is_none() {
+            project.notes.push(
+                mount.at.says("/etc/timezone is not mounted: newer systems, such as this one, have none"),
+            );
+            return Ok(());
         }
         if path.starts_with("/dev/") && path != "/dev/shm" {
             project.notes.push(
@@ -230,18 +271,14 @@ impl Service<'_> {
         if is_directory.is_none() && FILE_ENDINGS.split(' ').any(|known| ending == Some(known)) {
             return Err(at.says(format!("the file {} does not exist", path.display())));
         }
-        let entries = |target: &str| {
-            match is_directory {
-            None => Ok(vec![json!({"path": target, "directory": true})]),
-            Some(_) => project.disk.entries(path, target).map_err(|why| {
-                let hint = "put it into the image; or copy it to a node and name that absolute path; or use a named volume and `covey cp`";
-                at.says(format!("cannot send {source}: {why}")).hint(hint)
-            }),
-        }
-        };
         let written = written_paths(project.top);
         if is_directory == Some(false) || mount.read_only && !written.iter().any(|other| other == path) {
-            self.send(entries(mount.target.trim_end_matches('/'))?, at);
+            let target = mount.target.trim_end_matches('/');
+            let entries = match is_directory {
+                None => vec![json!({"path": target, "directory": true})],
+                Some(_) => self.entries_or_image(path, target, at, project)?,
+            };
+            self.send(entries, at);
             let read_only = if mount.read_only { "" } else { ", and the task cannot change it" };
             self.remark(at, format!("{source} is sent anew with each `covey run`{read_only}"));
             return Ok(());
@@ -253,11 +290,11 @@ impl Service<'_> {
         let prefix = format!("{}-", project.name);
         let exists =
             project.facts.volumes.iter().any(|(job, volume)| job.starts_with(&prefix) && *volume == name);
-        match entries(&format!("{FILL}/{name}")) {
-            Ok(seed) if seed.len() > 1 => {
+        match is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project)) {
+            Some(Ok(seed)) if seed.len() > 1 => {
                 seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))
             }
-            Err(error) if !exists => return Err(error),
+            Some(Err(error)) if !exists => return Err(error),
             _ => {}
         }
         if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
@@ -266,16 +303,6 @@ impl Service<'_> {
             );
         }
         Ok(())
-    }
-
-    /// Programs read such files at their start.
-    fn send(&mut self, entries: Vec<Value>, at: &Place) {
-        for mut entry in entries {
-            if entry.get("directory").is_none() {
-                entry["restart"] = true.into();
-            }
-            self.push(&["task", "files"], entry, at);
-        }
     }
 
     /// `PATH[:OPTIONS]`.
@@ -310,71 +337,5 @@ impl Service<'_> {
             json!({"path": path, "tmpfs": show_size(bytes.unwrap_or(DEFAULT_TMPFS_BYTES))}),
             at,
         );
-    }
-
-    /// An item of `secrets` or `configs`.
-    pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
-        let (at, name) = (&item.at, item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?);
-        let definition = Project::definition(project.top, kind, name, at)?;
-        project.name_others(kind, definition, &["file", "environment", "content", "external", "name"])?;
-        let directory = Path::new(if kind == "secrets" { "/run/secrets" } else { "/" });
-        let path = directory.join(item.text_of("target")?.unwrap_or(name)).display().to_string();
-        let mut entry = json!({"path": path, "restart": true});
-        for (key, node) in item.keys().into_iter().flatten() {
-            match key {
-                "uid" | "gid" => entry[key] = node.whole()?.into(),
-                "mode" => entry[key] = format!("{:0>4}", node.text()?.trim_start_matches("0o")).into(),
-                "source" | "target" => {}
-                _ => project.notes.push(node.at.says(format!("`{kind}.{key}` has no effect here"))),
-            }
-        }
-        let file =
-            definition.get("file").map(|file| file.text().map(|path| file.at.resolve(path))).transpose()?;
-        let text = match (definition.text_of("content")?, definition.text_of("environment")?) {
-            (None, Some(variable)) => {
-                let unset = || definition.at.says(format!("the variable {variable} is not set"));
-                Some(project.variables.values.get(variable).ok_or_else(unset)?.clone())
-            }
-            (content, _) => content.map(str::to_owned),
-        };
-        let unreadable = |why: String| definition.at.says(format!("cannot read the file of `{name}`: {why}"));
-        match (kind, file, text) {
-            ("secrets", None, None) => {
-                let outside = definition.get("external").and_then(|external| external.get("name"));
-                let name = outside.or(definition.get("name")).map_or(Ok(name), Node::text)?;
-                entry["name"] = name.into();
-                self.remark(
-                    at,
-                    format!("`{}` waits until the secret exists: covey secret set {name} < FILE", self.name),
-                );
-            }
-            ("secrets", file, text) => {
-                let read =
-                    file.map(|file| project.disk.read(&file).map_err(|why| unreadable(why.to_string())));
-                let name = format!("{}.{name}", project.name);
-                entry["name"] = name.as_str().into();
-                project
-                    .secrets
-                    .insert(name, read.transpose()?.unwrap_or(text.unwrap_or_default().into_bytes()));
-            }
-            (_, None, Some(text)) => entry["content"] = text.into(),
-            (_, Some(file), _) => {
-                let mut entries = project.disk.entries(&file, &path).map_err(unreadable)?;
-                if let [Value::Object(only)] = &mut entries[..] {
-                    only.remove("mode");
-                    only.extend(entry.as_object().cloned().unwrap_or_default());
-                }
-                self.send(entries, at);
-                return Ok(());
-            }
-            (_, None, None) => {
-                return Err(definition
-                    .at
-                    .says("covey has no external configs")
-                    .hint("use `file` or `content`"));
-            }
-        }
-        self.push(&["task", if kind == "secrets" { kind } else { "files" }], entry, at);
-        Ok(())
     }
 }

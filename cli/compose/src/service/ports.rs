@@ -149,7 +149,7 @@ impl Service<'_> {
     pub(super) fn finish_ports(&mut self, project: &mut Project<'_>) -> Result {
         let (service, name) = (self.node, self.name);
         let at = &service.get("ports").or(service.get("expose")).unwrap_or(service).at;
-        let exposed = project.facts.exposed.get(&self.job.image);
+        let exposed = project.facts.images.get(&self.job.image).map(|image| &image.ports);
         if self.job.document["task"]["network"] != "private" {
             if !self.ports.is_empty() {
                 project.notes.push(at.says("`ports` and `expose` have no effect with this `network_mode`"));

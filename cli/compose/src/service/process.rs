@@ -15,6 +15,7 @@ use crate::{
 const USUAL_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP SETFCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT AUDIT_WRITE";
 /// Those that have their effect in a user namespace too.
 const NAMESPACED_CAPABILITIES: [&str; 4] = ["SYS_PTRACE", "DAC_READ_SEARCH", "IPC_OWNER", "SYS_ADMIN"];
+const FIRST_RENDER_DEVICE: &str = "/dev/dri/renderD128";
 
 /// The variables of `environment` or `build.args`. One without a value is the client's, if that has it.
 pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a str, String, &'a Place)>> {
@@ -107,6 +108,8 @@ impl Service<'_> {
         )?;
         for (key, node) in node.keys()? {
             match key {
+                // It means the default.
+                "interval" | "timeout" if units::time(node)? == "0s" => {}
                 "interval" | "timeout" => self.set(&["task", "ready", key], units::time(node)?, &node.at),
                 "start_period" => self.set(&["task", "ready", "start"], units::time(node)?, &node.at),
                 "retries" => self.set(&["task", "ready", "failures"], node.whole()?.max(1), &node.at),
@@ -171,7 +174,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    pub(super) fn device(&mut self, item: &Node) -> Result {
+    pub(super) fn device(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let (source, target) = match item.as_text() {
             Some(text) => (
                 text.split(':').next().unwrap_or(text),
@@ -185,10 +188,18 @@ impl Service<'_> {
                 .says("covey cannot give a device another path")
                 .hint(format!("write {source}")));
         }
-        if ["/dev/dri", "/dev/snd", "/dev/dvb", "/dev/bus/usb"].contains(&source.trim_end_matches('/')) {
-            let hint = "name each device in it, such as /dev/dri/renderD128";
-            return Err(item.at.says(format!("{source} is a directory of devices")).hint(hint));
-        }
+        let source = match source.trim_end_matches('/') {
+            // What media servers need of it.
+            "/dev/dri" => {
+                let note = item.at.says(format!("of /dev/dri the task gets {FIRST_RENDER_DEVICE}"));
+                project.notes.push(note.hint("name each other device that it needs"));
+                FIRST_RENDER_DEVICE
+            }
+            "/dev/snd" | "/dev/dvb" | "/dev/bus/usb" => {
+                return Err(item.at.says(format!("{source} is a directory")).hint("name each device in it"));
+            }
+            device => device,
+        };
         self.push(&["task", "privileges", "devices"], source, &item.at);
         Ok(())
     }

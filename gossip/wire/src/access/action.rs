@@ -36,6 +36,7 @@ impl Action {
             Call::Watch { job } => by.on(Verb::Watch, job, None),
             Call::Logs { job, index, .. } => by.on(Verb::Logs, job, Some(*index)),
             Call::ImageLoad { path, name } => by.asks(Verb::ImageLoad).with(path).each("--name ", name),
+            Call::ImageUpload { name, .. } => by.asks(Verb::ImageUpload).with(name),
             Call::ImageLs => by.asks(Verb::ImageLs),
             Call::SecretLs => by.asks(Verb::SecretLs),
             Call::ImagePorts { reference } => by.asks(Verb::ImageLs).with(reference),

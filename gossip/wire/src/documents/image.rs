@@ -29,13 +29,15 @@ pub struct Image {
     pub from: Option<Vec<String>>,
 }
 
-/// What `EXPOSE` says in an image.
+/// What `EXPOSE` and `VOLUME` say in an image.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImagePorts {
     pub digest: String,
     /// For TCP or UDP.
     pub ports: BTreeSet<u16>,
+    /// The directories in which it keeps data.
+    pub volumes: BTreeSet<String>,
 }
 
 /// `covey image rm`.

@@ -182,8 +182,8 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             return Err(at.error(format_args!("cannot be `{path}`"), Some(hint.to_string())));
         }
         unique(&mut paths, &path, &at)?;
-        let source = match (table.get("name"), table.get("tmpfs"), table.get("host"), table.get("shared")) {
-            (Some(f), None, None, None) => {
+        let source = match ["name", "tmpfs", "host", "shared", "image"].map(|key| table.get(key)) {
+            [Some(f), None, None, None, None] => {
                 let text = f.text("a string")?;
                 if !name::is_label(text) {
                     let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
@@ -192,14 +192,16 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 unique(&mut names, text, &f)?;
                 Source::Name(text.to_string())
             }
-            (None, Some(f), None, None) => Source::Tmpfs(bytes(&f, 4096, MAX_MEMORY)?),
-            (None, None, Some(f), None) => Source::Host(absolute(&f)?),
-            (None, None, None, Some(f)) => Source::Shared(super::label(&f)?),
+            [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, 4096, MAX_MEMORY)?),
+            [None, None, Some(f), None, None] => Source::Host(absolute(&f)?),
+            [None, None, None, Some(f), None] => Source::Shared(super::label(&f)?),
+            [None, None, None, None, Some(f)] => Source::Image(super::stack::image_with_digest(&f)?),
             _ => {
                 let hint = "name = \"data\" stays with the task's index, tmpfs = \"64MiB\" is memory, host = \"/path\" is the node's";
-                return Err(
-                    item.error("needs one of `name`, `shared`, `tmpfs` and `host`", Some(hint.to_string()))
-                );
+                return Err(item.error(
+                    "needs one of `name`, `shared`, `tmpfs`, `host` and `image`",
+                    Some(hint.to_string()),
+                ));
             }
         };
         let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {

@@ -25,7 +25,7 @@ const MAX_ENTRIES: usize = 100;
 const JOB_KEYS: [&str; 4] = ["stack", "aliases", "publish", "depends_on"];
 const TASK_KEYS: [&str; 8] =
     ["args", "hostname", "hosts", "stop_signal", "init", "read_only", "sysctls", "volumes_of"];
-const VOLUME_KEYS: [&str; 3] = ["write", "stay", "read_only"];
+const VOLUME_KEYS: [&str; 4] = ["write", "stay", "read_only", "image"];
 
 /// Whether a document has any of these keys. Voters of level 5 refuse them.
 pub fn has_stack_keys(document: &Value) -> bool {
@@ -139,6 +139,16 @@ pub(super) fn flag(table: &Table<'_>, key: &str) -> Result<Option<bool>, Documen
         .get(key)
         .map(|f| f.value.as_bool().ok_or_else(|| f.error("must be true or false", None)))
         .transpose()
+}
+
+/// The image of a volume. Its nodes get no other digest than the one in its name.
+pub(super) fn image_with_digest(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|b| b"0123456789abcdef".contains(&b));
+    match text.split_once("@sha256:") {
+        Some((name, hex)) if (1..=255).contains(&name.len()) && is_digest(hex) => Ok(text.to_string()),
+        _ => Err(f.error("must be NAME@sha256:…", Some("`covey image ls --json` shows the digests".into()))),
+    }
 }
 
 /// The signals of Linux that a program can take as a request to stop.

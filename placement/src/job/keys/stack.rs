@@ -51,6 +51,11 @@ pub(super) const VOLUMES_OF: Key = key(
     "A job of the same owner. All tasks share the named volumes of its task 0, and run on their node.",
 );
 
+pub(super) const IMAGE_VOLUME: Key = key(
+    "image",
+    Form::Text,
+    "`NAME@sha256:…`: the file or directory that the last layer of this image has at `path`, read-only.",
+);
 pub(super) const WRITE: Key = key(
     "write",
     Form::Flag,

@@ -1,0 +1,127 @@
+//! What is sent from the client's machine: files beside the Compose file, `secrets` and `configs`.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::{Project, Service, mounts::volume_name};
+use crate::{
+    message::{Place, Result},
+    yaml::Node,
+};
+
+/// Of the files in a job, which may have 256 KiB in all.
+const MAX_JOB_BYTES: usize = 192 << 10;
+const MAX_JOB_FILES: usize = 200;
+/// Of those in all jobs, which are submitted in one request.
+const MAX_STACK_BYTES: usize = 1 << 20;
+
+impl Service<'_> {
+    /// The entries of `task.files` that show a path of the client at `target`. None if the job has no room for them: then it
+    /// mounts an image that has them.
+    pub(super) fn entries_or_image(
+        &mut self,
+        path: &Path,
+        target: &str,
+        at: &Place,
+        project: &mut Project<'_>,
+    ) -> Result<Vec<Value>> {
+        let size = |entries: &[Value]| entries.iter().map(|entry| entry.to_string().len()).sum::<usize>();
+        let known = self.job.document["task"]["files"].as_array().map_or(&[][..], Vec::as_slice);
+        if let Ok(new) = project.disk.entries(path, target)
+            && known.len() + new.len() <= MAX_JOB_FILES
+            && size(known) + size(&new) <= MAX_JOB_BYTES
+            && project.sent_bytes + size(&new) <= MAX_STACK_BYTES
+        {
+            project.sent_bytes += size(&new);
+            return Ok(new);
+        }
+        // No registry has such a name (RFC 6761).
+        let name = format!("files.invalid/{}/{}", self.job.name, volume_name(target));
+        let image = project.disk.image(path, target, &name).map_err(|why| {
+            let hint = "copy it to a node and name that absolute path; or use a named volume and `covey cp`";
+            at.says(format!("cannot send {}: {why}", path.display())).hint(hint)
+        })?;
+        self.push(&["task", "volumes"], json!({"image": image, "path": target}), at);
+        let text =
+            "does not fit into the job, so it is sent as an image, which every user of the cell can read";
+        project.notes.push(at.says(format!("{} {text}", path.display())));
+        Ok(Vec::new())
+    }
+
+    /// Programs read such files at their start.
+    pub(super) fn send(&mut self, entries: Vec<Value>, at: &Place) {
+        for mut entry in entries {
+            if entry.get("directory").is_none() {
+                entry["restart"] = true.into();
+            }
+            self.push(&["task", "files"], entry, at);
+        }
+    }
+
+    /// An item of `secrets` or `configs`.
+    pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
+        let (at, name) = (&item.at, item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?);
+        let definition = Project::definition(project.top, kind, name, at)?;
+        project.name_others(kind, definition, &["file", "environment", "content", "external", "name"])?;
+        let directory = Path::new(if kind == "secrets" { "/run/secrets" } else { "/" });
+        let path = directory.join(item.text_of("target")?.unwrap_or(name)).display().to_string();
+        let mut entry = json!({"path": path, "restart": true});
+        for (key, node) in item.keys().into_iter().flatten() {
+            match key {
+                "uid" | "gid" => entry[key] = node.whole()?.into(),
+                "mode" => entry[key] = format!("{:0>4}", node.text()?.trim_start_matches("0o")).into(),
+                "source" | "target" => {}
+                _ => project.notes.push(node.at.says(format!("`{kind}.{key}` has no effect here"))),
+            }
+        }
+        let file =
+            definition.get("file").map(|file| file.text().map(|path| file.at.resolve(path))).transpose()?;
+        let text = match (definition.text_of("content")?, definition.text_of("environment")?) {
+            (None, Some(variable)) => {
+                let unset = || definition.at.says(format!("the variable {variable} is not set"));
+                Some(project.variables.values.get(variable).ok_or_else(unset)?.clone())
+            }
+            (content, _) => content.map(str::to_owned),
+        };
+        let unreadable = |why: String| definition.at.says(format!("cannot read the file of `{name}`: {why}"));
+        match (kind, file, text) {
+            ("secrets", None, None) => {
+                let outside = definition.get("external").and_then(|external| external.get("name"));
+                let name = outside.or(definition.get("name")).map_or(Ok(name), Node::text)?;
+                entry["name"] = name.into();
+                self.remark(
+                    at,
+                    format!("`{}` waits until the secret exists: covey secret set {name} < FILE", self.name),
+                );
+            }
+            ("secrets", file, text) => {
+                let read =
+                    file.map(|file| project.disk.read(&file).map_err(|why| unreadable(why.to_string())));
+                let name = format!("{}.{name}", project.name);
+                entry["name"] = name.as_str().into();
+                project
+                    .secrets
+                    .insert(name, read.transpose()?.unwrap_or(text.unwrap_or_default().into_bytes()));
+            }
+            (_, None, Some(text)) => entry["content"] = text.into(),
+            (_, Some(file), _) => {
+                let mut entries = self.entries_or_image(&file, &path, &definition.at, project)?;
+                if let [Value::Object(only)] = &mut entries[..] {
+                    only.remove("mode");
+                    only.extend(entry.as_object().cloned().unwrap_or_default());
+                }
+                self.send(entries, at);
+                return Ok(());
+            }
+            (_, None, None) => {
+                return Err(definition
+                    .at
+                    .says("covey has no external configs")
+                    .hint("use `file` or `content`"));
+            }
+        }
+        self.push(&["task", if kind == "secrets" { kind } else { "files" }], entry, at);
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Compose files of a user on another machine, with real containers. Needs root.
+
+use std::{
+    env,
+    fs::{self, File, Permissions},
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
+};
+
+use crate::{
+    access::{User, done},
+    cell::text,
+    support::node::Node,
+};
+
+const SHOP: &str = r#"
+services:
+  web:
+    build: .
+    command: /busybox sleep 1000
+    network_mode: none
+    volumes: ["./html:/srv/html:ro", "./data:/data", "./dump.sql:/dump.sql"]
+    x-covey: { update: { watch: 0s }, task: { grace: 0s, settle: 0s } }
+"#;
+
+/// Stands in for the builder: `save` writes an archive that is ready.
+const DOCKER: &str = "#!/bin/sh\n[ $1 != save ] || cp \"$0.tar\" \"${2#--output=}\"\n";
+
+fn write(dir: &Path, name: &str, text: &str) -> String {
+    let path = dir.join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
+fn start() -> (Node, User) {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let token = String::from_utf8(node.covey(&["token", "--role", "user", "--name", "ann"]).stdout).unwrap();
+    let address = node.json(&["nodes", "--json"])["items"][0]["addr"].as_str().unwrap().to_owned();
+    let ann = User::login(node.dir.path().join("ann"), &address, token.trim());
+    (node, ann)
+}
+
+#[test]
+fn a_user_sends_what_he_builds_and_large_files() {
+    let (node, ann) = start();
+    let (dir, large) = (node.dir.path().join("shop"), "x".repeat(1 << 20));
+    let file = write(&dir, "compose.yaml", SHOP);
+    for name in ["html/img/large", "data/large", "dump.sql"] {
+        write(&dir, name, &large);
+    }
+    symlink("index", dir.join("html/link")).unwrap();
+    fs::set_permissions(write(&dir, "docker", DOCKER), Permissions::from_mode(0o755)).unwrap();
+    let archive = File::create(dir.join("docker.tar")).unwrap();
+    oci::layout::pack(Path::new("/bin/busybox"), "/busybox", &archive).unwrap();
+    let run = || {
+        let mut run = ann.command(&["run", &file, "--wait", "--timeout", "1m"]);
+        let output = run.env("PATH", format!("{}:{}", dir.display(), env::var("PATH").unwrap())).output();
+        assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+        text(&output.unwrap())
+    };
+    let shell = |script| done(ann.command(&["exec", "shop-web/0", "--", "/busybox", "sh", "-c", script]));
+    for (version, images) in [("one", 4), ("two", 2)] {
+        write(&dir, "html/index", version);
+        let said = run();
+        assert_eq!(said.matches("sending the image").count(), images, "{said}");
+        assert_eq!(shell("/busybox cat /srv/html/link"), version);
+        shell("echo >> /data/large && ! echo >> /srv/html/index && ! echo >> /dump.sql");
+    }
+    assert_eq!(
+        shell("/busybox stat -c %s /srv/html/img/large /dump.sql /data/large"),
+        "1048576\n1048576\n1048578"
+    );
+    assert!(run().contains("is unchanged"));
+
+    // The name of his image is his alone.
+    let other = node.run("name = 'other'\n[task]\nimage = 'shop-web:latest'\ncommand = ['/busybox']");
+    assert!(text(&other).contains("no node has an image named shop-web:latest"), "{other:?}");
+
+    File::create(dir.join("html/huge")).unwrap().set_len(2 << 30).unwrap();
+    let refused = text(&ann.command(&["run", &file]).output().unwrap());
+    assert!(refused.contains("compose.yaml:7:") && refused.contains("more than 1 GiB"), "{refused}");
+}
+
+#[test]
+fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {
+    let (node, ann) = start();
+    let file = "services:\n  db:\n    image: hello:1\n    scale: 0\n    ports:\n    - 127.0.0.1:PORT:1\n    - 127.0.0.1:15432:2\n";
+    let [shop, blog] = [("shop", "15430"), ("blog", "15431")].map(|(name, port)| {
+        write(node.dir.path(), &format!("{name}/compose.yaml"), &file.replace("PORT", port))
+    });
+    done(ann.command(&["run", &shop]));
+    let refused = text(&ann.command(&["run", &blog]).output().unwrap());
+    let wanted =
+        "compose.yaml:7: job ann/blog-db cannot publish the port 127.0.0.1:15432: job ann/shop-db has it";
+    assert!(refused.contains(wanted), "{refused}");
+    done(ann.command(&["stack", "stop", "shop"]));
+    done(ann.command(&["run", &blog]));
+    done(ann.command(&["stack", "rm", "blog"]));
+    let stacks = node.json(&["stack", "ls", "--json"])["items"].as_array().unwrap().clone();
+    assert!(matches!(&stacks[..], [one] if one["name"] == "shop" && one["state"] == "stopped"), "{stacks:?}");
+}
