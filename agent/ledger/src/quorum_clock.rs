@@ -17,6 +17,8 @@ pub(super) struct QuorumClock {
 /// A leader whose messages arrive, but which receives none, would stay leader forever: Raft does not detect
 /// one-way loss. After this time it stops sending, so that the others elect a new leader.
 const ISOLATED_TIMEOUT_MS: u64 = 1_000;
+/// It tries again at this interval. The others may be unable to elect: a learner that has missed its promotion never calls.
+const ISOLATED_RETRY_INTERVAL_MS: u64 = 6_000;
 
 impl QuorumClock {
     /// `millis_ago`: None if no majority has answered yet. The time then counts from the moment at which this node began to lead.
@@ -38,12 +40,11 @@ impl QuorumClock {
         (called_ms > 0).then(|| clock::now().mono_ms.saturating_sub(called_ms))
     }
 
-    /// Whether this node leads, and has received neither a call nor a majority's answers for too long.
+    /// Whether this node leads, and has received neither a call nor a majority's answers for too long, and does not try again just now.
     pub(super) fn is_isolated(&self) -> bool {
         let called = clock::now().mono_ms.saturating_sub(self.called_ms.load(Ordering::Relaxed));
-        self.leads.load(Ordering::Relaxed)
-            && self.age_ms() >= ISOLATED_TIMEOUT_MS
-            && called >= ISOLATED_TIMEOUT_MS
+        let silent_ms = self.age_ms().min(called);
+        self.leads.load(Ordering::Relaxed) && silent_ms % ISOLATED_RETRY_INTERVAL_MS >= ISOLATED_TIMEOUT_MS
     }
 
     /// Milliseconds since a majority last answered.

@@ -375,7 +375,7 @@ async fn caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fat
     raft.is_initialized().await?;
     let mut metrics = raft.metrics();
     let ready = |metrics: &Metrics| {
-        let alone = sole_voter(metrics) && metrics.id == node;
+        let alone = metrics.membership_config.membership().voter_ids().eq([node]);
         let applied = metrics.last_applied.index() == metrics.last_log_index;
         metrics.running_state.is_err() || !alone || (metrics.state == ServerState::Leader && applied)
     };

@@ -275,8 +275,42 @@ async fn one_entry_that_takes_longer_than_openraft_waits_is_committed() {
         ledgers.insert(id, ledger);
     }
     follow(&ledgers, &[1, 2, 3], 3).await;
-    let large = entry(Command::RemoveToken { hash: "a".repeat(200_000) });
+    let large = entry(Command::Address { node: NodeId(1), addr: "a".repeat(200_000) });
     tokio::time::timeout(Duration::from_secs(60), insist(&ledgers, &large)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_learner_of_a_sole_voter_starts_again() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let ledgers = start_three(&nodes, &dir).await;
+    ledgers[&1].change_voters(VoterStep::AddLearner(NodeId(2))).await.unwrap();
+    ledgers[&2].applied_index().wait_for(|index| *index >= 2).await.unwrap();
+    ledgers[&2].shutdown().await;
+    tokio::time::timeout(Duration::from_secs(60), nodes.start(&dir, 2)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_has_missed_its_promotion_is_called_again() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let ledgers = start_three(&nodes, &dir).await;
+    let leader = &ledgers[&1];
+    leader.change_voters(VoterStep::AddLearner(NodeId(2))).await.unwrap();
+    let pause = || tokio::time::sleep(Duration::from_millis(10));
+    while leader.voter_set().is_none_or(|set| set.learners.get(&NodeId(2)) != Some(&true)) {
+        pause().await;
+    }
+    nodes.0.lock().unwrap().remove(&NodeId(2));
+    let outage = async {
+        while leader.millis_since_quorum_ack() < Some(1_500) {
+            pause().await;
+        }
+        nodes.0.lock().unwrap().insert(NodeId(2), ledgers[&2].clone());
+    };
+    let heals = async {
+        let _ = tokio::join!(leader.change_voters(VoterStep::Promote(NodeId(2))), outage);
+        insist(&ledgers, &admit(2)).await;
+    };
+    tokio::time::timeout(Duration::from_secs(60), heals).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
