@@ -6,12 +6,21 @@ use placement::ids::NodeId;
 
 /// Pause after a pull, so that many changes in a short time are copied together.
 const MIN_PULL_DELAY: Duration = Duration::from_millis(50);
-/// In a large cell the pause is so long for each member. So all voters together answer 10,000 pulls a second at most.
-const PULL_DELAY_PER_MEMBER: Duration = Duration::from_micros(100);
+/// In a large cell the pause is so long for each member. So all voters together answer 2,500 pulls a second at most.
+const PULL_DELAY_PER_MEMBER: Duration = Duration::from_micros(400);
+/// Less than the time for which a node waits for an answer that is due.
+const MAX_ANSWER_DELAY: Duration = Duration::from_secs(4);
 
 /// The pause after a pull that has brought all entries, in a cell of so many members.
 pub fn pull_delay(members: usize) -> Duration {
     (PULL_DELAY_PER_MEMBER * members as u32).max(MIN_PULL_DELAY)
+}
+
+/// How long a voter holds back its answer to a pull that a new entry has woken. One entry wakes the pulls of all members, and
+/// Raft's messages would wait behind their answers. Zero up to 125 members.
+pub fn answer_delay(members: usize, random: u64) -> Duration {
+    let spread = (pull_delay(members) - MIN_PULL_DELAY).min(MAX_ANSWER_DELAY);
+    spread * (random % 1024) as u32 / 1024
 }
 
 /// What a node without a vote knows of the voters. It learns it from the answers to its pulls.
@@ -60,6 +69,13 @@ mod tests {
         let mut sources = CopySources::default();
         sources.pulled(NodeId(1), (1..=voters).map(NodeId).collect(), true);
         sources
+    }
+
+    #[test]
+    fn only_large_cells_spread_their_answers() {
+        assert_eq!(answer_delay(125, 1023), Duration::ZERO);
+        assert_eq!([0, 512].map(|random| answer_delay(10_000, random).as_millis()), [0, 1975]);
+        assert!(answer_delay(1_000_000, u64::MAX) < MAX_ANSWER_DELAY);
     }
 
     #[test]

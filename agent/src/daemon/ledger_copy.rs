@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{
     cell::copy_source,
-    copy_sources::{CopySources, pull_delay},
+    copy_sources::{CopySources, answer_delay, pull_delay},
 };
 use gossip::transport::Stream;
 use ledger::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
@@ -19,7 +19,7 @@ use tokio::{
 };
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use crate::{cell::Cell, peers::AskError};
+use crate::{cell::Cell, peers::AskError, session};
 
 /// Longest time that an answer may wait for new entries.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -81,7 +81,10 @@ async fn pull_all(cell: &Cell, mut copy: LedgerCopy, sources: &watch::Sender<Cop
 /// Pauses between the pulls of a voter. While entries arrive it is one, and a pull would only write them a second time.
 async fn while_raft_delivers(cell: &Cell) {
     let mut applied = cell.ledger.applied_index();
-    while let Ok(Ok(())) = timeout(VOTER_PULL_INTERVAL, applied.changed()).await {}
+    // The last entry that Raft delivers takes the vote away.
+    while cell.ledger.voters().contains(&cell.me())
+        && let Ok(Ok(())) = timeout(VOTER_PULL_INTERVAL, applied.changed()).await
+    {}
 }
 
 /// The node to pull from, and how long its answer may wait for new entries. Raft sends all entries to a
@@ -161,9 +164,14 @@ pub async fn answer(
     let mut applied = cell.ledger.applied_index();
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
     let is_same = || cell.state().cell_generation() == generation;
-    if wait > Duration::ZERO && is_same() {
+    if wait > Duration::ZERO && is_same() && *applied.borrow() <= after {
         let newer = applied.wait_for(|applied| *applied > after);
-        let _ = timeout(wait, async { drop(newer.await) }).await;
+        if timeout(wait, async { drop(newer.await) }).await.is_ok() {
+            let delay = answer_delay(cell.state().roster.len(), session::fresh());
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+        }
     }
     let sent = match cell.ledger.updates_since(after) {
         _ if !is_same() => {

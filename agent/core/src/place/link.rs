@@ -8,7 +8,7 @@ use super::PlacerConfig;
 /// Membership declares a member dead after it has been suspected for at least this long.
 pub const MIN_SUSPICION_MS: u64 = 800;
 /// So many sessions with live nodes are opened at once (PROTOCOL 137).
-pub const MAX_OPENING_SESSIONS: usize = 256;
+pub const MAX_OPENING_SESSIONS: usize = 64;
 
 /// The connection to one member.
 #[derive(Debug, Default)]
