@@ -50,17 +50,24 @@ pub struct Cell {
     acting: Arc<watch::Sender<Option<Acting>>>,
     /// Monotonic time in milliseconds until which the last duplicate node counts as running.
     duplicate_until: Arc<AtomicU64>,
-    /// Monotonic time in milliseconds until which a newer cell generation may still show itself.
+    /// Monotonic times in milliseconds until which a newer cell generation may still show itself: after the agent's start,
+    /// and after it has met one.
+    new_until: Arc<AtomicU64>,
     unsure_until: Arc<AtomicU64>,
 }
 
 impl Cell {
     pub fn new(peers: Peers, ledger: LedgerHandle) -> Cell {
         let acting = Arc::new(watch::Sender::new(None));
-        let cell =
-            Cell { peers, ledger, acting, duplicate_until: Arc::default(), unsure_until: Arc::default() };
-        cell.await_newer_generation();
-        cell
+        let new_until = Arc::new(AtomicU64::new(clock::now().mono_ms + NEWER_GENERATION_WAIT_MS));
+        Cell {
+            peers,
+            ledger,
+            acting,
+            duplicate_until: Arc::default(),
+            new_until,
+            unsure_until: Arc::default(),
+        }
     }
 
     pub fn me(&self) -> NodeId {
@@ -109,14 +116,22 @@ impl Cell {
         self.is_admitted(node)
     }
 
-    /// Records that this node may be about to give way: its agent has just started, or it has met a newer cell generation.
+    /// Records that this node may be about to give way: it has met a newer cell generation.
     pub fn await_newer_generation(&self) {
         self.unsure_until.store(clock::now().mono_ms + NEWER_GENERATION_WAIT_MS, Ordering::Relaxed);
     }
 
+    /// Ends the wait after the agent's start if `all_obey` holds: then no member has recovered the cell while this node was off.
+    pub fn end_start_wait(&self, all_obey: impl FnOnce() -> bool) {
+        if clock::now().mono_ms < self.new_until.load(Ordering::Relaxed) && all_obey() {
+            self.new_until.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Whether a member that does not obey this node may have recovered the cell (PROTOCOL 117).
     pub fn may_have_recovered(&self, member: NodeId) -> bool {
-        clock::now().mono_ms < self.unsure_until.load(Ordering::Relaxed)
+        let until = self.new_until.load(Ordering::Relaxed).max(self.unsure_until.load(Ordering::Relaxed));
+        clock::now().mono_ms < until
             || self.peers.transport().has_other_authority(member) && !self.has_new_authority()
     }
 
@@ -129,6 +144,7 @@ impl Cell {
     pub fn heard(&self, acting: Acting) {
         if acting.node != self.me() && acting.activation.cell == self.ledger.generation().number {
             // That placer does the waiting.
+            self.new_until.store(0, Ordering::Relaxed);
             self.unsure_until.store(0, Ordering::Relaxed);
         }
         self.acting.send_if_modified(|known| {

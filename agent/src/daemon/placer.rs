@@ -2,6 +2,7 @@
 //! (`agent_core::place::lease`), it opens a session to the agent of each member, its own included, passes
 //! their messages to the core and executes the core's actions.
 
+mod propose;
 mod stream;
 
 use std::{
@@ -19,7 +20,7 @@ use host::{clock, ticks::next_tick};
 use ledger::Role;
 use placement::{
     ids::{Activation, NodeId},
-    ledger::{Answer, Command, Entry, Member, UpdateStep},
+    ledger::{Answer, Command, Entry, Member},
     shared_map::SharedMap,
 };
 use tokio::{
@@ -31,13 +32,13 @@ use tokio::{
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
-use wire::{EventRecord, SessionId, ToAgent};
+use wire::{SessionId, ToAgent};
 
 use super::silent_machine;
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
-    journal::{Journal, of_job},
+    journal::Journal,
     node_handle::NodeHandle,
     session::PlacerEnd,
 };
@@ -60,6 +61,8 @@ pub struct PlacerLoop {
     opening: Arc<Semaphore>,
     /// The core gets no ledger before this time.
     next_ledger: Instant,
+    /// The same for messages.
+    next_messages: Instant,
     /// Number of streams opened so far. It identifies messages from old streams.
     attempts: u64,
     wake: Option<Instant>,
@@ -84,9 +87,11 @@ const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The most messages that are taken from the inbox at once.
 const MAX_MESSAGES_PER_PLAN: usize = 4096;
-/// After a plan for new entries, further entries wait for three times its duration, but at most this long. So a stream of submissions
-/// leaves most of the CPU to the ledger, also when many tasks are pending.
-const MAX_LEDGER_PAUSE: Duration = Duration::from_millis(100);
+/// After a plan for new entries or reports, further ones wait for three times its duration, but at most this long. So a stream of
+/// submissions leaves most of the CPU to the ledger, and the first reports of a large cell leave it to the sessions.
+const MAX_PLAN_PAUSE: Duration = Duration::from_millis(100);
+/// Reports do not wait after a shorter plan: timers count in milliseconds.
+const MIN_REPORT_PAUSE: Duration = Duration::from_millis(3);
 
 impl PlacerLoop {
     pub fn new(cell: Cell, own: NodeHandle, journal: Journal) -> (PlacerLoop, PlacerHandle) {
@@ -108,6 +113,7 @@ impl PlacerLoop {
             unreached: BTreeSet::new(),
             opening: Arc::new(Semaphore::new(MAX_OPENING_SESSIONS)),
             next_ledger: Instant::now(),
+            next_messages: Instant::now(),
             attempts: 0,
             wake: None,
             patience: None,
@@ -139,6 +145,14 @@ impl PlacerLoop {
                 }
                 applied.changed().await
             };
+            let pause =
+                (self.next_messages > now + MIN_REPORT_PAUSE).then(|| sleep_until(self.next_messages));
+            let received = async {
+                if let Some(pause) = pause {
+                    pause.await;
+                }
+                self.inbox.recv_many(&mut messages, MAX_MESSAGES_PER_PLAN).await
+            };
             tokio::select! {
                 biased;
                 change = role.changed() => if change.is_err() { return },
@@ -156,7 +170,7 @@ impl PlacerLoop {
                     Ok(()) => self.update_liveness().await,
                     Err(_) => return,
                 },
-                count = self.inbox.recv_many(&mut messages, MAX_MESSAGES_PER_PLAN) => match count {
+                count = received => match count {
                     0 => return,
                     _ => self.messages(messages).await,
                 },
@@ -177,7 +191,7 @@ impl PlacerLoop {
         if has_new_roster {
             self.update_liveness().await;
         }
-        self.next_ledger = Instant::now() + (begun.elapsed() * 3).min(MAX_LEDGER_PAUSE);
+        self.next_ledger = Instant::now() + plan_pause(begun);
     }
 
     /// Reports that arrive together get one plan. Reads see its result.
@@ -205,7 +219,12 @@ impl PlacerLoop {
                 }
             }
         }
+        if events.iter().any(|event| matches!(event, PlacerEvent::SessionOpened { .. })) {
+            self.cell.end_start_wait(|| self.cell.state().roster.keys().all(|node| self.obeys(node)));
+        }
+        let begun = Instant::now();
         self.events(events).await;
+        self.next_messages = Instant::now() + plan_pause(begun);
         reads.into_iter().for_each(|read| read(&self.core));
     }
 
@@ -383,44 +402,9 @@ impl PlacerLoop {
             }
         }
     }
+}
 
-    /// Proposes an entry. If that fails, the core proposes it again.
-    fn propose(&self, command: Command) {
-        if matches!(&command, Command::Leases(changes) if !changes.granted.is_empty())
-            && self.may_be_outdated()
-        {
-            return;
-        }
-        let event = self.failed_update(&command);
-        let entry = Entry::new(None, clock::now().wall_ms, command);
-        let (ledger, journal) = (self.cell.ledger.clone(), self.journal.clone());
-        tokio::spawn(async move {
-            match (ledger.propose(&entry).await, event) {
-                (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),
-                (Ok(_), _) => {}
-                (Err(error), _) => {
-                    tracing::warn!("the ledger did not take an entry of the placer yet: {error}")
-                }
-            }
-        });
-    }
-
-    /// Whether the cell may have been recovered without this node (PROTOCOL 117). A member with a session has not done it.
-    fn may_be_outdated(&self) -> bool {
-        let obeys = |node: &NodeId| self.sessions.get(node).is_some_and(|link| link.open.is_some());
-        self.roster.keys().any(|node| !obeys(node) && self.cell.may_have_recovered(*node))
-    }
-
-    /// The event for an entry that gives up an update.
-    fn failed_update(&self, command: &Command) -> Option<EventRecord> {
-        let Command::StepUpdate { uid, step, .. } = command else { return None };
-        let (kind, what, reason) = match step {
-            UpdateStep::GoBack { reason, .. } => ("taken_back", "was taken back", reason),
-            UpdateStep::Halt { reason, .. } => ("update_halted", "is halted", reason),
-            _ => return None,
-        };
-        let job = self.core.view()?.0.by_uid(*uid)?;
-        let version = job.record.open_update()?.to.number;
-        Some(of_job(kind, &job.key, format!("the update to version {version} {what}: {reason}")))
-    }
+/// The pause after a plan that began at this time and has just ended.
+fn plan_pause(begun: Instant) -> Duration {
+    (begun.elapsed() * 3).min(MAX_PLAN_PAUSE)
 }
