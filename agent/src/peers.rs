@@ -144,7 +144,9 @@ impl Peers {
         let here = self.members.borrow().get(&node).copied();
         let last = || self.last().get(&node).map(|addr| Peer::new(node, *addr, 0));
         let connected = || self.transport.connected_address(node).map(|addr| Peer::new(node, addr, 0));
-        let peer = here.or_else(last).or_else(connected).ok_or(AskError::Unknown(node))?;
+        let peer = here.or_else(last).or_else(connected);
+        // A connection to itself would look like that of a duplicate node.
+        let peer = peer.filter(|_| node != self.me()).ok_or(AskError::Unknown(node))?;
         Ok(self.transport.open(peer, lane).await?)
     }
 
