@@ -42,9 +42,10 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
         ));
     } else if !away.is_empty() {
         let text = format!(
-            "{} of {} voters do not answer: {}",
+            "{} of {} voters {} not answer: {}",
             away.len(),
             voters.len(),
+            if away.len() == 1 { "does" } else { "do" },
             list(&facts.names(away.iter().copied()))
         );
         let means = voter_loss::consequence(here.len(), voters.len()).unwrap_or_else(|| {

@@ -284,7 +284,7 @@ fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
     cell.kill(2..3);
     let all = cell.survey().problems(ALL);
     assert!(all.items[0].kind.is(wire::problems::ProblemKind::Finding) && all.items[0].nodes == ["n2"]);
-    assert!(all.notes.iter().any(|note| note.cause == "1 of 3 voters do not answer: n2"));
+    assert!(all.notes.iter().any(|note| note.cause == "1 of 3 voters does not answer: n2"));
 }
 
 #[test]
