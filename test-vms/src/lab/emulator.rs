@@ -22,6 +22,10 @@ use crate::guest::{self, Process, Request, Response};
 use crate::vm::assets::{VIRTIOFSD, VmAssets};
 use crate::vm::disk;
 
+/// The guest's kernel is told that its time stamp counter runs at 10 GHz. It runs at that of this machine, so the guest's clocks
+/// are three to five times slow (time dilation; Gupta et al., NSDI 2006). Otherwise emulated voters that share two cores miss
+/// Raft's timeouts, and elect one leader after the other.
+const CLAIMED_TSC_KHZ: u32 = 10_000_000;
 /// The cgroup of the emulator, a child of the host's.
 const EMULATOR_CGROUP: &str = "emulator";
 /// How long a virtual machine may take to answer on a busy machine; booting takes 5 s of CPU time.
@@ -205,7 +209,7 @@ impl RunningHost {
             .arg(files.initramfs())
             .arg("-append")
             .arg(format!(
-                "console=ttyS0 quiet panic=-1 tsc=reliable random.trust_cpu=on mitigations=off {}={}",
+                "console=ttyS0 quiet panic=-1 tsc=reliable tsc_early_khz={CLAIMED_TSC_KHZ} random.trust_cpu=on mitigations=off {}={}",
                 guest::HOST_DIR_PARAMETER,
                 self.dir.display()
             ))
