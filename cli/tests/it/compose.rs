@@ -80,6 +80,7 @@ fn a_user_sends_what_he_builds_and_large_files() {
     File::create(dir.join("html/huge")).unwrap().set_len(2 << 30).unwrap();
     let refused = text(&ann.command(&["run", &file]).output().unwrap());
     assert!(refused.contains("compose.yaml:7:") && refused.contains("more than 1 GiB"), "{refused}");
+    node.stop_job("ann/shop-web");
 }
 
 #[test]
