@@ -326,6 +326,7 @@ mod tests {
             path,
             view: voted,
             stored_index: 2,
+            room_bytes: MIN_SNAPSHOT_INTERVAL_BYTES,
             generation: CellGeneration::default(),
         };
         copy.append(6, &entries(5..7)).unwrap();

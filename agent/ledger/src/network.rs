@@ -119,6 +119,7 @@ impl VoterConnection {
         self.reply(answer).map(Some)
     }
 
+    #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
     fn reply<E: std::error::Error>(
         &self,
         answer: Result<Vec<u8>, VoterUnreachable>,
