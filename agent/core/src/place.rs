@@ -49,7 +49,7 @@ pub use jobs::JobRow;
 pub use leaderless::self_report;
 use link::Link;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
-pub use preview::{JobPreview, preview_job};
+pub use preview::{JobPreview, preview_jobs};
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
 pub use update_status::UpdateStatus;

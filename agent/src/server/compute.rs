@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::place::{TaskRow, preview_job};
+use agent_core::place::{TaskRow, preview_jobs};
 use gossip::frame::MAX_FRAME_BYTES;
 use placement::{
     forecast::{Forecast, HasTime},
@@ -141,19 +141,22 @@ impl Question {
                 Ok(list(seen, coverage, why::fits(&cell.view).into_iter().map(item).collect()))
             }
             Topic::Diff { documents, owner } => {
+                let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
+                let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+                // Who may only read the jobs can still compare them with a file.
+                if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
+                    self.submit(&cell, jobs.clone())?;
+                }
                 let mut bytes = 0;
-                let diff = |document| {
-                    let new = self.submission(&cell, document, owner.as_ref())?;
-                    // Who may only read the job can still compare it with a file.
-                    if cell.ledger.may_change(&self.stamp.principal, &new.job.owner) {
-                        self.submit(&cell, vec![new.clone()])?;
-                    }
+                let diff = |preview: Result<_, Refusal>| {
                     has_time().then_some(()).ok_or_else(out_of_time)?;
-                    let diff = api::diff(&preview_job(&cell, &new.job, document, &new.images)?);
+                    let diff = api::diff(&preview?);
                     bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
                     (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
                 };
-                Ok(json!(Diff { jobs: documents.iter().map(diff).collect::<Result<_, Refusal>>()? }))
+                Ok(json!(Diff {
+                    jobs: preview_jobs(&cell, jobs)?.map(diff).collect::<Result<_, Refusal>>()?
+                }))
             }
             Topic::WhatIf(call) => Ok(one(coverage, self.whatif(call, cell, seen, has_time)?)),
         }

@@ -1,17 +1,16 @@
 //! What the submission of a job would change: `covey diff`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use placement::{
     forecast::Forecast,
     ids::{JobKey, Version},
     intent::{DesiredJob, Intent},
     job::{document::difference, update::Stage},
-    ledger::{Answer, Command, Entry, Expect, Refusal},
+    ledger::{Answer, Command, Entry, Ledger, Refusal, Submission},
     plan::{TaskEffect, preview},
     view::View,
 };
-use serde_json::Value;
 
 use super::PlacerCore;
 
@@ -37,30 +36,27 @@ impl PlacerCore {
     }
 }
 
-/// The effects of submitting a document.
+/// The effects of submitting jobs together, in their order. Each preview is computed when it is asked for.
 ///
 /// # Errors
-/// The ledger would refuse it.
-pub fn preview_job(
+/// The ledger would refuse them.
+pub fn preview_jobs(
     cell: &Forecast,
-    job: &JobKey,
-    document: &Value,
-    images: &BTreeMap<String, String>,
-) -> Result<JobPreview, Refusal> {
+    jobs: Vec<Submission>,
+) -> Result<impl Iterator<Item = Result<JobPreview, Refusal>>, Refusal> {
+    let names: Vec<JobKey> = jobs.iter().map(|new| new.job.clone()).collect();
     let mut ledger = cell.ledger.clone();
-    let command = Command::Submit {
-        job: job.clone(),
-        document: document.clone(),
-        images: images.clone(),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
+    let command = Command::SubmitAll { jobs, again: false, force: false };
     // At the level of the ledger, whatever the command needs: nothing is proposed.
     let entry = Entry { level: 1, ..Entry::new(None, cell.view.wall_ms, command) };
     if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
         return Err(refusal);
     }
+    Ok(names.into_iter().map(move |job| preview_job(cell, &ledger, &job)))
+}
+
+/// `ledger`: the one after the submission.
+fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobPreview, Refusal> {
     let record = ledger.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
     let before = cell.ledger.jobs.get(job).filter(|before| before.uid == record.uid);
     let stages = match (&record.update, record.job()) {
