@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 100;
+const SCRIPTS: usize = 101;
 
 #[test]
 fn scripts() {
