@@ -40,8 +40,13 @@ pub(super) async fn prepare(
         // No secret changes for jobs that will be refused.
         update::changes(&jobs, owner.clone(), session).await.map_err(|why| places.add_to(why))?;
         for (name, value) in secrets {
-            secret::set(session, JobName { owner: owner.clone(), name }, &value).await?;
+            let shown = printable(&name).to_string();
+            if secret::set(session, JobName { owner: owner.clone(), name }, &value).await?.changed {
+                say!("the secret {shown} has a new value");
+            }
         }
+    } else if !secrets.is_empty() {
+        say!("note: the values of secrets are not compared");
     }
     Ok((jobs, places))
 }
@@ -101,7 +106,7 @@ pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> R
                 Err(Failure::Refused(why)) => {
                     say!("the secret {} stays: {}", printable(name), printable(&why.message))
                 }
-                other => drop(other?),
+                other => other.map(|_| say!("the secret {} is deleted", printable(name)))?,
             }
         }
         for job in &found.jobs {

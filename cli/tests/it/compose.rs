@@ -77,6 +77,14 @@ fn a_user_sends_what_he_builds_and_large_files() {
     let other = node.run("name = 'other'\n[task]\nimage = 'shop-web:latest'\ncommand = ['/busybox']");
     assert!(text(&other).contains("no node has an image named shop-web:latest"), "{other:?}");
 
+    fs::set_permissions(write(&dir, "html/.env", "password"), Permissions::from_mode(0o600)).unwrap();
+    let refused = text(&ann.command(&["run", &file]).output().unwrap());
+    assert!(
+        refused.contains("html/.env") && refused.contains("only its owner or group may read it"),
+        "{refused}"
+    );
+    fs::remove_file(dir.join("html/.env")).unwrap();
+
     File::create(dir.join("html/huge")).unwrap().set_len(2 << 30).unwrap();
     let refused = text(&ann.command(&["run", &file]).output().unwrap());
     assert!(refused.contains("compose.yaml:7:") && refused.contains("more than 1 GiB"), "{refused}");
@@ -100,4 +108,26 @@ fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {
     done(ann.command(&["stack", "rm", "blog"]));
     let stacks = node.json(&["stack", "ls", "--json"])["items"].as_array().unwrap().clone();
     assert!(matches!(&stacks[..], [one] if one["name"] == "shop" && one["state"] == "stopped"), "{stacks:?}");
+}
+
+#[test]
+fn a_stack_with_a_secret_is_checked_as_a_whole() {
+    let (node, ann) = start();
+    let file = "services:
+  migrate: { image: 'hello:1', command: /hello --version }
+  web:
+    image: hello:1
+    scale: 0
+    secrets: [pw]
+    depends_on: { migrate: { condition: service_completed_successfully } }
+secrets: { pw: { file: pw } }
+";
+    let file = write(node.dir.path(), "shop/compose.yaml", file);
+    write(node.dir.path(), "shop/pw", "one");
+    let run = || text(&ann.command(&["run", &file]).output().unwrap());
+    let said = run();
+    assert!(said.contains("the secret shop.pw has a new value"), "{said}");
+    assert!(!run().contains("has a new value"));
+    let said = text(&ann.command(&["stack", "rm", "shop"]).output().unwrap());
+    assert!(said.contains("the secret shop.pw is deleted"), "{said}");
 }

@@ -24,7 +24,7 @@ type Entry = (PathBuf, PathBuf, Metadata);
 /// long as the files and their times do. Every user may read them, and execute what the owner may. Links below `source` stay links.
 ///
 /// # Errors
-/// Something cannot be read or written, or is too large. The error names it.
+/// Something cannot be read or written, is too large, or is not readable for all users here. The error names it.
 pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Digest> {
     let entries = list(source, target)?;
     // The layer comes first. Its header follows when its digest is known.
@@ -71,6 +71,10 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     let (mut done, mut bytes) = (0, 0);
     while let Some((path, name, meta)) = all.get(done).cloned() {
         done += 1;
+        if meta.mode() & 0o004 == 0 {
+            let why = "only its owner or group may read it, and all users of the cell can read an image";
+            return Err(about(&path)(io::Error::other(why)));
+        }
         bytes += if meta.is_file() { meta.len() } else { 0 };
         if meta.is_dir() {
             let inside = fs::read_dir(&path).and_then(|inside| inside.take(MAX_FILES).collect());

@@ -284,9 +284,20 @@ impl Service<'_> {
             return Ok(());
         }
         let base = project.top.at.resolve(".");
-        let relative = path.strip_prefix(&base).unwrap_or(path).display().to_string();
-        let shown = format!("{source}, filled once,");
-        let name = self.volume(mount, &format!("dir-{}", relative.replace("..", "up")), &shown)?;
+        let name_of = |path: &Path| {
+            let relative = path.strip_prefix(&base).unwrap_or(path).display().to_string();
+            volume_name(&format!("dir-{}", relative.replace("..", "up")))
+        };
+        let name = name_of(path);
+        let is_named =
+            |all: &Node| all.entries().is_ok_and(|mut all| all.any(|(other, _)| volume_name(other) == name));
+        if written.iter().any(|other| other != path && name_of(other) == name)
+            || project.top.get("volumes").is_some_and(is_named)
+        {
+            let error = at.says(format!("{source} and another mount would be the same volume, {name}"));
+            return Err(error.hint("rename the directory: only ASCII letters and digits tell volumes apart"));
+        }
+        let name = self.volume(mount, &name, &format!("{source}, filled once,"))?;
         let prefix = format!("{}-", project.name);
         let exists =
             project.facts.volumes.iter().any(|(job, volume)| job.starts_with(&prefix) && *volume == name);

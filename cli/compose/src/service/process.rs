@@ -146,6 +146,12 @@ impl Service<'_> {
         } else if !["", "always", "unless-stopped"].contains(&policy) {
             let note = at.says(format!("`restart: {policy}`: covey restarts a service whenever it ends"));
             project.notes.push(note.hint("if it is meant to end, add `x-covey: { kind: batch }`"));
+        } else if policy.is_empty() && self.ports.is_empty() && !self.is_needed {
+            let name = self.name;
+            self.remark(
+                at,
+                format!("`{name}` is restarted whenever it ends; with `restart: \"no\"` it runs once"),
+            );
         }
         Ok(())
     }
