@@ -34,6 +34,7 @@ mod registries;
 mod remark;
 mod request_limits;
 mod route;
+mod secret;
 pub(crate) mod self_check;
 pub(crate) mod snapshot;
 mod stop_here;
@@ -308,6 +309,9 @@ async fn execute(
         let forwarded =
             ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
         return attach::client(services, forwarded, call, &stamp, read, out).await;
+    }
+    if let Call::ImageUpload { name, bytes } = &request.call {
+        return image::upload(services, &stamp, (name, *bytes), read, out).await;
     }
     tokio::select! {
         result = route::route(request, stamp, client, services, out) => result,

@@ -116,6 +116,7 @@ def reads():
     call("POST", "/whatif/add", {"count": 2})
     call("POST", "/whatif/run", {"documents": [HUGE]})
     call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
+    call("GET", "/images/ports", query={"reference": "hello:1"})
     for method, path in sorted(unused):
         if method == "GET":
             call(method, path)
@@ -168,6 +169,10 @@ def changes():
     call("POST", "/nodes/{node}/undrain")
     assert call("POST", "/cell", {"lost_after_ms": 2000, "brake_rate": 7})["settings"]["brake_rate"] == 7
     call("POST", "/images/prune", {"unused_ms": 10**9})
+    assert call("POST", "/secrets/{owner}/{name}", {"value": "hi"})["changed"]
+    assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]
+    assert [secret["bytes"] for secret in call("GET", "/secrets")["items"]] == [2]
+    call("DELETE", "/secrets/{owner}/{name}")
     call("DELETE", "/quotas/{owner}/{band}", owner="ann")
     call("DELETE", "/tokens/{id}", id=call("GET", "/tokens")["items"][0]["id"])
     call("DELETE", "/users/{user}")

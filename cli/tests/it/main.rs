@@ -8,6 +8,7 @@ mod agent;
 mod attach;
 mod bad_input;
 mod cell;
+mod compose;
 mod dev;
 mod devices;
 mod disk;
@@ -20,6 +21,7 @@ mod orphans;
 mod power;
 mod problems;
 mod schedule;
+mod secrets;
 mod selectors;
 mod stop;
 #[path = "../support/mod.rs"]

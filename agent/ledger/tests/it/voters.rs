@@ -254,6 +254,66 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_entry_that_takes_longer_than_openraft_waits_is_committed() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let fast = nodes.ask();
+    let slow: SendRpc = Arc::new(move |node, call| {
+        let (delay, sent) = (if call.len() > 200_000 { 1_200 } else { 0 }, fast(node, call));
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            sent.await
+        })
+    });
+    let leader = LedgerHandle::open_with_peers(&dir.path().join("1.redb"), NodeId(1), slow).await.unwrap();
+    leader.initialize(vec![found(), admit(1)]).await.unwrap();
+    nodes.0.lock().unwrap().insert(NodeId(1), leader.clone());
+    let mut ledgers = BTreeMap::from([(1, leader)]);
+    for id in [2, 3] {
+        let ledger = nodes.start(&dir, id).await;
+        // Their links are fast.
+        ledger.allow_candidacy(false);
+        ledgers.insert(id, ledger);
+    }
+    follow(&ledgers, &[1, 2, 3], 3).await;
+    let large = entry(Command::Address { node: NodeId(1), addr: "a".repeat(200_000) });
+    tokio::time::timeout(Duration::from_secs(60), insist(&ledgers, &large)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_learner_of_a_sole_voter_starts_again() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let ledgers = start_three(&nodes, &dir).await;
+    ledgers[&1].change_voters(VoterStep::AddLearner(NodeId(2))).await.unwrap();
+    ledgers[&2].applied_index().wait_for(|index| *index >= 2).await.unwrap();
+    ledgers[&2].shutdown().await;
+    tokio::time::timeout(Duration::from_secs(60), nodes.start(&dir, 2)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_has_missed_its_promotion_is_called_again() {
+    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let ledgers = start_three(&nodes, &dir).await;
+    let leader = &ledgers[&1];
+    leader.change_voters(VoterStep::AddLearner(NodeId(2))).await.unwrap();
+    let pause = || tokio::time::sleep(Duration::from_millis(10));
+    while leader.voter_set().is_none_or(|set| set.learners.get(&NodeId(2)) != Some(&true)) {
+        pause().await;
+    }
+    nodes.0.lock().unwrap().remove(&NodeId(2));
+    let outage = async {
+        while leader.millis_since_quorum_ack() < Some(1_500) {
+            pause().await;
+        }
+        nodes.0.lock().unwrap().insert(NodeId(2), ledgers[&2].clone());
+    };
+    let heals = async {
+        let _ = tokio::join!(leader.change_voters(VoterStep::Promote(NodeId(2))), outage);
+        insist(&ledgers, &admit(2)).await;
+    };
+    tokio::time::timeout(Duration::from_secs(60), heals).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
     let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
     let mut ledgers = start_three(&nodes, &dir).await;

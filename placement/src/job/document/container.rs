@@ -148,7 +148,7 @@ fn user(f: &Field<'_>) -> Result<String, DocumentError> {
 }
 
 /// An absolute path without `..`.
-fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
+pub(super) fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
     let text = f.text("a string")?;
     let clean = text.starts_with('/') && text.len() <= 4096 && !text.contains('\0');
     if clean && text.split('/').all(|part| part != "..") {
@@ -159,7 +159,7 @@ fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
 
 /// Paths that every container mounts itself. Others below `/dev` are allowed: `/dev/shm` may be replaced by a larger
 /// one.
-fn reserved(path: &str) -> bool {
+pub(super) fn reserved(path: &str) -> bool {
     let mut parts = path.split('/').filter(|part| !part.is_empty() && *part != ".");
     match (parts.next(), parts.next()) {
         (Some("proc" | "sys"), _) => true,
@@ -182,8 +182,8 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             return Err(at.error(format_args!("cannot be `{path}`"), Some(hint.to_string())));
         }
         unique(&mut paths, &path, &at)?;
-        let source = match (table.get("name"), table.get("tmpfs"), table.get("host"), table.get("shared")) {
-            (Some(f), None, None, None) => {
+        let source = match ["name", "tmpfs", "host", "shared", "image"].map(|key| table.get(key)) {
+            [Some(f), None, None, None, None] => {
                 let text = f.text("a string")?;
                 if !name::is_label(text) {
                     let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
@@ -192,17 +192,27 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 unique(&mut names, text, &f)?;
                 Source::Name(text.to_string())
             }
-            (None, Some(f), None, None) => Source::Tmpfs(bytes(&f, 4096, MAX_MEMORY)?),
-            (None, None, Some(f), None) => Source::Host(absolute(&f)?),
-            (None, None, None, Some(f)) => Source::Shared(super::label(&f)?),
+            [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, 4096, MAX_MEMORY)?),
+            [None, None, Some(f), None, None] => Source::Host(absolute(&f)?),
+            [None, None, None, Some(f), None] => Source::Shared(super::label(&f)?),
+            [None, None, None, None, Some(f)] => Source::Image(super::stack::image_with_digest(&f)?),
             _ => {
                 let hint = "name = \"data\" stays with the task's index, tmpfs = \"64MiB\" is memory, host = \"/path\" is the node's";
-                return Err(
-                    item.error("needs one of `name`, `shared`, `tmpfs` and `host`", Some(hint.to_string()))
-                );
+                return Err(item.error(
+                    "needs one of `name`, `shared`, `tmpfs`, `host` and `image`",
+                    Some(hint.to_string()),
+                ));
             }
         };
-        out.push(Volume { path, source });
+        let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {
+            Some(f) if !fits => Err(f.key_error("is not for this kind of volume", hint)),
+            _ => Ok(super::stack::flag(&table, key)?.unwrap_or_default()),
+        };
+        let is_host = matches!(source, Source::Host(_));
+        let write = flag("write", is_host, "it is for `host`")?;
+        let stay = flag("stay", is_host, "it is for `host`")?;
+        let read_only = flag("read_only", matches!(source, Source::Name(_)), "it is for `name`")?;
+        out.push(Volume { path, source, write, stay, read_only });
     }
     Ok(out)
 }

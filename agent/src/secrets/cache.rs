@@ -1,0 +1,186 @@
+//! The values of the secrets that the tasks of this node need. They are only in memory, and only as long as such a task is here.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use age::x25519::Identity;
+use placement::{
+    ids::TaskKey,
+    ledger::{CellGeneration, Refusal, SecretKey},
+};
+use tokio::time::{sleep, timeout};
+use wire::peer_request::{PeerRequest, PeerResponse};
+
+use super::{NOT_YET, decrypt, failed, find, is_lost, open};
+use crate::{cell::Cell, identity::IdentityHandle, peers::AskError};
+
+/// How long a node asks the placer before it uses what it has.
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first pause before the placer is asked again: it may not have read the node's report of the task yet. It doubles.
+const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The value of a secret.
+pub(crate) type Value = Arc<[u8]>;
+
+struct Cached {
+    /// The ledger entry that has set it.
+    index: u64,
+    /// Of this node's ledger at that time. After a recovery the same index may be another entry.
+    generation: CellGeneration,
+    value: Value,
+    tasks: BTreeSet<TaskKey>,
+}
+
+/// What a node does while the placer does not know the task for which it asks.
+#[derive(PartialEq)]
+enum Refused {
+    AskAgain,
+    /// The task may be ending, and the others wait for their turn.
+    GiveUp,
+}
+
+pub(crate) struct SecretCache {
+    cell: Cell,
+    who: IdentityHandle,
+    /// The placer seals values for this key. Each start of the agent has another one.
+    key: Identity,
+    values: Mutex<BTreeMap<SecretKey, Cached>>,
+    /// Lets one task fetch a new value for all.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl SecretCache {
+    pub(crate) fn new(cell: Cell, who: IdentityHandle) -> SecretCache {
+        SecretCache {
+            cell,
+            who,
+            key: Identity::generate(),
+            values: Mutex::default(),
+            turn: Default::default(),
+        }
+    }
+
+    /// The value for a task that starts. The placer is asked first, since this node's ledger may be behind (PROTOCOL 162).
+    pub(crate) async fn newest(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
+        match self.ask(task, key, Refused::AskAgain).await {
+            Some(answer) => answer,
+            None => self.own(task, key).unwrap_or_else(|| Err(unanswered(key))),
+        }
+    }
+
+    /// The value that this node's ledger has, or a newer one.
+    pub(crate) async fn current(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
+        if let Some(value) = self.cached(task, key) {
+            return Ok(value);
+        }
+        let _turn = self.turn.lock().await;
+        match self.own(task, key) {
+            Some(value) => value,
+            None => self.ask(task, key, Refused::GiveUp).await.unwrap_or_else(|| Err(unanswered(key))),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.values().is_empty()
+    }
+
+    /// Forgets the values that none of these tasks has needed.
+    pub(crate) fn keep_for(&self, tasks: &BTreeSet<TaskKey>) {
+        self.values().retain(|_, cached| {
+            cached.tasks.retain(|task| tasks.contains(task));
+            !cached.tasks.is_empty()
+        });
+    }
+
+    fn cached(&self, task: TaskKey, key: &SecretKey) -> Option<Value> {
+        let (ledger, mut values) = (self.cell.state(), self.values());
+        let cached = values.get_mut(key)?;
+        let record = ledger.secrets.get(key).filter(|record| record.index == cached.index);
+        let is_current = match cached.generation == ledger.cell_generation() {
+            true => record.is_some() || cached.index > ledger.applied,
+            // No node can give it again.
+            false => record.is_some_and(|record| is_lost(&self.who, record)),
+        };
+        is_current.then(|| {
+            cached.tasks.insert(task);
+            cached.value.clone()
+        })
+    }
+
+    /// What this node knows by itself. None: it needs the placer.
+    fn own(&self, task: TaskKey, key: &SecretKey) -> Option<Result<Value, Refusal>> {
+        if let Some(value) = self.cached(task, key) {
+            return Some(Ok(value));
+        }
+        let generation = self.cell.state().cell_generation();
+        match find(&self.cell, &self.who, key) {
+            Ok(_) if self.who.authority().is_none() => None,
+            Ok(record) => {
+                let value = open(&self.who, &record.sealed);
+                Some(value.map(|value| self.keep(task, key, (generation, record.index), value.into())))
+            }
+            Err(refusal) => Some(Err(refusal)),
+        }
+    }
+
+    /// None: no other node has answered as the placer.
+    async fn ask(&self, task: TaskKey, key: &SecretKey, refused: Refused) -> Option<Result<Value, Refusal>> {
+        let generation = self.cell.state().cell_generation();
+        let usable = |cached: &&Cached| cached.generation == generation;
+        let had = self.values().get(key).filter(usable).map(|cached| (cached.index, cached.value.clone()));
+        let (have, old) = had.unwrap_or_default();
+        let recipient = self.key.to_public().to_string();
+        let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have };
+        let asked = async {
+            let mut pause = FIRST_RETRY_INTERVAL;
+            loop {
+                let peers = &self.cell.peers;
+                let placer =
+                    self.cell.placer().filter(|node| *node != peers.me() && peers.is_alive(*node))?;
+                match peers.ask(placer, &question).await {
+                    Ok(PeerResponse::Secret { index, sealed }) => return Some(Ok((index, sealed))),
+                    Ok(_) => return Some(Err(failed("the placer has answered another question"))),
+                    Err(AskError::Refused { refusal, .. }) if refusal.code != NOT_YET => {
+                        return Some(Err(refusal));
+                    }
+                    Err(AskError::Refused { .. }) if refused == Refused::GiveUp => return None,
+                    Err(_) => sleep(pause).await,
+                }
+                pause *= 2;
+            }
+        };
+        Some(timeout(ASK_TIMEOUT, asked).await.ok()??.and_then(|(index, sealed)| {
+            let new = sealed.map(|text| decrypt(&self.key, &text)).transpose()?;
+            Ok(self.keep(task, key, (generation, index), new.map_or(old, Value::from)))
+        }))
+    }
+
+    /// Returns the newer of this value and the one that the node has: answers may arrive in any order.
+    fn keep(
+        &self,
+        task: TaskKey,
+        key: &SecretKey,
+        (generation, index): (CellGeneration, u64),
+        value: Value,
+    ) -> Value {
+        let mut values = self.values();
+        let new = || Cached { index, generation, value: value.clone(), tasks: BTreeSet::new() };
+        let cached = values.entry(key.clone()).or_insert_with(new);
+        if cached.generation != generation || cached.index < index {
+            *cached = Cached { tasks: std::mem::take(&mut cached.tasks), ..new() };
+        }
+        cached.tasks.insert(task);
+        cached.value.clone()
+    }
+
+    fn values(&self) -> MutexGuard<'_, BTreeMap<SecretKey, Cached>> {
+        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn unanswered(key: &SecretKey) -> Refusal {
+    Refusal::new("no_quorum", format_args!("no placer has given this node the secret {key}"), None)
+}

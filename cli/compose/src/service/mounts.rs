@@ -1,0 +1,352 @@
+//! `volumes` and `tmpfs`.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use serde_json::json;
+
+use super::{Project, Service};
+use crate::{
+    message::{Place, Result},
+    units::{self, label, show_size},
+    yaml::Node,
+};
+
+/// A new volume begins with the files below its name in this directory.
+const FILL: &str = "/.covey/fill";
+const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
+/// Every node has these, and no task should change them.
+const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];
+/// An image's `VOLUME` below these holds nothing that must be kept.
+const TRANSIENT: [&str; 8] = ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
+/// Further ones of an image are deleted with the task.
+const MAX_IMAGE_VOLUMES: usize = 8;
+/// A missing path with such an ending is meant to be a file.
+const FILE_ENDINGS: &str =
+    "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
+
+/// An item of `volumes`.
+struct Mount<'a> {
+    /// None: an anonymous volume.
+    source: Option<&'a str>,
+    target: &'a str,
+    is_path: bool,
+    read_only: bool,
+    at: &'a Place,
+}
+
+impl<'a> Mount<'a> {
+    fn read(item: &'a Node) -> Result<Mount<'a>> {
+        let at = &item.at;
+        let Some(text) = item.as_text() else {
+            let (source, target) = (item.text_of("source")?, item.need("target")?.text()?);
+            let is_path = item.text_of("type")? == Some("bind");
+            return Ok(Mount {
+                source,
+                target,
+                is_path,
+                read_only: item.flag_of("read_only")? == Some(true),
+                at,
+            });
+        };
+        let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
+            [target] => (None, target, ""),
+            ["", ..] => {
+                return Err(at
+                    .says(format!("`{text}` names nothing to mount"))
+                    .hint("is a variable not set?"));
+            }
+            [source, target] => (Some(source), target, ""),
+            [source, target, options] => (Some(source), target, options),
+            _ => return Err(at.says(format!("`{text}` must be SOURCE:TARGET[:OPTIONS]"))),
+        };
+        let is_path = source.is_some_and(|source| source.starts_with(['.', '/', '~']));
+        Ok(Mount { source, target, is_path, read_only: options.split(',').any(|option| option == "ro"), at })
+    }
+
+    /// The client's path, if it is relative.
+    fn beside(&self) -> Option<PathBuf> {
+        self.source
+            .filter(|source| self.is_path && !source.starts_with(['/', '~']))
+            .map(|path| self.at.resolve(path))
+    }
+}
+
+/// The paths beside the file to which any service may write.
+fn written_paths(top: &Node) -> Vec<PathBuf> {
+    let services = top.get("services").and_then(|all| all.entries().ok()).into_iter().flatten();
+    let items = services.flat_map(|(_, service)| service.items_of("volumes").unwrap_or_default());
+    items.filter_map(|item| Mount::read(item).ok().filter(|mount| !mount.read_only)?.beside()).collect()
+}
+
+/// The name of a volume in covey. Of a long one the end is kept.
+pub(super) fn volume_name(text: &str) -> String {
+    let name = label(text);
+    match name.starts_with(|c: char| c.is_ascii_lowercase()) && name.len() <= 63 {
+        true => name,
+        false => label(&format!("v-{}", &name[name.len().saturating_sub(60)..])),
+    }
+}
+
+impl Service<'_> {
+    pub(super) fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+        let mount = Mount::read(item)?;
+        if let Some(part) = item.get("volume").and_then(|options| options.get("subpath")) {
+            return Err(part
+                .at
+                .says("covey cannot mount a part of a volume")
+                .hint("use a volume of its own"));
+        }
+        match item.text_of("type")? {
+            None => {
+                let options = item.text()?.split(':').skip(2).flat_map(|options| options.split(','));
+                for option in options.filter(|option| !["ro", "rw"].contains(option)) {
+                    project
+                        .notes
+                        .push(item.at.says(format!("the option `{option}` of a mount has no effect here")));
+                }
+            }
+            Some("bind" | "volume") => {
+                project.name_others("volumes", item, &["type", "source", "target", "read_only"])?
+            }
+            Some("tmpfs") => {
+                let options = item.get("tmpfs");
+                options.map_or(Ok(()), |options| project.name_others("tmpfs", options, &["size"]))?;
+                let size = options.and_then(|options| options.get("size")).map(units::size).transpose()?;
+                self.in_memory(mount.target, size, mount.at);
+                return Ok(());
+            }
+            Some(other) => {
+                return Err(item
+                    .at
+                    .says(format!("covey cannot mount the type {other}"))
+                    .hint("use bind, volume or tmpfs"));
+            }
+        }
+        match (mount.source, mount.beside()) {
+            (_, Some(path)) => self.beside(&mount, &path, project),
+            (Some(path), None) if mount.is_path => self.of_node(&mount, path, project),
+            (Some(name), None) => self.named(&mount, name, project),
+            (None, None) => self.anonymous(&mount, mount.target),
+        }
+    }
+
+    /// Each task has its own.
+    fn anonymous(&mut self, mount: &Mount<'_>, shown: &str) -> Result {
+        let name = self.volume(mount, &format!("{}{}", self.name, mount.target), shown)?;
+        self.volumes.remove(&name);
+        Ok(())
+    }
+
+    /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. Several tasks are free to move instead.
+    pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
+        let (document, at) =
+            (&self.job.document, self.job.place_of(&["task".into(), "image".into()]).clone());
+        if document["count"].as_u64() > Some(1) || document["kind"] == "batch" {
+            return;
+        }
+        let mounts = ["volumes", "files"].iter().filter_map(|key| document["task"][key].as_array()).flatten();
+        let mounts: Vec<&str> = mounts.filter_map(|mount| mount["path"].as_str()).chain(TRANSIENT).collect();
+        let is_open = |path: &&String| {
+            let is_plain = path.starts_with('/') && !path.contains("..") && !label(path).is_empty();
+            is_plain && !mounts.iter().any(|mount| Path::new(path).starts_with(mount))
+        };
+        let paths = project.facts.images.get(&self.job.image).into_iter().flat_map(|image| &image.volumes);
+        let paths: BTreeMap<String, &String> =
+            paths.filter(is_open).map(|path| (label(path), path)).collect();
+        for target in paths.into_values().take(MAX_IMAGE_VOLUMES) {
+            let mount = Mount { source: None, target, is_path: false, read_only: false, at: &at };
+            // If the file has a volume of that name, the image's is deleted with the task.
+            let _ = self.anonymous(&mount, &format!("{target} of the image"));
+        }
+    }
+
+    /// Mounts a volume that is named after `text`, and returns its name. `shown`: for people.
+    fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str) -> Result<String> {
+        let name = volume_name(text);
+        if !self.volumes.insert(name.clone()) {
+            let error = mount.at.says(format!("`{}` mounts the volume {name} twice", self.name));
+            return Err(error.hint("mount it once, or rename one of them"));
+        }
+        let mut volume = json!({"name": name, "path": mount.target});
+        if mount.read_only {
+            volume["read_only"] = true.into();
+        }
+        self.push(&["task", "volumes"], volume, mount.at);
+        self.remark(
+            mount.at,
+            format!("{shown} is the volume {name}, which stays on its node and keeps `{}` there", self.name),
+        );
+        Ok(name)
+    }
+
+    fn named(&mut self, mount: &Mount<'_>, name: &str, project: &mut Project<'_>) -> Result {
+        let definition = Project::definition(project.top, "volumes", name, mount.at)?;
+        let all = project.top.need("volumes")?.entries()?;
+        if let Some((other, _)) =
+            all.into_iter().find(|(other, _)| *other != name && volume_name(other) == volume_name(name))
+        {
+            return Err(definition
+                .at
+                .says(format!("`{name}` and `{other}` would be the same volume"))
+                .hint("rename one of them"));
+        }
+        let driver = definition.get("driver").filter(|driver| driver.as_text() != Some("local"));
+        if let Some(options) = driver.or(definition.get("driver_opts")) {
+            let is_bind = options.text_of("o")?.is_some_and(|o| o.split(',').any(|option| option == "bind"));
+            return match options.text_of("device")? {
+                Some(path) if is_bind && path.starts_with('/') => self.of_node(mount, path, project),
+                Some("tmpfs") => {
+                    let size = options.text_of("o")?.and_then(|o| {
+                        o.split(',').find_map(|option| units::bytes(option.strip_prefix("size=")?))
+                    });
+                    self.in_memory(mount.target, size, mount.at);
+                    Ok(())
+                }
+                _ => {
+                    let hint = "mount it on the nodes, and name that absolute path in the service";
+                    Err(options.at.says("covey has no drivers for volumes").hint(hint))
+                }
+            };
+        }
+        if let Some(external) = definition.get("external").filter(|external| external.flag().unwrap_or(true))
+        {
+            let note = external
+                .at
+                .says(format!("`external`: the volume {name} is the stack's own here, and begins empty"));
+            project.notes.push(note.hint("`covey cp` fills it"));
+        }
+        project.name_others("volumes", definition, &["driver", "external"])?;
+        self.volume(mount, name, name).map(drop)
+    }
+
+    /// An absolute path.
+    fn of_node(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
+        let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
+        let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
+        if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
+            let hint = "remove the line if the program can do without; `covey ui` shows what runs, and `x-covey: { domain: NAME }` replaces a proxy";
+            return Err(mount
+                .at
+                .says(format!("covey runs containers without Docker, so there is no {path}"))
+                .hint(hint));
+        }
+        // Docker would create it.
+        if path == "/etc/timezone" && project.disk.is_directory(Path::new(&path)).is_none() {
+            project.notes.push(
+                mount.at.says("/etc/timezone is not mounted: newer systems, such as this one, have none"),
+            );
+            return Ok(());
+        }
+        if path.starts_with("/dev/") && path != "/dev/shm" {
+            project.notes.push(
+                mount.at.says("a device cannot be opened through a mount").hint("name it in `devices`"),
+            );
+        }
+        let mut volume = json!({"host": path, "path": mount.target});
+        let text = if ON_EVERY_NODE.iter().any(|usual| Path::new(&path).starts_with(usual)) {
+            format!("{path} is that of the task's node, read-only")
+        } else {
+            volume["stay"] = true.into();
+            if !mount.read_only {
+                volume["write"] = true.into();
+            }
+            format!(
+                "{path} is the node's own, and `{}` stays on the node of its first start; `x-covey: {{ require: [node=NAME] }}` chooses it",
+                self.name
+            )
+        };
+        self.push(&["task", "volumes"], volume, mount.at);
+        self.remark(mount.at, text);
+        Ok(())
+    }
+
+    /// A relative path.
+    fn beside(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
+        let (source, at, is_directory) =
+            (mount.source.unwrap_or_default(), mount.at, project.disk.is_directory(path));
+        let ending = path.extension().and_then(|ending| ending.to_str());
+        if is_directory.is_none() && FILE_ENDINGS.split(' ').any(|known| ending == Some(known)) {
+            return Err(at.says(format!("the file {} does not exist", path.display())));
+        }
+        let written = written_paths(project.top);
+        if is_directory == Some(false) || mount.read_only && !written.iter().any(|other| other == path) {
+            let target = mount.target.trim_end_matches('/');
+            let entries = match is_directory {
+                None => vec![json!({"path": target, "directory": true})],
+                Some(_) => self.entries_or_image(path, target, at, project)?,
+            };
+            self.send(entries, at);
+            let read_only = if mount.read_only { "" } else { ", and the task cannot change it" };
+            self.remark(at, format!("{source} is sent anew with each `covey run`{read_only}"));
+            return Ok(());
+        }
+        let base = project.top.at.resolve(".");
+        let name_of = |path: &Path| {
+            let relative = path.strip_prefix(&base).unwrap_or(path).display().to_string();
+            volume_name(&format!("dir-{}", relative.replace("..", "up")))
+        };
+        let name = name_of(path);
+        let is_named =
+            |all: &Node| all.entries().is_ok_and(|mut all| all.any(|(other, _)| volume_name(other) == name));
+        if written.iter().any(|other| other != path && name_of(other) == name)
+            || project.top.get("volumes").is_some_and(is_named)
+        {
+            let error = at.says(format!("{source} and another mount would be the same volume, {name}"));
+            return Err(error.hint("rename the directory: only ASCII letters and digits tell volumes apart"));
+        }
+        let name = self.volume(mount, &name, &format!("{source}, filled once,"))?;
+        let prefix = format!("{}-", project.name);
+        let exists =
+            project.facts.volumes.iter().any(|(job, volume)| job.starts_with(&prefix) && *volume == name);
+        match is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project)) {
+            Some(Ok(seed)) if seed.len() > 1 => {
+                seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))
+            }
+            Some(Err(error)) if !exists => return Err(error),
+            _ => {}
+        }
+        if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
+            project.notes.push(
+                at.says(format!("{source} is a volume of its own here, and no part of {}", outer.display())),
+            );
+        }
+        Ok(())
+    }
+
+    /// `PATH[:OPTIONS]`.
+    pub(super) fn tmpfs(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+        let text = item.text()?;
+        let (path, options) = text.split_once(':').unwrap_or((text, ""));
+        let mut size = None;
+        for option in options
+            .split(',')
+            .filter(|option| !["", "rw", "exec", "nosuid", "nodev", "mode=1777"].contains(option))
+        {
+            match option.strip_prefix("size=").and_then(units::bytes) {
+                None => project
+                    .notes
+                    .push(item.at.says(format!("the option `{option}` of `tmpfs` has no effect here"))),
+                bytes => size = bytes,
+            }
+        }
+        self.in_memory(path, size, &item.at);
+        Ok(())
+    }
+
+    fn in_memory(&mut self, path: &str, bytes: Option<u64>, at: &Place) {
+        if bytes.is_none() {
+            self.remark(
+                at,
+                format!("{path} holds {} MiB unless a `size` is given", DEFAULT_TMPFS_BYTES >> 20),
+            );
+        }
+        self.push(
+            &["task", "volumes"],
+            json!({"path": path, "tmpfs": show_size(bytes.unwrap_or(DEFAULT_TMPFS_BYTES))}),
+            at,
+        );
+    }
+}
