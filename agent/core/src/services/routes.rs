@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::{Ipv4Addr, SocketAddrV4},
     sync::Arc,
 };
@@ -17,6 +17,8 @@ use super::LocalServices;
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
 const MAX_WAIT_MS: u64 = 5_000;
+/// Endpoints that have left and are remembered; the oldest ones are forgotten.
+const MAX_DEPARTED: usize = 1_024;
 /// Redirects that are kept; the oldest ones end. All of a job change with each of its stops, so their number must not grow.
 const MAX_REDIRECTS: usize = 256;
 /// A redirect lasts at least this long, unless its port has a new task: far longer than other nodes need to hear of a stop.
@@ -83,6 +85,8 @@ pub struct Routes {
     known: BTreeMap<JobKey, Known>,
     /// Ports of this node whose tasks have left.
     moved: BTreeMap<u16, Moved>,
+    /// The last endpoints that have left. Their tasks may still be answering requests when their node is lost.
+    departed: VecDeque<SocketAddrV4>,
 }
 
 #[derive(Debug)]
@@ -112,6 +116,7 @@ impl Routes {
             gone: BTreeMap::new(),
             known: BTreeMap::new(),
             moved: BTreeMap::new(),
+            departed: VecDeque::new(),
         }
     }
 
@@ -159,6 +164,11 @@ impl Routes {
         let lost = self.local.losses.iter().filter(|(id, times)| before.losses.get(id) != Some(times));
         let lost = lost.filter_map(|(id, _)| self.nodes.get(id)).filter(|node| !node.alive);
         changes.lost_clients.extend(lost.map(|node| node.addr));
+        self.departed.extend(&changes.left);
+        self.departed.drain(..self.departed.len().saturating_sub(MAX_DEPARTED));
+        for node in &changes.lost_clients {
+            changes.lost.extend(self.departed.iter().filter(|endpoint| endpoint.ip() == node));
+        }
         self.redirect(&before, now_ms, &mut changes);
         changes
     }

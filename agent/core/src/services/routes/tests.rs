@@ -179,6 +179,16 @@ fn connections_to_a_lost_node_are_ended_once_the_placer_says_so() {
 }
 
 #[test]
+fn connections_to_a_task_that_was_stopping_on_a_lost_node_are_ended_too() {
+    let mut routes = Routes::new(NodeId(1));
+    routes.update(local(&[], Some(service(&[(2, 20002), (3, 20003)], false)), &[]), nodes(&[]), 0);
+    let mut stopping = local(&[], Some(service(&[], false)), &[]);
+    assert!(routes.update(stopping.clone(), nodes(&[]), 0).lost.is_empty());
+    stopping.losses.insert(NodeId(2), 1);
+    assert_eq!(routes.update(stopping, nodes(&[2]), 0).lost, [at(2, 20002)]);
+}
+
+#[test]
 fn connections_from_a_lost_node_are_ended_once_the_placer_says_so() {
     let mut routes = Routes::new(NodeId(1));
     let mut known = local(&[], Some(service(&[(1, 20001)], false)), &[]);
