@@ -41,6 +41,8 @@ pub(crate) struct Service<'a> {
     pub(crate) published: Vec<ports::Published>,
     /// Those of `ports` and `expose`, inside the container.
     ports: BTreeSet<u16>,
+    /// Of these, the ports that are published at all addresses, without a number outside.
+    unnumbered: BTreeSet<u16>,
     /// The names of its volumes in covey.
     pub(crate) volumes: BTreeSet<String>,
     /// Another service depends on it; and waits until it has ended.
@@ -104,6 +106,7 @@ impl<'a> Service<'a> {
             needs: Vec::new(),
             published: Vec::new(),
             ports: BTreeSet::new(),
+            unnumbered: BTreeSet::new(),
             volumes: BTreeSet::new(),
             is_needed: false,
             must_succeed: false,
