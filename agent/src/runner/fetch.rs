@@ -1,13 +1,11 @@
 //! Provides the image before a start: fetches it from other nodes if it is missing, and unpacks it. Users see
 //! each phase.
 
-use std::{
-    str::FromStr,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use agent_core::event::{Fault, RunEvent, StartRun};
-use oci::{content::Lease, digest::Digest};
+use oci::content::Lease;
+use placement::image::Pinned;
 use tokio::{
     sync::{oneshot, watch},
     task::spawn_blocking,
@@ -18,7 +16,7 @@ use super::{
     prepare::{Failure, lasting, transient},
     watch::Watched,
 };
-use crate::images::{FetchPhase, Fetched};
+use crate::images::{FetchPhase, Fetched, own_manifest};
 
 /// Interval between progress reports of a fetch.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +35,7 @@ impl Watched {
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Hold, Failure> {
-        let digest = Digest::from_str(&start.digest).map_err(lasting)?;
+        let digest = own_manifest(&start.image, Pinned(&start.pinned)).map_err(lasting)?;
         let images = &self.containers.storage.images;
         let mut lease = images.store().lease();
         lease.pin(&digest);
@@ -63,7 +61,7 @@ impl Watched {
         let unpacked = spawn_blocking(move || store.ensure_unpacked(&digest)).await;
         unpacked.map_err(transient)?.map_err(lasting)?;
         self.over("unpacked", format!("unpacked {}", start.image), begun);
-        images.name_pulled_image(&start.image, digest, &fetched).await;
+        images.name_pulled_image(&start.image, Pinned(&start.pinned), &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })
     }
 

@@ -7,6 +7,7 @@ use host::clock;
 use ledger::{ProposeError, Role};
 use placement::{
     ids::JobKey,
+    image::Pinned,
     job::{Job, document::MAX_JOB_TASKS, name::is_label},
     ledger::{
         Answer, Command, Entry, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime,
@@ -168,7 +169,7 @@ pub(super) async fn images(
     };
     let mut images = BTreeMap::new();
     for document in documents {
-        images.extend(resolve(services, stamp, &Job::from_submission(document)?).await?);
+        images.extend(image::pin(services, stamp, &Job::from_submission(document)?).await?);
     }
     Ok(Some(images))
 }
@@ -257,7 +258,7 @@ fn record_submission(services: &Services, stamp: &RequestStamp, key: &JobKey, te
             ("band", json!(job.band)),
             ("priority", json!(job.priority)),
             ("image", json!(job.task.image)),
-            ("digest", json!(record.images.get(&job.task.image))),
+            ("digest", json!(record.images.get(&job.task.image).map(|it| Pinned(it).digest()))),
             ("limit", json!(job.task.limit)),
         ];
         event.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
@@ -427,26 +428,6 @@ pub(super) async fn propose(
         // It is unknown whether the entry was committed. A retry with the same request id applies it once.
         Err(error) => Err(ForwardError::Broken(format!("its ledger could not commit it: {error}"))),
     }
-}
-
-/// Resolves every image of the job to a digest, with the image names of this node or of the other nodes.
-async fn resolve(
-    services: &Services,
-    stamp: &RequestStamp,
-    job: &Job,
-) -> Result<BTreeMap<String, String>, Refusal> {
-    let mut images = BTreeMap::new();
-    for name in job.images() {
-        let digest =
-            services.storage.images.resolve_for(name, image::namespace(services, stamp)).await.map_err(
-                |refusal| Refusal {
-                    message: format!("image `{name}` of job {}: {}", job.name, refusal.message),
-                    ..refusal
-                },
-            )?;
-        images.insert(name.to_string(), digest.to_string());
-    }
-    Ok(images)
 }
 
 #[cfg(test)]

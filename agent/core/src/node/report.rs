@@ -28,9 +28,10 @@ impl NodeCore {
         self.keys().into_iter().filter_map(|key| self.report(key)).collect()
     }
 
-    /// The digests of the images of all copies.
+    /// The digests of the manifests of all copies, for all architectures.
     pub fn images(&self) -> BTreeSet<String> {
-        self.tasks.values().map(|task| task.record.spec.digest.clone()).collect()
+        let manifests = self.tasks.values().flat_map(|task| task.record.spec.pinned().manifests());
+        manifests.map(|(_, manifest)| manifest.into()).collect()
     }
 
     /// The copy of a job's index, by the job's name. If there are several, that of the newest job uid.
@@ -217,7 +218,7 @@ impl Task {
             version: record.version,
             state: self.state,
             image: record.spec.image.clone(),
-            digest: record.spec.digest.clone(),
+            digest: record.spec.pinned().digest().into(),
             pid,
             ports: record.ports.clone(),
             address: self.run.as_ref().and_then(|r| r.address).map(|address| address.to_string()),
