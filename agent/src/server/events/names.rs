@@ -11,7 +11,8 @@ const KINDS: &str = "\
     accepted adopted agent_failed agent_started agent_stopped cell_set changed cp cpu_restored \
     cpu_throttled declared_off deleted device_found device_lost devices disk_full disk_short disk_well \
     drain dropped duplicate_node evicted exec exited failed fetched gate_failed gave_way granted healthy \
-    held image_copied image_kept image_loaded image_pulled image_removed image_resolved image_superseded \
+    held image_copied image_kept image_loaded image_mismatch image_pulled image_removed image_resolved \
+    image_superseded \
     images_collected initializing killed labelled leased ledger_behind ledger_level log_lost moved names_restored \
     new_authority no_notice node_alive node_avoided node_drained node_gone node_removed not_changed \
     not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward preempted \
