@@ -51,8 +51,12 @@ pub struct Config {
     pub subnet: Option<oci::network::Subnet>,
     /// What tasks in private networks may reach of this node.
     pub private_network: PrivateNetwork,
+    /// The networks outside the cell to which all ports of this node's tasks are open.
+    pub trusted: Vec<oci::network::TrustedNetwork>,
     /// The address range of services. None: 240.x.0.0/16, with x from the cell's id.
     pub service_range: Option<oci::network::Subnet>,
+    /// The cgroup below which containers run, from the root of each hierarchy. None: the agent's own.
+    pub cgroup: Option<PathBuf>,
     /// The covey binary, which shims and the image `hello:1` are made of.
     pub exe: PathBuf,
     /// The registries for images that no node has.

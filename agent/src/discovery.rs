@@ -41,8 +41,8 @@ use self::{
     published::PublishedPorts,
 };
 use crate::{
-    accept_queue::AcceptQueue, cell::Cell, journal::Journal, node_handle::NodeHandle, runner::Containers,
-    task_dns::DnsState,
+    accept_queue::AcceptQueue, cell::Cell, firewall, journal::Journal, node_handle::NodeHandle,
+    runner::Containers, task_dns::DnsState,
 };
 
 /// Time until rules that could not be written are tried again.
@@ -83,6 +83,8 @@ pub(crate) struct Discovery {
     /// The last problem, which was written to the journal.
     problem: Option<String>,
     retry: Option<Instant>,
+    /// The same for closed ports.
+    firewall_problem: Option<String>,
 }
 
 impl Discovery {
@@ -112,6 +114,7 @@ impl Discovery {
             range: None,
             problem: None,
             retry: None,
+            firewall_problem: None,
         }
     }
 
@@ -129,6 +132,7 @@ impl Discovery {
             // A withdrawal follows the change that it belongs to, so this update includes the changes of all these.
             withdrawn.extend(std::iter::from_fn(|| withdrawals.try_recv().ok()));
             let newest = services.borrow_and_update().clone();
+            let (handled, roster) = (newest.ports.clone(), firewall::roster_size(&self.cell));
             self.update(newest).await;
             for (run, queue) in withdrawn.drain(..) {
                 let node = self.node.clone();
@@ -137,7 +141,8 @@ impl Discovery {
                     node.tell(Event::Run { run, event: RunEvent::Withdrawn });
                 });
             }
-            let next = self.next();
+            let retry = self.follow_closed_ports(handled).await;
+            let next = retry.into_iter().fold(self.next(), Instant::min);
             tokio::select! {
                 change = services.changed() => if change.is_err() { return },
                 next = withdrawals.recv() => match next {
@@ -146,6 +151,7 @@ impl Discovery {
                 },
                 change = members.changed() => if change.is_err() { return },
                 Ok(()) = suspects.changed() => {}
+                () = firewall::roster_changed(&self.cell, roster) => {}
                 change = self.dns.changed() => match change {
                     DnsChange::Ended => {
                         self.range = None;
@@ -156,6 +162,18 @@ impl Discovery {
                 () = sleep_until(next) => {}
             }
         }
+    }
+
+    /// `handled`: the ports of tasks at the last update. Returns when to try again.
+    async fn follow_closed_ports(&mut self, handled: BTreeMap<u16, bool>) -> Option<Instant> {
+        let containers = self.containers.clone();
+        let written = spawn_blocking(move || containers.firewall.follow(&containers.networks, &handled));
+        let problem = written.await.ok()?.err().map(|error| error.to_string());
+        if let Some(why) = problem.as_ref().filter(|_| problem != self.firewall_problem) {
+            self.journal.warn(format!("ports of tasks that are not public may be open on this node: {why}"));
+        }
+        self.firewall_problem = problem;
+        self.firewall_problem.is_some().then(|| Instant::now() + RETRY_INTERVAL)
     }
 
     fn next(&self) -> Instant {

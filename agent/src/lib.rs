@@ -14,6 +14,7 @@ pub mod dir;
 mod discovery;
 mod domains;
 mod eviction;
+mod firewall;
 mod gates;
 mod history_file;
 mod https;

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Time from SIGTERM to SIGKILL: the default of jobs.
-const GRACE_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between searches. It doubles from the first value to the last: the fork server of an agent that
 /// was just killed ends a moment after it.
 const SEARCH_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(600)];
@@ -199,6 +199,10 @@ fn end_one(found: &Found) -> Result<(), String> {
 pub(crate) fn remove_network(node: NodeId) -> Result<(), String> {
     let networks = Networks::new(node.0, None);
     networks.adopt([]).and_then(|()| networks.disable_services()).map_err(|error| error.to_string())?;
+    if let Err(error) = networks.open_all_ports() {
+        // A kernel that lacks the features for these rules has none.
+        tracing::debug!("the packet rules of closed ports stay: {error}");
+    }
     record::remove(node);
     Ok(())
 }

@@ -15,6 +15,7 @@
 //! does not run.
 
 mod access;
+mod closed;
 mod connections;
 mod conntrack;
 mod elements;
@@ -41,13 +42,14 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::NodeAccess;
+pub use self::closed::{ClosedPorts, TrustedNetwork};
 use self::elements::{Change, Data, Key, Set, data, endpoint_key, key, target};
 pub use self::error::Error;
 pub use self::monitor::Monitor;
 pub use self::namespace::{Namespace, NamespacePool};
 use self::netlink::Socket;
 pub use self::public::PublicPort;
-use self::rules::Layout;
+use self::rules::{Layout, Schema as _};
 pub use self::services::{Resolver, Service, ServiceNetwork, ServicePort};
 pub use self::subnet::{InvalidSubnet, Subnet};
 use self::table::Table;
@@ -94,6 +96,7 @@ pub struct Networks {
     node: u64,
     wanted: Option<Subnet>,
     access: NodeAccess,
+    trusted: Vec<TrustedNetwork>,
     state: Mutex<State>,
 }
 
@@ -120,6 +123,8 @@ struct State {
     is_forwarding: bool,
     /// Opened when it is first needed.
     table: Option<Table>,
+    /// The same for the table of closed ports.
+    closed: Option<Table<closed::Layout>>,
 }
 
 /// What exists as long as a container is attached.
@@ -148,7 +153,14 @@ impl Networks {
             // With the four digits that follow: 15 bytes, the kernel's maximum.
             links: format!("cv{short:08x}x"),
         };
-        Networks { names, node, wanted: subnet, access: NodeAccess::default(), state: Mutex::default() }
+        Networks {
+            names,
+            node,
+            wanted: subnet,
+            access: NodeAccess::default(),
+            trusted: Vec::new(),
+            state: Mutex::default(),
+        }
     }
 
     /// Let containers reach this of the node.
@@ -264,7 +276,8 @@ impl Networks {
     /// links and to `ip_forward`. Returns whether the rules were missing. [`Monitor`] tells when to call it.
     pub fn restore(&self) -> Result<bool, Error> {
         let mut state = self.lock();
-        let restored = state.table.as_mut().map_or(Ok(false), Table::restore)?;
+        let closed = state.closed.as_mut().map_or(Ok(false), Table::restore);
+        let restored = state.table.as_mut().map_or(Ok(false), Table::restore)? | closed?;
         if state.active.is_some() || state.services.is_some() {
             state.is_forwarding = false;
             self.write(&mut state, Change::default())?;
@@ -302,7 +315,7 @@ impl Networks {
 
     /// Read what an earlier agent has left, and replace it by the rules of this version.
     fn adopt_rules(&self, state: &mut State) -> Result<(), Error> {
-        let mut table = Table::open(&self.names.table, &self.names.links)?;
+        let mut table: Table = Table::open(&self.names.table, &self.names.links)?;
         let left = table.adopt().map_err(Error::step("read the packet rules"))?;
         state.services = ServiceNetwork::read(left);
         state.redirects = left.ports(Set::Redirects).collect();
@@ -388,6 +401,10 @@ mod departure_tests;
 #[cfg(test)]
 #[path = "network/isolation_tests.rs"]
 mod isolation_tests;
+
+#[cfg(test)]
+#[path = "network/closed_tests.rs"]
+mod closed_tests;
 
 #[cfg(test)]
 #[path = "network/public_tests.rs"]

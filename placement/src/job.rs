@@ -232,6 +232,8 @@ pub struct Job {
     pub publish: Vec<stack::Published>,
     /// Where the internet reaches it.
     pub domain: Vec<domain::Route>,
+    /// Whether the ports of its tasks answer clients outside the cell. None: [`crate::ledger::JobRecord::is_closed`] decides.
+    pub public: Option<bool>,
 }
 
 /// No digest was recorded for an image of the job.
@@ -298,6 +300,7 @@ impl Job {
             aliases: Vec::new(),
             publish: Vec::new(),
             domain: Vec::new(),
+            public: None,
         }
     }
 

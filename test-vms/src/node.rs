@@ -56,7 +56,7 @@ fn remove_packet_rules(data: &Path) {
     else {
         return;
     };
-    let remove = r#"rm -f "/run/covey/$0.dir"; nft delete table ip "covey-$0"
+    let remove = r#"rm -f "/run/covey/$0.dir"; nft delete table ip "covey-$0"; nft delete table inet "covey-$0"
         ip route | grep " metric $1 " | while read -r range _; do ip route del "$range" metric "$1"; done"#;
     let metric = (number as u32).to_string();
     // Without rules, `nft` fails.

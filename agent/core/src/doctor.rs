@@ -6,6 +6,7 @@ mod domains;
 mod memory;
 mod network;
 mod node;
+mod open_ports;
 mod own;
 mod quota;
 mod recovery;
@@ -26,6 +27,7 @@ use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
 pub(crate) use self::brake::brake_text;
+pub use self::open_ports::open_jobs;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;
@@ -68,6 +70,8 @@ pub struct CellFacts {
     /// If a recovery has made the authority of this node: the command that makes another node trust it.
     pub trust_command: Option<String>,
     pub domains: crate::domains::Domains,
+    /// The jobs whose ports are open only because they are older than ledger level 6.
+    pub open_jobs: Vec<String>,
 }
 
 /// One result, for operators.
@@ -107,6 +111,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     memory::killed(facts, &mut found);
     quota::promised(facts, &mut found);
     domains::domains(&facts.domains, facts.now_ms, &mut found);
+    found.extend(open_ports::of_old_jobs(&facts.open_jobs));
     node::disks(facts, &mut found);
     found.sort();
     found

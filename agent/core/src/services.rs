@@ -3,6 +3,7 @@
 //! The placer sends each node what has changed. When a session opens, the node sends digests of the parts of its list, and
 //! the placer sends only the parts that differ: after a change of placer that is almost nothing.
 
+pub mod closed;
 pub mod routes;
 
 use std::{
@@ -122,6 +123,8 @@ pub struct LocalServices {
     pub own: BTreeMap<(JobKey, u32), Endpoint>,
     /// The node's ports that were assigned to tasks which do not run yet.
     pub assigned: BTreeSet<u16>,
+    /// The ports of all tasks of the node, and whether each is to be closed.
+    pub ports: BTreeMap<u16, bool>,
     /// Who looks up names: the owners and stacks of the node's tasks. With the addresses of those on a private network.
     pub clients: BTreeSet<(String, Option<String>, Option<Ipv4Addr>)>,
     /// How often a placer has said that a node is gone.
@@ -184,6 +187,7 @@ mod tests {
             unready_since_ms: None,
             stack: None,
             published: Vec::new(),
+            closed: true,
             reached: Vec::new(),
         }
     }

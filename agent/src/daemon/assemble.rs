@@ -29,6 +29,7 @@ use crate::{
     devices::Sources,
     dir::DataDir,
     discovery::{self, Withdrawal},
+    firewall::Firewall,
     https,
     identity::{Identity, IdentityHandle},
     images::{Images, registry::Registries},
@@ -80,8 +81,9 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
     let who = IdentityHandle::new(&dir, identity.clone())?;
     let files = crate::runner::TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
-    let containers =
-        containers(config, &dir, (&identity, &cell), (images, files), tree, store.clone(), &mut warnings)?;
+    let (publish, published) = watch::channel(Default::default());
+    let parts = (images, files, Firewall::new(cell.clone(), published.clone()));
+    let containers = containers(config, &dir, (&identity, &cell), parts, tree, store.clone(), &mut warnings)?;
     info.volumes = containers.storage.volumes.list();
     info.failures = std::mem::take(&mut state.failures);
 
@@ -109,7 +111,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
 
     let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
     let cell_name = identity.cell_name.clone();
-    let (publish, published) = watch::channel(core.local_services());
+    publish.send_replace(core.local_services());
     let services = Arc::new(Services {
         node,
         placer: placer_handle,
@@ -194,7 +196,7 @@ fn containers(
     config: &Config,
     dir: &DataDir,
     (identity, cell): (&Identity, &Cell),
-    (images, files): (Images, crate::runner::TaskFiles),
+    (images, files, firewall): (Images, crate::runner::TaskFiles, Firewall),
     tree: Tree,
     store: Store,
     warnings: &mut Vec<String>,
@@ -228,7 +230,10 @@ fn containers(
         pool,
         tree,
         host: oci::spec::HostFeatures::detect(),
-        networks: Networks::new(identity.node.0, config.subnet).with_access(node_access(config)),
+        networks: Networks::new(identity.node.0, config.subnet)
+            .with_access(node_access(config))
+            .with_trusted(config.trusted.clone()),
+        firewall,
         dns: TaskDns::new(store.clone(), identity.node, identity.cell_name.clone()),
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),

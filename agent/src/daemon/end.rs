@@ -102,6 +102,9 @@ impl Running {
                 if !stays {
                     containers.end_all(DEV_GRACE_PERIOD);
                 }
+                if let Err(error) = containers.networks.open_all_ports() {
+                    tracing::debug!("the packet rules of closed ports stay: {error}");
+                }
             });
             let _ = cleared.await;
         }

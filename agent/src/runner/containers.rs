@@ -50,6 +50,7 @@ pub struct Containers {
     pub networks: Networks,
     /// The DNS servers of tasks.
     pub(crate) dns: TaskDns,
+    pub(crate) firewall: crate::firewall::Firewall,
     pub spares: NamespacePool,
     /// Notified when a container with a block IO limit has started.
     pub limited_starts: Notify,

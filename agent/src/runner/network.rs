@@ -1,10 +1,11 @@
 //! The network of a run. It is created before the container and removed after it.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, sync::Arc};
 
 use agent_core::event::{Fault, RunId, StartRun};
 use oci::network::{Attachment, Error, Namespace, Published, files::NetworkMode};
 use placement::job::container::Network;
+use tokio::task::spawn_blocking;
 
 use super::{Containers, prepare::Failure};
 
@@ -37,6 +38,20 @@ impl Wired {
 }
 
 impl Containers {
+    /// Closes the ports of a run, unless its job is public. A run whose ports cannot be closed must not start (PROTOCOL 221).
+    pub(super) async fn close_ports(self: &Arc<Self>, start: &StartRun) -> Result<(), Failure> {
+        let ports: Vec<u16> = start.ports.values().copied().collect();
+        if ports.is_empty() {
+            return Ok(());
+        }
+        let failed =
+            |why| Failure { why: format!("its ports cannot be closed: {why}"), fault: Fault::External };
+        self.firewall.await_decision(&ports).await.map_err(failed)?;
+        let containers = self.clone();
+        let closed = spawn_blocking(move || containers.firewall.close(&containers.networks, &ports)).await;
+        closed.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))
+    }
+
     /// Creates the run's network. `Containers::remove` removes it.
     pub(super) fn wire(&self, start: &StartRun) -> Result<Wired, Failure> {
         if start.container.network.is_host() {

@@ -60,6 +60,9 @@ impl Watched {
         if let Some(port) = prepare::busy_port(start.ports.values().copied()) {
             return self.tell(RunEvent::PortBusy { port });
         }
+        if let Err(failure) = self.containers.close_ports(&start).await {
+            return self.failed(failure).await;
+        }
         let dir = self.containers.bundles.join(self.run.to_string());
         let limited = !start.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.container);

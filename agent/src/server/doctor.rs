@@ -72,6 +72,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
         unheard: ledger.unheard(),
         held: ledger.recoveries.held.clone(),
         domains: Domains::of(&ledger, &list, services.identity.identity().cell),
+        open_jobs: core::open_jobs(&ledger),
         ..CellFacts::default()
     };
     if removed {

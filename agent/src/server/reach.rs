@@ -161,6 +161,7 @@ mod tests {
             unready_since_ms: None,
             stack: None,
             published: Vec::new(),
+            closed: true,
             reached: Vec::new(),
         };
         assert_eq!(of_service(&well, "db"), []);

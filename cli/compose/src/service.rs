@@ -44,6 +44,8 @@ pub(crate) struct Service<'a> {
     pub(crate) published: Vec<ports::Published>,
     /// Those of `ports` and `expose`, inside the container.
     ports: BTreeSet<u16>,
+    /// Of these, the ports that are published at all addresses, without a number outside.
+    unnumbered: BTreeSet<u16>,
     /// The names in covey of the volumes that it can share.
     pub(crate) volumes: BTreeSet<String>,
     /// Another service depends on it; and waits until it has ended.
@@ -107,6 +109,7 @@ impl<'a> Service<'a> {
             needs: Vec::new(),
             published: Vec::new(),
             ports: BTreeSet::new(),
+            unnumbered: BTreeSet::new(),
             volumes: BTreeSet::new(),
             is_needed: false,
             must_succeed: false,

@@ -31,6 +31,9 @@ pub struct Service {
     /// The ports of all nodes that lead to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<Published>,
+    /// The ports of its tasks refuse clients outside the cell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
     /// If others depend on it: how far it has come, on the two nodes where that is furthest.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reached: Vec<Reached>,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-/// The sets and maps of the table. [`super::rules`] describes them.
+/// The sets and maps of the tables. [`super::rules`] and [`super::closed`] describe them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Set {
     Endpoints,
@@ -17,6 +17,9 @@ pub(super) enum Set {
     Published,
     PublishedAt,
     Targets,
+    Closed,
+    Nodes4,
+    Nodes6,
 }
 
 /// A key as the kernel has it: each field begins at a multiple of four bytes. Shorter keys end with zeros.

@@ -115,6 +115,17 @@ impl Error {
         }
     }
 
+    /// The kernel did not accept the rules for closed ports.
+    pub(super) fn closed(step: String, source: io::Error) -> Error {
+        Error::missing(
+            step,
+            "nftables for IPv4 and IPv6",
+            "nf_tables nft_ct nft_fib_inet nft_reject_inet",
+            ". If another firewall protects this machine, `trusted = [\"0.0.0.0/0\", \"::/0\"]` in the agent's configuration file leaves all ports open",
+            source,
+        )
+    }
+
     /// The kernel cannot tell about connections, or failed to.
     pub(super) fn diagnosis(step: &'static str, module: &'static str) -> impl FnOnce(io::Error) -> Error {
         move |source| match source.raw_os_error() {

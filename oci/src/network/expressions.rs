@@ -16,6 +16,7 @@ pub(super) const SOURCE: (u32, u32, u32) = (1, 12, 4);
 pub(super) const DESTINATION: (u32, u32, u32) = (1, 16, 4);
 pub(super) const SOURCE_PORT: (u32, u32, u32) = (2, 0, 2);
 pub(super) const DESTINATION_PORT: (u32, u32, u32) = (2, 2, 2);
+pub(super) const SOURCE_V6: (u32, u32, u32) = (1, 8, 16);
 const ICMP_TYPE: (u32, u32, u32) = (2, 0, 1);
 
 /// Load a field of the packet.
@@ -28,13 +29,14 @@ fn load((base, offset, length): (u32, u32, u32), to: Register) -> Expressions {
     ])
 }
 
-fn masked(mask: [u8; 4]) -> Expressions {
+fn masked(mask: impl AsRef<[u8]>) -> Expressions {
+    let mask = mask.as_ref();
     Expressions::Bitwise(vec![
         Bitwise::SourceRegister(Register::Reg1),
         Bitwise::DestinationRegister(Register::Reg1),
-        Bitwise::Length(4),
+        Bitwise::Length(mask.len() as u32),
         Bitwise::Mask(DataAttribute::Value(mask.to_vec())),
-        Bitwise::Xor(DataAttribute::Value(vec![0; 4])),
+        Bitwise::Xor(DataAttribute::Value(vec![0; mask.len()])),
     ])
 }
 
@@ -66,6 +68,29 @@ pub(super) fn network(field: (u32, u32, u32), subnet: &Subnet, operator: Operato
     }
     rule.push(compare(operator, subnet.base().octets()));
     rule
+}
+
+/// In a table for both IP versions: the packet has this one, `NFPROTO_IPV4` or `NFPROTO_IPV6`.
+pub(super) fn ip_version(family: i32) -> Rule {
+    let meta = vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(MetaKey::Nfproto)];
+    vec![Expressions::Meta(meta), compare(Operator::Equal, [family as u8])]
+}
+
+/// The bits of a field that `mask` has are those of `value`.
+pub(super) fn has_bits(field: (u32, u32, u32), mask: &[u8], value: &[u8]) -> Rule {
+    vec![load(field, Register::Reg1), masked(mask), compare(Operator::Equal, value)]
+}
+
+/// A field is in the set.
+pub(super) fn field_in(field: (u32, u32, u32), set: &str) -> Rule {
+    vec![load(field, Register::Reg1), contained(set)]
+}
+
+/// The packet is not for a single other machine: it is for this node, or a broadcast or multicast.
+pub(super) fn not_forwarded() -> Rule {
+    const UNICAST: u32 = libc::RTN_UNICAST as u32;
+    // Register 1, result: the address's type, flags: for the destination.
+    vec![other("fib", &[(1, 1), (2, 3), (3, 2)]), compare(Operator::NotEqual, UNICAST.to_ne_bytes())]
 }
 
 /// The packet's link (`Iifname` or `Oifname`) has a name that begins with `prefix`, or (`NotEqual`) does not.
@@ -299,6 +324,16 @@ pub(super) fn reset() -> Rule {
 /// Answer that the port is unreachable.
 pub(super) fn unreachable() -> Rule {
     const PORT_UNREACHABLE: u8 = 3;
-    let attributes = vec![DefaultNla::new(1, vec![0; 4]), DefaultNla::new(2, vec![PORT_UNREACHABLE])];
+    reject(0, PORT_UNREACHABLE)
+}
+
+/// The same in a table for both IP versions.
+pub(super) fn unreachable_in_any_version() -> Rule {
+    const ICMPX_PORT_UNREACHABLE: u8 = 1;
+    reject(2, ICMPX_PORT_UNREACHABLE)
+}
+
+fn reject(kind: u32, code: u8) -> Rule {
+    let attributes = vec![DefaultNla::new(1, kind.to_be_bytes().to_vec()), DefaultNla::new(2, vec![code])];
     vec![Expressions::Other { expression_type: "reject".into(), attributes }]
 }

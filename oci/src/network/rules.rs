@@ -32,12 +32,15 @@
 //! The rules stay the same while containers and endpoints come and go; only elements of sets and maps change. So a
 //! change takes as long with ten thousand services as with one.
 
+use std::io;
 use std::net::Ipv4Addr;
 
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator, SetFlags};
 
 use super::access::NodeAccess;
 use super::elements::Set;
+use super::error::Error;
 use super::expressions::{
     DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_PORT, accept, arrived_on, asked_for, change_port,
     choose, choose_by_port, come_from, discard, forged, forward_port, invalid, joined, jump, linked, local,
@@ -48,7 +51,7 @@ use super::services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork};
 use super::subnet::Subnet;
 
 /// What the names of links to containers begin with, also of other agents on this machine.
-const ALL_LINKS: &str = "cv";
+pub(super) const ALL_LINKS: &str = "cv";
 
 /// On what the rules depend, other than the elements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,10 +64,37 @@ pub(super) struct Layout {
     pub(super) publishes: bool,
 }
 
-impl Layout {
+/// What a table consists of. A value is all that its rules depend on.
+pub(super) trait Schema: Clone + Default + PartialEq {
+    const FAMILY: NetfilterProtoFamily;
+    const SETS: &'static [SetType];
+    const CHAINS: &'static [Chain];
+
     /// Whether no rules are needed.
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool;
+
+    /// All rules, each with its chain. `links`: the prefix of the names of the agent's links to containers.
+    fn rules(&self, links: &str) -> Vec<(&'static str, Rule)>;
+
+    /// What it means that the kernel refuses the table.
+    fn error(&self, step: String, source: io::Error) -> Error;
+}
+
+impl Schema for Layout {
+    const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
+    const SETS: &'static [SetType] = &SETS;
+    const CHAINS: &'static [Chain] = &CHAINS;
+
+    fn is_empty(&self) -> bool {
         self.subnet.is_none() && self.services.is_none()
+    }
+
+    fn rules(&self, links: &str) -> Vec<(&'static str, Rule)> {
+        rules(links, self)
+    }
+
+    fn error(&self, step: String, source: io::Error) -> Error {
+        Error::rules(step, self.services.is_some(), source)
     }
 }
 
@@ -79,8 +109,8 @@ pub(super) struct SetType {
     pub(super) flags: SetFlags,
 }
 
-const ADDRESS: u32 = 7;
-const PORT: u32 = 13;
+pub(super) const ADDRESS: u32 = 7;
+pub(super) const PORT: u32 = 13;
 const INTEGER: u32 = 4;
 const PROTOCOL: u32 = 12;
 const LINK_NAME: u32 = 41;
@@ -111,6 +141,10 @@ pub(super) const SETS: [SetType; 10] = [
 ];
 
 impl SetType {
+    pub(super) const fn set(set: Set, name: &'static str, key: u32, key_length: u32) -> SetType {
+        SetType { set, name, key, key_length, flags: SetFlags::empty() }
+    }
+
     const fn map(set: Set, name: &'static str, key: u32, key_length: u32) -> SetType {
         SetType { set, name, key, key_length, flags: SetFlags::Map }
     }
@@ -156,10 +190,9 @@ pub(super) const CHAINS: [Chain; 16] = [
     (TO_LOOPBACK, Some(("filter", InetHookNumber::LocalIn, 200))),
 ];
 
-const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
+pub(super) const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
 
-/// All rules, each with its chain. `links`: the prefix of the names of all links to containers.
-pub(super) fn rules(links: &str, layout: &Layout) -> Vec<(&'static str, Rule)> {
+fn rules(links: &str, layout: &Layout) -> Vec<(&'static str, Rule)> {
     let mut rules = Vec::new();
     if let Some(services) = &layout.services {
         services_rules(&mut rules, links, services, layout.subnet.as_ref());

@@ -18,17 +18,17 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use super::elements::{Change, Data, Elements, Key, Set};
 use super::error::Error;
 use super::netlink::{Raw, Socket, add_attribute, attribute, attributes};
-use super::rules::{self, CHAINS, Chain, ENDPOINT, Layout, MAX_WAIT, SETS, SetType};
+use super::rules::{Chain, ENDPOINT, Layout, MAX_WAIT, Schema, SetType};
 
-/// The table of one agent. It exists in the kernel while the layout asks for any rules.
-pub(super) struct Table {
+/// A table of one agent. It exists in the kernel while the layout asks for any rules.
+pub(super) struct Table<L = Layout> {
     socket: Socket,
     name: String,
     /// The prefix of the names of all links to containers.
     links: String,
     /// Tells this table from others of the same name. None: there is none.
     handle: Option<u64>,
-    layout: Layout,
+    layout: L,
     elements: Elements,
 }
 
@@ -37,16 +37,16 @@ const AGENTS: &str = "covey-";
 
 type Batch = Vec<(u16, NfTablesMessage)>;
 
-impl Table {
+impl<L: Schema> Table<L> {
     /// Access the kernel's packet rules, without a change. `name` and `links` are the agent's own.
-    pub(super) fn open(name: &str, links: &str) -> Result<Table, Error> {
+    pub(super) fn open(name: &str, links: &str) -> Result<Self, Error> {
         let open = Error::feature("access the kernel's packet rules", "nftables", "nf_tables");
         Ok(Table {
             socket: Socket::open(NETLINK_NETFILTER).map_err(open)?,
             name: name.into(),
             links: links.into(),
             handle: None,
-            layout: Layout::default(),
+            layout: L::default(),
             elements: Elements::default(),
         })
     }
@@ -55,11 +55,16 @@ impl Table {
         &self.elements
     }
 
+    /// Whether this agent has written it.
+    pub(super) fn exists(&self) -> bool {
+        self.handle.is_some()
+    }
+
     /// Read the elements that an earlier agent has left. The next update replaces its table.
     pub(super) fn adopt(&mut self) -> io::Result<&Elements> {
         let name = self.name.clone();
         let mut found = Elements::default();
-        for spec in &SETS {
+        for spec in L::SETS {
             self.read(&name, spec, &mut found)?;
         }
         self.elements = found;
@@ -71,7 +76,7 @@ impl Table {
         let mut found = Elements::default();
         for (name, _) in self.tables()? {
             if name.starts_with(AGENTS) && name != self.name {
-                let spec = SETS.iter().find(|spec| spec.set == set);
+                let spec = L::SETS.iter().find(|spec| spec.set == set);
                 spec.map_or(Ok(()), |spec| self.read(&name, spec, &mut found))?;
             }
         }
@@ -80,7 +85,7 @@ impl Table {
 
     fn read(&mut self, table: &str, spec: &SetType, found: &mut Elements) -> io::Result<()> {
         const GET: u16 = 10 << 8 | 13;
-        let mut content = vec![libc::AF_INET as u8, 0, 0, 0];
+        let mut content = vec![u8::from(L::FAMILY), 0, 0, 0];
         for (kind, name) in [(1, table), (2, spec.name)] {
             add_attribute(&mut content, kind, &[name.as_bytes(), &[0]].concat());
         }
@@ -102,7 +107,7 @@ impl Table {
     }
 
     /// Change the rules and the elements in one step.
-    pub(super) fn update(&mut self, layout: Layout, change: &Change) -> Result<(), Error> {
+    pub(super) fn update(&mut self, layout: L, change: &Change) -> Result<(), Error> {
         if layout.is_empty() {
             return self.remove();
         }
@@ -127,19 +132,19 @@ impl Table {
     }
 
     /// Write the whole table. There is no moment without rules.
-    fn replace(&mut self, layout: Layout, elements: Elements) -> Result<(), Error> {
+    fn replace(&mut self, layout: L, elements: Elements) -> Result<(), Error> {
         let named = || TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
         let mut batch = vec![
             (NLM_F_CREATE, NfTablesMessage::NewTable(named())),
             (NLM_F_ACK, NfTablesMessage::DeleteTable(named())),
             (NLM_F_CREATE, NfTablesMessage::NewTable(named())),
         ];
-        batch.extend((1..).zip(&SETS).map(|(id, spec)| (NLM_F_CREATE, set(&self.name, id, spec))));
-        batch.extend(CHAINS.map(|spec| (NLM_F_CREATE, chain(&self.name, spec))));
+        batch.extend((1..).zip(L::SETS).map(|(id, spec)| (NLM_F_CREATE, set(&self.name, id, spec))));
+        batch.extend(L::CHAINS.iter().map(|spec| (NLM_F_CREATE, chain(&self.name, *spec))));
         self.add_rules(&mut batch, &layout);
         self.add_change(&mut batch, &Change { removed: Vec::new(), added: elements.all().collect() });
         let step = format!("write the table {} of packet rules", self.name);
-        self.commit(batch).map_err(|error| Error::rules(step, layout.services.is_some(), error))?;
+        self.commit(batch).map_err(|error| layout.error(step, error))?;
         (self.layout, self.elements) = (layout, elements);
         self.handle = self.find().map_err(Error::step("list the tables of packet rules"))?;
         Ok(())
@@ -168,10 +173,10 @@ impl Table {
         }
     }
 
-    /// The names and handles of all IPv4 tables.
+    /// The names and handles of all tables of its family.
     fn tables(&mut self) -> io::Result<Vec<(String, u64)>> {
         let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
-        let tables = self.socket.dump(message(all))?.into_iter().filter_map(|answer| {
+        let tables = self.socket.dump(message(L::FAMILY, all))?.into_iter().filter_map(|answer| {
             let NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) = answer.inner else {
                 return None;
             };
@@ -192,8 +197,8 @@ impl Table {
         Ok(self.tables()?.into_iter().find(|(name, _)| *name == self.name).map(|(_, handle)| handle))
     }
 
-    fn add_rules(&self, batch: &mut Batch, layout: &Layout) {
-        batch.extend(rules::rules(&self.links, layout).into_iter().map(|(chain, expressions)| {
+    fn add_rules(&self, batch: &mut Batch, layout: &L) {
+        batch.extend(layout.rules(&self.links).into_iter().map(|(chain, expressions)| {
             let attributes = vec![
                 RuleAttribute::Table(self.name.clone()),
                 RuleAttribute::Chain(chain.into()),
@@ -204,7 +209,7 @@ impl Table {
     }
 
     fn add_change(&self, batch: &mut Batch, change: &Change) {
-        for spec in &SETS {
+        for spec in L::SETS {
             let removed: Vec<_> = change.removed.iter().filter(|gone| gone.0 == spec.set).collect();
             let added: Vec<_> = change.added.iter().filter(|new| new.0 == spec.set).collect();
             let mut send = |kind: fn(SetElementMessage) -> NfTablesMessage, elements: Vec<Element>| {
@@ -231,14 +236,14 @@ impl Table {
             (0, NetfilterMessage::new(header, message))
         };
         let mut requests = vec![control(ControlMessage::BatchBegin)];
-        requests.extend(batch.into_iter().map(|(flags, content)| (flags, message(content))));
+        requests.extend(batch.into_iter().map(|(flags, content)| (flags, message(L::FAMILY, content))));
         requests.push(control(ControlMessage::BatchEnd));
         self.socket.request(requests).map_err(|refused| refused.source)
     }
 }
 
-fn message(content: NfTablesMessage) -> NetfilterMessage {
-    NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), content)
+fn message(family: NetfilterProtoFamily, content: NfTablesMessage) -> NetfilterMessage {
+    NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), content)
 }
 
 fn set(table: &str, id: u32, spec: &SetType) -> NfTablesMessage {

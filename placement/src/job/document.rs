@@ -153,6 +153,7 @@ impl Job {
             lease_ms: singleton::lease(&table)?,
             stop_after_ms: singleton::stop_after(&table)?,
             domain: table.get("domain").map_or(Ok(Vec::new()), |f| super::domain::read(&f))?,
+            public: stack::flag(&table, "public")?,
         };
         allocs::check(&table, &job)?;
         singleton::check(&table, &job)?;
@@ -168,8 +169,18 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
 
 /// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
 /// update goes back.
-const JOB_SETTINGS: [&str; 9] =
-    ["aliases", "publish", "count", "domain", "labels", "max_unavailable", "update", "after", "rebalance"];
+const JOB_SETTINGS: [&str; 10] = [
+    "aliases",
+    "publish",
+    "public",
+    "count",
+    "domain",
+    "labels",
+    "max_unavailable",
+    "update",
+    "after",
+    "rebalance",
+];
 
 /// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
 pub fn is_same_version(a: &Value, b: &Value) -> bool {

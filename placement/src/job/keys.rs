@@ -184,6 +184,11 @@ pub static JOB: Keys = Keys {
             Form::Texts,
             "Names at which the job answers HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With another port than `http`: `\"example.org=web\"`.",
         ),
+        key(
+            "public",
+            Form::Flag,
+            "The ports of its tasks answer everybody. Default `false`: only the cell's nodes and the networks in their `trusted`.",
+        ),
         stack::STACK,
         stack::ALIASES,
         stack::PUBLISH,

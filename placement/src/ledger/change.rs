@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::{
     Answer, Expect, JobRecord, Ledger, Refusal, StoredDocument, UnknownFields, VersionRecord,
     apply::Context,
+    level::CLOSED_LEVEL,
     refusal::shown,
     several::first_state,
     update::{UPDATE_LEVEL, Update, UpdateState},
@@ -72,6 +73,7 @@ impl Ledger {
                 };
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     record.schedule = schedule;
+                    record.closed_by_default |= document.get("public").is_some();
                     record.stopped_indexes.clear();
                     for index in record.failed() {
                         record.restart(index, at.index);
@@ -306,6 +308,7 @@ impl JobRecord {
             created_ms: at.ms,
             changed_ms: at.ms,
             service_address,
+            closed_by_default: at.level >= CLOSED_LEVEL,
             summary: None,
             unknown_fields: UnknownFields::new(),
         };

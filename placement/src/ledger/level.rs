@@ -18,7 +18,10 @@ use super::{
     domains::DOMAIN_LEVEL,
     recovery::RECOVERY_LEVEL,
 };
-use crate::job::{expand, timing};
+use crate::{
+    image::{VARIANTS_LEVEL, has_variants},
+    job::{expand, timing},
+};
 
 /// The newest level that this version knows.
 ///
@@ -32,11 +35,14 @@ use crate::job::{expand, timing};
 ///
 /// 5: recoveries, strict singletons and `stop_after`.
 ///
-/// 6: secrets, and more keys of jobs (see `has_level_6_keys`).
+/// 6: secrets, the variants of images, closed ports, and more keys of jobs (see `has_level_6_keys`).
 pub const LEVEL: u32 = 6;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
+
+/// From this level on, the ports of a new job are closed unless it is `public`.
+pub(crate) const CLOSED_LEVEL: u32 = 6;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -63,6 +69,10 @@ impl Command {
             Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
             Command::Submit { document, .. } if has_level_6_keys(document) => 6,
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_6_keys(&new.document)) => 6,
+            Command::Submit { images, .. } if has_variants(images) => VARIANTS_LEVEL,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_variants(&new.images)) => {
+                VARIANTS_LEVEL
+            }
             Command::Leases(_) => LEASE_LEVEL,
             Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
@@ -114,6 +124,7 @@ impl Command {
 fn has_level_6_keys(document: &Value) -> bool {
     crate::job::document::has_stack_keys(document)
         || document.get("domain").is_some()
+        || document.get("public").is_some()
         || super::secrets::has_files(document)
 }
 

@@ -74,6 +74,9 @@ pub struct JobRecord {
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_address: Option<u16>,
+    /// It was created at level 6 or later, or has had the key `public` (PROTOCOL 220).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub closed_by_default: bool,
     /// The job has ended, and only this is kept of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
@@ -142,6 +145,11 @@ impl JobRecord {
         }
         let count = self.document.get("count").map_or(Some(1), Value::as_u64);
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
+    }
+
+    /// Whether the ports of its tasks refuse clients outside the cell.
+    pub fn is_closed(&self) -> bool {
+        self.document.get("public").and_then(Value::as_bool).map_or(self.closed_by_default, |public| !public)
     }
 
     pub fn is_batch(&self) -> bool {

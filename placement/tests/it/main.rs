@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod allocs;
+mod architectures;
 mod change;
+mod closed_ports;
 mod constraints;
 mod contention;
 mod cron;

@@ -60,8 +60,7 @@ fn published_ports_are_reachable_through_the_host() {
         cell.covey("h2", &["stop", name]).unwrap();
     }
     // The table itself stays for the services of the cell.
-    const PORTS: &str =
-        "for table in $(nft list tables | awk '/covey-/ {print $3}'); do nft list map ip $table ports; done";
+    const PORTS: &str = "for table in $(nft list tables | awk '/ ip covey-/ {print $3}'); do nft list map ip $table ports; done";
     cell.wait("no devices or published ports are left on h1", || {
         let left = cell.run_script("h1", &format!("ls /proc/sys/net/ipv4/conf; {PORTS}"));
         match left.lines().any(|line| line.starts_with("cv") || line.contains("elements")) {

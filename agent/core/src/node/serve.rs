@@ -88,7 +88,12 @@ impl NodeCore {
             let address = task.run.as_ref().and_then(|run| run.address);
             (task.record.spec.job.owner.clone(), task.record.spec.container.stack.clone(), address)
         });
+        let ports = serving.clone().filter(|task| task.holds_resources()).flat_map(|task| {
+            let is_closed = self.services.get(&task.record.spec.job.base()).is_none_or(|job| job.closed);
+            task.record.ports.values().map(move |port| (*port, is_closed))
+        });
         LocalServices {
+            ports: ports.collect(),
             clients: clients.collect(),
             list: self.services.clone(),
             losses: self.losses.clone(),

@@ -77,6 +77,7 @@ impl Service<'_> {
         let Some(outside) = outside.filter(|text| !["", "0"].contains(text)) else {
             let note = at.says(format!("{} gets a free port on the task's node only", inside.start()));
             project.notes.push(note.hint(format!("`covey endpoints {}` shows it", self.job.name)));
+            self.unnumbered.extend(inside.filter(|_| address.is_none()));
             return Ok(());
         };
         let outside = range(outside, at)?;
@@ -177,6 +178,7 @@ impl Service<'_> {
         for port in self.ports.clone() {
             self.push(&["task", "ports"], format!("p{port}={port}"), at);
         }
+        self.open_unnumbered(at, project);
         if self.ports.is_empty() && self.is_needed && !is_batch {
             let known = if exposed.is_some() { "nor has its image" } else { "and its image was not read" };
             let note = at.says(format!(
@@ -193,6 +195,20 @@ impl Service<'_> {
             );
         }
         Ok(())
+    }
+
+    /// `public` opens all ports of a job, so it is set only if the file publishes all of them in that way.
+    fn open_unnumbered(&mut self, at: &Place, project: &mut Project<'_>) {
+        let Some(port) = self.unnumbered.first().filter(|_| self.job.document.get("public").is_none()) else {
+            return;
+        };
+        if self.unnumbered == self.ports {
+            self.set(&["public"], true, at);
+        } else {
+            let note =
+                at.says(format!("{port} answers only the cell, like the other ports of `{}`", self.name));
+            project.notes.push(note.hint(format!("give it a number outside: \"{port}:{port}\"")));
+        }
     }
 
     /// The ports 80 and 443 of the nodes are the proxy's. It gets the port that was published at 80, or the only one of the file.

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Durat
 
 use agent::{
     config::{Config, Http, LISTEN, PrivateNetwork, SOCKET},
-    images::{GcPolicy, registry::Settings},
+    images::{
+        GcPolicy,
+        registry::{Mirror, Settings},
+    },
 };
 use estimate::{Preset, Settings as Estimates};
 use oci::network::{InvalidSubnet, Subnet};
@@ -22,35 +25,57 @@ use crate::{
     token::{self, TOKEN_VARIABLE},
 };
 
-/// The configuration file, as it is written.
+/// The configuration file, as it is written. The comments of the fields are the texts of docs/agent-file.md.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConfigFile {
+    /// The data directory. Required, here or as `--data`.
     data: Option<PathBuf>,
+    /// The socket for commands on this machine. Default `/run/covey/agent.sock`.
     socket: Option<PathBuf>,
+    /// The node's name. Default: its previous name, at first the host name.
     name: Option<String>,
+    /// The cell's name. It must match that of an existing data directory.
     cell: Option<String>,
+    /// The UDP address for other nodes and for users. Default `0.0.0.0:7411`.
     listen: Option<String>,
+    /// The address at which other nodes reach this one, if it is not that of `listen`.
     advertise: Option<String>,
+    /// Nodes of the cell to join, `HOST:PORT`; one that answers is enough.
     join: Option<JoinAddresses>,
+    /// The token for joining, or `@FILE`.
     token: Option<String>,
+    /// `stdout` or `syslog`: also send the audit log of this node there.
     audit: Option<String>,
+    /// The addresses of private networks: `10.50.0.0/20`. Default: an unused part of 10.128.0.0/9.
     subnet: Option<String>,
+    /// The addresses of services, the same on all nodes: `10.99.0.0/16`. Default: 240.N.0.0/16.
     service_range: Option<String>,
+    /// Addresses and networks outside the cell that may connect to all ports of tasks: `["10.0.0.0/8", "fd00::/8"]`.
+    #[serde(default)]
+    trusted: Vec<String>,
+    /// What tasks in private networks reach of this node.
     #[serde(default)]
     private_network: PrivateNetwork,
+    /// The page and the HTTP API on the network.
     #[serde(default)]
     http: Http,
+    /// Labels of the node: `rack = "r1"`.
     #[serde(default)]
     label: BTreeMap<String, String>,
+    /// What tasks may use: `cpu = 2`, `memory = "4GiB"`, or any countable resource. Default: all of the machine.
     #[serde(default)]
     capacity: BTreeMap<String, Amount>,
+    /// Devices that a task gets for itself: `fpga = ["/dev/fpga0"]`.
     #[serde(default)]
     device: BTreeMap<String, Vec<String>>,
+    /// Where images are pulled from.
     #[serde(default)]
     registry: RegistryTable,
+    /// When unused images are removed.
     #[serde(default)]
     collect: CollectTable,
+    /// How the node predicts the usage of its tasks.
     #[serde(default)]
     estimate: EstimateTable,
 }
@@ -59,8 +84,11 @@ struct ConfigFile {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EstimateTable {
+    /// `conservative`, `normal` (default), `aggressive`, or `off`: every task counts with its limit.
     preset: Option<String>,
+    /// How long a task of an unknown job counts with its limit. Default `300s`.
     hold: Option<String>,
+    /// The time for which peaks are predicted. Default `24h`.
     horizon: Option<String>,
 }
 
@@ -70,22 +98,30 @@ struct EstimateTable {
 struct RegistryTable {
     /// The registry of image names that have none. Empty: such images are not pulled.
     default: Option<String>,
+    /// Registries without TLS. localhost never needs it.
     #[serde(default)]
     insecure: Vec<String>,
+    /// The registries from which users may pull, besides admins. Default: all but localhost.
     allow: Option<Vec<String>>,
+    /// Files with further certificate authorities.
     #[serde(default)]
     ca: Vec<PathBuf>,
+    /// Credentials of this machine, in the format of Docker's `config.json`. Default `/etc/covey/registries.json`.
     auth_file: Option<PathBuf>,
+    /// Mirrors that are tried first: `"docker.io" = ["mirror.example.org"]`.
     #[serde(default)]
-    mirror: BTreeMap<String, Vec<String>>,
+    mirror: BTreeMap<String, Vec<Mirror>>,
 }
 
 /// Table `collect`: when unused images are removed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CollectTable {
+    /// Images that no job has used for this time are removed. Default `7d`.
     unused: Option<String>,
+    /// If the disk is fuller than this, in percent, the longest unused images are removed. Default 85.
     above: Option<u8>,
+    /// They are removed until the disk is below this, in percent. Default 75.
     below: Option<u8>,
 }
 
@@ -161,7 +197,9 @@ pub(super) fn config(
         devices: devices(&file.device, args.device).map_err(value)?,
         subnet: subnet.transpose()?,
         private_network: file.private_network,
+        trusted: file.trusted.iter().map(|text| text.parse().map_err(value)).collect::<Result<_, _>>()?,
         service_range: service_range.transpose()?,
+        cgroup: args.cgroup,
         exe,
         audit: args.audit.or(file.audit.map(|text| text.parse()).transpose().map_err(value)?),
         http: Http {

@@ -29,6 +29,7 @@ fn service(endpoints: &[(u64, u16)], starting: bool) -> Service {
         unready_since_ms: None,
         stack: None,
         published: Vec::new(),
+        closed: true,
         reached: Vec::new(),
     }
 }

@@ -1,0 +1,81 @@
+//! Closes the ports of tasks to clients outside the cell (PROTOCOL 220 to 222). `runner` closes those of a run before it starts;
+//! `discovery` follows all later changes of jobs, tasks and nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use agent_core::services::LocalServices;
+use oci::network::{ClosedPorts, Error, Networks};
+use tokio::{sync::watch, time::timeout};
+
+use crate::cell::Cell;
+
+/// How long a start waits for the node's loop to publish its ports. That has nearly always happened before.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Both writers read the newest state while they hold the lock of the packet rules, so neither undoes the other's change.
+pub(crate) struct Firewall {
+    cell: Cell,
+    services: watch::Receiver<LocalServices>,
+}
+
+impl Firewall {
+    pub(crate) fn new(cell: Cell, services: watch::Receiver<LocalServices>) -> Firewall {
+        Firewall { cell, services }
+    }
+
+    /// Waits until it is known whether these ports are to be closed.
+    pub(crate) async fn await_decision(&self, ports: &[u16]) -> Result<(), String> {
+        let mut services = self.services.clone();
+        let known = services.wait_for(|now| ports.iter().all(|port| now.ports.contains_key(port)));
+        let is_known = timeout(DECISION_TIMEOUT, known).await.is_ok_and(|known| known.is_ok());
+        is_known.then_some(()).ok_or_else(|| "the node does not list them among those of its tasks".into())
+    }
+
+    /// Closes the ports of a run that starts, unless its job is public. Blocks.
+    pub(crate) fn close(&self, networks: &Networks, starting: &[u16]) -> Result<(), Error> {
+        networks.close_ports(|mut ports, _| {
+            let is_public = |port: &u16| self.services.borrow().ports.get(port) == Some(&false);
+            ports.extend(starting.iter().filter(|port| !is_public(port)));
+            ClosedPorts { ports, nodes: self.nodes() }
+        })
+    }
+
+    /// Brings the closed ports and the nodes up to date. `handled`: the ports of tasks when redirects were last set; those that have
+    /// been given back since may still get one. Blocks.
+    pub(crate) fn follow(&self, networks: &Networks, handled: &BTreeMap<u16, bool>) -> Result<(), Error> {
+        networks.close_ports(|closed, redirects| {
+            let is_in_use = |port| handled.contains_key(&port) || redirects.contains_key(&port);
+            let ports = self.services.borrow().closed_ports(&closed, is_in_use);
+            ClosedPorts { ports, nodes: self.nodes() }
+        })
+    }
+
+    /// The addresses of all members, dead or alive (PROTOCOL 222). The membership may know of a new one before the ledger's copy does.
+    fn nodes(&self) -> BTreeSet<IpAddr> {
+        let (ledger, alive) = (self.cell.state(), self.cell.peers.members());
+        let others = ledger.roster.iter().filter(|(id, _)| !alive.contains_key(id));
+        let others = others.filter_map(|(_, member)| member.addr.as_ref()?.parse::<SocketAddr>().ok());
+        let alive = alive.iter().filter(|(id, _)| !ledger.removed.contains(*id)).map(|(_, peer)| peer.addr);
+        others.chain(alive).map(|addr| addr.ip().to_canonical()).collect()
+    }
+}
+
+/// Changes whenever a node is admitted or removed.
+pub(crate) fn roster_size(cell: &Cell) -> (usize, usize) {
+    let ledger = cell.state();
+    (ledger.roster.len(), ledger.removed.len())
+}
+
+/// Returns when [`roster_size`] is no longer `known`. The removal of a dead node changes nothing in the membership.
+pub(crate) async fn roster_changed(cell: &Cell, known: (usize, usize)) {
+    let mut applied = cell.ledger.applied_index();
+    while roster_size(cell) == known {
+        if applied.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}

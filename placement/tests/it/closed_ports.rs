@@ -1,0 +1,40 @@
+//! Which jobs have closed ports (PROTOCOL 220).
+
+use placement::ledger::{Answer, Command, Entry, Expect, Ledger, Submission};
+use serde_json::json;
+
+use crate::ledger::{Run, key};
+
+/// Whether the job is closed afterwards, and its version. None: it was refused.
+fn submit(ledger: &mut Ledger, name: &str, public: Option<bool>) -> Option<(bool, u64)> {
+    let job = key(&format!("ann/{name}"));
+    let mut document = json!({"name": name, "task": {"image": "hello:1", "ports": ["http"]}});
+    if let Some(public) = public {
+        document["public"] = json!(public);
+    }
+    let images = [("hello:1".into(), "sha256:1".into())].into();
+    let jobs = vec![Submission { job: job.clone(), document, images, expect: Expect::Any, origin: None }];
+    let entry = Entry::new(None, 1_000, Command::SubmitAll { jobs, again: false, force: false });
+    let Answer::Done { .. } = ledger.apply(ledger.applied + 1, &entry) else { return None };
+    ledger.jobs.get(&job).map(|record| (record.is_closed(), record.version.number))
+}
+
+#[test]
+fn a_job_from_before_level_6_stays_open_until_it_says_otherwise() {
+    let mut run = Run::default();
+    run.line("found lab");
+    run.line("level 5");
+    assert_eq!(submit(&mut run.ledger.clone(), "old", Some(false)), None);
+    assert_eq!(submit(&mut run.ledger, "old", None), Some((false, 1)));
+    run.ledger.apply(run.ledger.applied + 1, &Entry::new(None, 1_000, Command::RaiseLevel { level: 6 }));
+    for (name, public, is_closed) in [
+        ("old", None, false),
+        ("new", None, true),
+        ("new", Some(true), false),
+        ("new", None, true),
+        ("old", Some(false), true),
+        ("old", None, true),
+    ] {
+        assert_eq!(submit(&mut run.ledger, name, public), Some((is_closed, 1)), "{name} {public:?}");
+    }
+}
