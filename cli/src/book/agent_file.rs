@@ -1,0 +1,56 @@
+//! The reference of the agent's configuration file, from the fields of `ConfigFile` and their comments.
+
+use super::{markdown, row};
+
+/// Where the tables are defined.
+const SOURCES: [&str; 2] =
+    [include_str!("../commands/agent/config.rs"), include_str!("../../../agent/src/config.rs")];
+
+const INTRODUCTION: &str = "\
+# Keys of the agent's file
+
+`covey agent --config FILE` reads this TOML file at its start; `covey init` and `covey join` write `/etc/covey/agent.toml`. Options of the
+command line override it, and unknown keys are refused. This page is made from the code that reads the file.
+";
+
+pub(super) fn page() -> String {
+    let mut text = INTRODUCTION.to_owned();
+    section(&mut text, "The file", "ConfigFile");
+    text
+}
+
+/// The lines between the braces of a struct.
+fn body(name: &str) -> Option<&'static str> {
+    let start = format!("struct {name} {{\n");
+    SOURCES.into_iter().find_map(|source| Some(source.split_once(start.as_str())?.1.split_once("\n}")?.0))
+}
+
+fn section(text: &mut String, title: &str, name: &str) {
+    *text += &format!("\n## {title}\n\n| key | value | |\n|---|---|---|\n");
+    let (mut about, mut tables) = (String::new(), Vec::new());
+    for line in body(name).unwrap().lines().map(str::trim).filter(|line| !line.starts_with("#[")) {
+        if let Some(comment) = line.strip_prefix("///") {
+            about += comment;
+            continue;
+        }
+        let (key, kind) = line.trim_start_matches("pub ").trim_end_matches(',').split_once(": ").unwrap();
+        let kind = kind.strip_prefix("Option<").and_then(|kind| kind.strip_suffix('>')).unwrap_or(kind);
+        assert!(!about.is_empty(), "{name}::{key} needs a comment for the reference");
+        let explained = markdown(&std::mem::take(&mut about)).replace("None:", "Default:");
+        *text += &row(&[format!("`{key}`"), shown(kind).to_owned(), explained]);
+        tables.extend(body(kind).map(|_| (key, kind)));
+    }
+    tables.into_iter().for_each(|(key, kind)| section(text, &format!("`[{key}]`"), kind));
+}
+
+fn shown(kind: &str) -> &'static str {
+    match kind {
+        "bool" => "`true` or `false`",
+        "u8" | "u16" | "u32" | "u64" => "whole number",
+        "JoinAddresses" => "text, or list of texts",
+        "Vec<u16>" => "list of numbers",
+        _ if kind.starts_with("Vec<") => "list of texts",
+        _ if kind.starts_with("BTreeMap<") || body(kind).is_some() => "table",
+        _ => "text",
+    }
+}

@@ -1,0 +1,81 @@
+//! The reference of all verbs, from their texts for `--help`.
+
+use clap::{Arg, Command, CommandFactory as _};
+
+use super::{markdown, row};
+use crate::args::Cli;
+
+const INTRODUCTION: &str = "\
+# Commands
+
+This page is made from the texts of `covey VERB --help`. The exit code is 0 for success, 1 for a failure and 2 for invalid arguments.
+A job is `NAME` or `OWNER/NAME`, a task `JOB/INDEX`. All commands have these options:
+";
+
+pub(super) fn page() -> String {
+    let mut root = Cli::command();
+    root.build();
+    let global =
+        |arg: &Arg| root.get_arguments().any(|it| it.is_global_set() && it.get_help() == arg.get_help());
+    let mut text = INTRODUCTION.to_owned() + &table(root.get_arguments().filter(|arg| global(arg)));
+    text += "\n| command | |\n|---|---|\n";
+    for verb in verbs(&root) {
+        let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
+        text += &row(&[format!("[{0}](#covey-{0})", verb.get_name()), markdown(&about)]);
+    }
+    verbs(&root).into_iter().for_each(|verb| section(&mut text, "covey", verb, &global));
+    text
+}
+
+/// By name.
+fn verbs(of: &Command) -> Vec<&Command> {
+    let mut verbs: Vec<_> =
+        of.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help").collect();
+    verbs.sort_by(|one, other| one.get_name().cmp(other.get_name()));
+    verbs
+}
+
+fn section(text: &mut String, parent: &str, verb: &Command, is_global: &dyn Fn(&Arg) -> bool) {
+    let name = format!("{parent} {}", verb.get_name());
+    *text += &format!("\n{} {name}\n", "#".repeat(name.split(' ').count()));
+    let about = verb.get_long_about().or(verb.get_about()).map(ToString::to_string).unwrap_or_default();
+    for paragraph in about.split("\n\n") {
+        // Its lines were broken on purpose.
+        *text += &if paragraph.contains('\n') {
+            verbatim(paragraph)
+        } else {
+            format!("\n{}\n", markdown(paragraph))
+        };
+    }
+    *text += &verbatim(&verb.clone().render_usage().to_string());
+    *text += &table(verb.get_arguments().filter(|arg| !is_global(arg)));
+    if let Some(examples) = verb.get_after_long_help().or(verb.get_after_help()) {
+        *text += &verbatim(&examples.to_string());
+    }
+    verbs(verb).into_iter().for_each(|below| section(text, &name, below, is_global));
+}
+
+fn verbatim(text: &str) -> String {
+    format!("\n```text\n{}\n```\n", text.trim_end())
+}
+
+fn table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
+    let line = |arg: &Arg| {
+        let short = arg.get_short().filter(|_| arg.get_long().is_some());
+        let short = short.map(|short| format!("-{short}, ")).unwrap_or_default();
+        let mut help = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
+        if arg.get_action().takes_values() {
+            let values: Vec<_> =
+                arg.get_possible_values().iter().map(|it| it.get_name().to_owned()).collect();
+            if values.len() > 1 {
+                help += &format!(" [{}]", values.join(", "));
+            }
+            if let [default] = arg.get_default_values() {
+                help += &format!(" [default: {}]", default.to_string_lossy());
+            }
+        }
+        row(&[format!("`{short}{arg}`"), markdown(&help)])
+    };
+    let rows: String = args.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").map(line).collect();
+    if rows.is_empty() { rows } else { format!("\n| argument | |\n|---|---|\n{rows}") }
+}

@@ -1,0 +1,79 @@
+"""Reads the pages of the book, and checks what needs no cell: links, and blocks of TOML."""
+
+import json
+import os
+import re
+import subprocess
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
+PROMPT = re.compile(r"(\w*)\$ (.*)")
+PROGRAM = re.compile(r"(covey|covey-lab|sudo|curl|make|cargo|apt|systemctl) ")
+
+
+def in_order():
+    """The README, then the pages as SUMMARY.md lists them."""
+    return [ROOT / "README.md"] + [DOCS / name for name in re.findall(r"\]\((.*?)\)", (DOCS / "SUMMARY.md").read_text())]
+
+
+def commands(page):
+    """Each command as (prompt, text). In a block with prompts, the other lines are output."""
+    for language, block in FENCE.findall(page.read_text()):
+        if language not in ("", "console", "sh") or block.startswith("#!"):
+            continue
+        lines = block.splitlines()
+        prompted = [match.groups() for match in map(PROMPT.match, lines) if match]
+        for prompt, text in prompted or [("", line) for line in lines if PROGRAM.match(line)]:
+            yield prompt, re.sub(r"\s+# .*", "", text)
+
+
+def files(page):
+    """The blocks whose first line is a comment with a file name."""
+    blocks = (re.match(r"# (\w+\.\w+)\n.*", block, re.S) for _, block in FENCE.findall(page.read_text()))
+    return {match[1]: match[0] for match in blocks if match}
+
+
+def broken_links():
+    def anchors(page):
+        titles = re.findall(r"^#+ (.*)", FENCE.sub("", page.read_text()), re.M)
+        return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+
+    for page in sorted(set(DOCS.glob("*.md")) - set(in_order()) - {DOCS / "SUMMARY.md"}):
+        yield f"{page.name} is not in SUMMARY.md"
+    for page in [*ROOT.glob("*.md"), *DOCS.glob("*.md")]:
+        for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", FENCE.sub("", page.read_text())):
+            name, _, anchor = link.partition("#")
+            target = (page.parent / name).resolve() if name else page
+            if not target.exists() or anchor and anchor not in anchors(target):
+                yield f"{page.name}: {link} leads nowhere"
+            elif page.parent == DOCS and target.parent != DOCS and (ROOT / "examples" not in target.parents or target.suffix in ("", ".md")):
+                yield f"{page.name}: {link} is not part of the built book"
+
+
+def bad_toml(scratch):
+    """A block is a part of the agent's file if that has all its keys, else a part of a job file or of its table `task`."""
+
+    def covey(*args):
+        return subprocess.run([os.environ["COVEY"], *args], cwd=scratch, capture_output=True, text=True)
+
+    agent_keys = set(re.findall(r"^\| `(\w+)`", (DOCS / "agent-file.md").read_text().split("## `")[0], re.M))
+    job_keys = set(json.loads(covey("schema").stdout)["properties"])
+    for page in in_order():
+        for block in (block for language, block in FENCE.findall(page.read_text()) if language == "toml"):
+            document = tomllib.loads(block)
+            if document.keys() <= agent_keys:
+                (scratch / "agent.toml").write_text(re.sub(r"^token\b.*", "", block, flags=re.M))
+                # It has read all of the file when it misses the token.
+                said = covey("agent", "--config", "agent.toml", "--data", "empty", "--join", "127.0.0.1:1")
+                is_valid = "joining a cell needs a token" in said.stderr
+            else:
+                job = {"name": "part"} | (document if document.keys() & job_keys else {"band": "production", "task": document})
+                job["task"] = ({} if job.get("kind") == "alloc" else {"image": "app:1", "ports": ["http"]}) | job.get("task", {})
+                (scratch / "part.json").write_text(json.dumps(job))
+                said = covey("run", "part.json", "--socket", "none")
+                is_valid = "no agent" in said.stderr
+            if not is_valid:
+                yield f"{page.name}: {said.stderr}\n{block}"
