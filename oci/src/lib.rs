@@ -27,6 +27,7 @@ mod exit_status;
 pub mod logs;
 pub mod network;
 pub mod pidfd;
+pub mod processor;
 pub mod quota;
 mod sealed;
 pub mod seccomp;

@@ -10,14 +10,15 @@ use std::collections::BTreeSet;
 
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
-    Arch, Capability, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompArgBuilder,
+    Capability, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompArgBuilder,
     LinuxSeccompBuilder, LinuxSeccompOperator, LinuxSyscall, LinuxSyscallBuilder,
 };
 
+use crate::processor::{Processor, THIS};
 pub(crate) use filter::Filter;
 
 const ALLOWED: &str = "\
-accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod chown chown32
+accept accept4 access adjtimex alarm bind brk cachestat capget capset chdir chmod chown chown32
 clock_adjtime clock_adjtime64 clock_getres clock_getres_time64 clock_gettime clock_gettime64 clock_nanosleep
 clock_nanosleep_time64 close close_range connect copy_file_range creat dup dup2 dup3 epoll_create epoll_create1
 epoll_ctl epoll_ctl_old epoll_pwait epoll_pwait2 epoll_wait epoll_wait_old eventfd eventfd2 execve execveat exit
@@ -31,7 +32,7 @@ gettid gettimeofday getuid getuid32 getxattr getxattrat inotify_add_watch inotif
 io_cancel io_destroy io_getevents io_pgetevents io_pgetevents_time64 io_setup io_submit ioctl ioprio_get ioprio_set
 ipc kill landlock_add_rule landlock_create_ruleset landlock_restrict_self lchown lchown32 lgetxattr link linkat listen
 listmount listxattr listxattrat llistxattr _llseek lremovexattr lseek lsetxattr lstat lstat64 madvise map_shadow_stack
-mbind membarrier memfd_create memfd_secret mincore mkdir mkdirat mlock mlock2 mlockall mmap mmap2 modify_ldt mprotect
+mbind membarrier memfd_create memfd_secret mincore mkdir mkdirat mlock mlock2 mlockall mmap mmap2 mprotect
 mq_getsetattr mq_notify mq_open mq_timedreceive mq_timedreceive_time64 mq_timedsend mq_timedsend_time64 mq_unlink
 mremap mseal msgctl msgget msgrcv msgsnd msync munlock munlockall munmap name_to_handle_at nanosleep newfstatat
 _newselect open openat openat2 pause pidfd_open pidfd_send_signal pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll
@@ -102,9 +103,13 @@ fn opened(by: Capability) -> &'static str {
 
 /// The profile of a container with these capabilities besides the default ones.
 pub fn profile(granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
+    profile_on(&THIS, granted)
+}
+
+fn profile_on(processor: &Processor, granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
     let opened: BTreeSet<&str> = granted.iter().flat_map(|by| opened(*by).split_whitespace()).collect();
     let refused: Vec<&str> = REFUSED.split_whitespace().filter(|name| !opened.contains(name)).collect();
-    let mut rules = vec![allow(ALLOWED)?, refuse(&refused.join(" "))?];
+    let mut rules = vec![allow(ALLOWED)?, allow(processor.own_calls)?, refuse(&refused.join(" "))?];
     if !opened.is_empty() {
         rules.push(allow(&opened.iter().copied().collect::<Vec<_>>().join(" "))?);
     }
@@ -129,18 +134,9 @@ pub fn profile(granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
     LinuxSeccompBuilder::default()
         .default_action(LinuxSeccompAction::ScmpActErrno)
         .default_errno_ret(libc::ENOSYS as u32)
-        .architectures(architectures())
+        .architectures(processor.seccomp_architectures.to_vec())
         .syscalls(rules)
         .build()
-}
-
-/// Native and 32-bit: images with 32-bit programs are not rare.
-fn architectures() -> Vec<Arch> {
-    if cfg!(target_arch = "aarch64") {
-        vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm]
-    } else {
-        vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86]
-    }
 }
 
 fn names(list: &str) -> Vec<String> {
@@ -209,6 +205,16 @@ mod tests {
         }
         assert!(named(&admin, allow).contains("clone3") && !named(&admin, refuse).contains("clone"));
         assert!(named(&admin, refuse).contains("reboot"));
+    }
+
+    #[test]
+    fn the_profile_of_each_processor_compiles() {
+        for processor in [crate::processor::AMD64, crate::processor::ARM64] {
+            for name in processor.own_calls.split_whitespace() {
+                assert!(libseccomp::ScmpSyscall::from_name(name).is_ok(), "{name} would be ignored");
+            }
+            Filter::compile(&profile_on(&processor, &[]).unwrap()).unwrap();
+        }
     }
 
     #[test]

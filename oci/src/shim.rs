@@ -33,7 +33,8 @@ mod user;
 mod vfork;
 mod volume;
 
-use std::ffi::OsString;
+use std::ffi::{CString, OsString};
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -42,12 +43,21 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     match args.next() {
         Some(flag) if flag == "--serve" => serve::main(&args.map(PathBuf::from).collect::<Vec<_>>()),
         Some(flag) if flag == "--exec" => exec::main(),
-        // `--wait` was handled before `main`, if the program was linked correctly (see [`waiter`]).
         _ => {
+            wait();
             eprintln!("covey shim is started by the agent");
             ExitCode::from(2)
         }
     }
+}
+
+/// Runs the waiter and exits, if this process has its arguments. On x86-64 that has happened before `main` (see [`waiter`]).
+fn wait() {
+    let texts: Vec<CString> =
+        std::env::args_os().filter_map(|arg| CString::new(arg.into_vec()).ok()).collect();
+    let arguments: Vec<_> = texts.iter().map(|text| text.as_ptr()).collect();
+    // SAFETY: they are C strings, and `texts` outlives the call.
+    unsafe { waiter::run_if_waiter(&arguments) }
 }
 
 #[cfg(test)]

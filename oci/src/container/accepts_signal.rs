@@ -7,10 +7,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
 use crate::bundle::Process;
-
-/// The numbers of the system call `rt_sigtimedwait`: on this architecture, and in 32-bit programs with 32-bit and
-/// 64-bit times.
-const SIGTIMEDWAIT_CALLS: [libc::c_long; 3] = [libc::SYS_rt_sigtimedwait, 177, 421];
+use crate::processor::SIGTIMEDWAIT_CALLS;
 
 /// Whether the kernel would deliver `signal` to the process now. True if the process has ended.
 pub fn accepts_signal(process: &Process, signal: i32) -> bool {

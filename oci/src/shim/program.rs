@@ -182,17 +182,8 @@ fn machine(head: &[u8]) -> Option<String> {
     }
     let field = [head[18], head[19]];
     let number = if head[5] == 2 { u16::from_be_bytes(field) } else { u16::from_le_bytes(field) };
-    Some(match number {
-        3 => "x86".into(),
-        21 => "powerpc64".into(),
-        22 => "s390x".into(),
-        40 => "arm".into(),
-        62 => "x86_64".into(),
-        183 => "aarch64".into(),
-        243 => "riscv64".into(),
-        258 => "loongarch64".into(),
-        other => format!("machine {other} (ELF)"),
-    })
+    let names = crate::processor::elf_machine_names(number);
+    Some(names.map_or_else(|| format!("machine {number} (ELF)"), |(_, name)| name.into()))
 }
 
 #[cfg(test)]

@@ -35,10 +35,7 @@ pub(super) struct Prewarmed {
 
 impl Prewarmed {
     fn make() -> Result<Prewarmed, Failure> {
-        // Detect the CPU's features now: in a virtual machine each `cpuid` instruction is a slow exit to the
-        // hypervisor.
-        #[cfg(target_arch = "x86_64")]
-        let _ = std::is_x86_feature_detected!("avx2");
+        crate::processor::detect_features();
         let profile = seccomp::profile(&[]).ok();
         // SAFETY: there is one thread.
         let compile = |profile: &LinuxSeccomp| unsafe { Filter::compile_aside(profile) }.ok();

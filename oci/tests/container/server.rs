@@ -71,6 +71,17 @@ fn it_ends_with_the_agent_and_the_next_agent_finds_its_shims() {
 }
 
 #[test]
+fn a_waiter_that_starts_from_main_copies_logs_and_records_the_exit() {
+    let mut world = World::new();
+    world.server = None;
+    world.server =
+        Some(ForkServer::start(env!("CARGO_BIN_EXE_portable-shim").as_ref(), &world.tree).unwrap());
+    let (record, output) = world.run("portable", "echo hello; exit 7").finish();
+    assert_eq!((record.code, output.as_str()), (Some(7), "hello\n"));
+}
+
+#[cfg(target_arch = "x86_64")]
+#[test]
 fn a_waiting_shim_has_next_to_no_memory_of_its_own() {
     let world = World::new();
     let running = world.program("small", &["sleep", "1000"]).start();

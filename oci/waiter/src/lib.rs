@@ -2,10 +2,11 @@
 //! waits for the container's end, writes the exit record ([`record`]) and exits. The agent does everything else when it sees that
 //! exit. Begin with [`Waiter`].
 //!
-//! A node has one waiter per container, and they sleep almost all of the time, so their memory matters. A waiter
-//! therefore runs before the C library is initialised and before the program's relocations are applied: these alone
-//! would dirty most of a megabyte per process. The linker makes [`covey_entry`] the program's entry point. With a
-//! waiter's arguments it runs the waiter, otherwise it jumps to the usual `_start`.
+//! A node has one waiter per container, and they sleep almost all of the time, so their memory matters. On x86-64 a
+//! waiter therefore runs before the C library is initialised and before the program's relocations are applied: these alone
+//! would dirty most of a megabyte per process. The linker makes `covey_entry` (module `processor`) the program's entry
+//! point. With a waiter's arguments it runs the waiter, otherwise it jumps to the usual `_start`. On other processors
+//! `main` calls [`run_if_waiter`].
 //!
 //! The consequences for this crate: system calls are made directly; nothing of the standard or C library may be
 //! called (even `memcpy` is a jump through a table that is not filled in yet); statics hold no addresses; nothing can
@@ -15,6 +16,7 @@
 #![no_builtins]
 
 pub mod lease;
+mod processor;
 pub mod pump;
 pub mod record;
 mod system;
@@ -72,42 +74,12 @@ impl Waiter<'_> {
     }
 }
 
-/// The program's entry point.
+/// Runs the waiter and exits if these are its arguments, else returns. The first is the program's name.
 ///
 /// # Safety
-/// Only for the linker (`-e`): it needs the stack as the kernel leaves it, and never returns.
-#[cfg(target_arch = "x86_64")]
-#[unsafe(naked)]
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn covey_entry() -> ! {
-    core::arch::naked_asm!(
-        // `_start` needs the stack and rdx unchanged.
-        "mov rdi, rsp",
-        "push rdx",
-        "sub rsp, 8",
-        "call {run_if_waiter}",
-        "add rsp, 8",
-        "pop rdx",
-        "jmp {start}",
-        run_if_waiter = sym run_if_waiter,
-        start = sym _start,
-    )
-}
-
-#[cfg(not(target_arch = "x86_64"))]
-compile_error!("the waiter's entry and system calls are written for x86-64 only");
-
-unsafe extern "C" {
-    /// Of the C library.
-    fn _start();
-}
-
-/// Runs the waiter and exits if these are its arguments, else returns. `stack` points at argc; argv follows.
-unsafe extern "C" fn run_if_waiter(stack: *const usize) {
-    // SAFETY: the stack of a new program: argc, then argv with NUL-terminated strings.
-    let arg = |index: usize| unsafe {
-        if index < *stack { Some(*stack.add(1 + index) as *const c_char) } else { None }
-    };
+/// All arguments must be NUL-terminated strings.
+pub unsafe fn run_if_waiter(arguments: &[*const c_char]) {
+    let arg = |index: usize| arguments.get(index).copied();
     let is = |index, text: &CStr| arg(index).is_some_and(|found| same(found, text));
     if !is(1, SUBCOMMAND) || !is(2, WAIT_FLAG) {
         return;
@@ -134,7 +106,7 @@ fn same(found: *const c_char, text: &CStr) -> bool {
     for &byte in text.to_bytes_with_nul() {
         // SAFETY: not read beyond the first difference, and so not beyond the NUL.
         unsafe {
-            if *at as u8 != byte {
+            if *at.cast::<u8>() != byte {
                 return false;
             }
             at = at.add(1);
@@ -147,7 +119,7 @@ fn number(text: *const c_char) -> Option<i32> {
     let (mut at, mut sum) = (text, 0i32);
     loop {
         // SAFETY: read up to the NUL.
-        let byte = unsafe { *at as u8 };
+        let byte = unsafe { *at.cast::<u8>() };
         match byte {
             0 if at != text => return Some(sum),
             b'0'..=b'9' => sum = sum.checked_mul(10)?.checked_add(i32::from(byte - b'0'))?,

@@ -1,6 +1,5 @@
-//! Direct system calls, without the C library. Errors are `errno` values.
+//! System calls. Errors are `errno` values.
 
-use core::arch::asm;
 use core::ffi::{CStr, c_char, c_long};
 use core::mem::MaybeUninit;
 use core::ptr::null;
@@ -17,18 +16,8 @@ impl Drop for Fd {
 }
 
 fn call(number: c_long, args: [usize; 6]) -> Result<usize> {
-    let [a, b, c, d, e, f] = args;
-    let result: isize;
     // SAFETY: the callers below pass the arguments that the call needs.
-    unsafe {
-        asm!(
-            "syscall",
-            inlateout("rax") number as isize => result,
-            in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d, in("r8") e, in("r9") f,
-            lateout("rcx") _, lateout("r11") _,
-            options(nostack),
-        );
-    }
+    let result = unsafe { crate::processor::system_call(number, args) };
     if result < 0 { Err(-result as i32) } else { Ok(result as usize) }
 }
 
@@ -69,7 +58,7 @@ pub(crate) fn unlink(dir: i32, name: &CStr) {
 
 pub(crate) fn rename(dir: &Fd, from: &CStr, to: &CStr) -> Result<()> {
     let (dir, from, to) = (dir.0 as usize, from.as_ptr() as usize, to.as_ptr() as usize);
-    call(libc::SYS_renameat, [dir, from, dir, to, 0, 0]).map(drop)
+    call(libc::SYS_renameat2, [dir, from, dir, to, 0, 0]).map(drop)
 }
 
 pub(crate) fn truncate(file: &Fd, length: usize) -> Result<()> {

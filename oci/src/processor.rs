@@ -1,0 +1,68 @@
+//! What depends on the processor. The only other such code is the module `processor` of the crate `waiter`, which cannot use
+//! this crate. Page sizes are asked from the kernel, and system call numbers come from `libc`.
+
+use oci_spec::runtime::Arch;
+
+/// The architectures for which covey is built, as images name them.
+pub const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
+
+/// That of this machine.
+pub const ARCHITECTURE: &str = THIS.architecture;
+
+pub(crate) struct Processor {
+    architecture: &'static str,
+    /// `e_machine` in the header of its programs.
+    pub(crate) elf_machine: u16,
+    /// Its own, and that of its 32-bit programs: images with those are not rare.
+    pub(crate) seccomp_architectures: [Arch; 2],
+    /// The harmless system calls that only these two have.
+    pub(crate) own_calls: &'static str,
+}
+
+pub(crate) const AMD64: Processor = Processor {
+    architecture: "amd64",
+    elf_machine: 62,
+    seccomp_architectures: [Arch::ScmpArchX86_64, Arch::ScmpArchX86],
+    own_calls: "arch_prctl modify_ldt",
+};
+
+pub(crate) const ARM64: Processor = Processor {
+    architecture: "arm64",
+    elf_machine: 183,
+    seccomp_architectures: [Arch::ScmpArchAarch64, Arch::ScmpArchArm],
+    // No 32-bit program starts without `set_tls`.
+    own_calls: "arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush set_tls sync_file_range2",
+};
+
+/// The processor of this machine.
+pub(crate) const THIS: Processor = if cfg!(target_arch = "aarch64") { ARM64 } else { AMD64 };
+
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+compile_error!("covey runs on x86_64 and aarch64; docs/architectures.md says how to add a processor");
+
+/// The numbers of the system call `rt_sigtimedwait`: on this processor, and in 32-bit programs with 32-bit and 64-bit times.
+/// The last two are the same on x86 and ARM.
+pub(crate) const SIGTIMEDWAIT_CALLS: [libc::c_long; 3] = [libc::SYS_rt_sigtimedwait, 177, 421];
+
+/// Detects the processor's features now, so that forked processes know them. In a virtual machine each `cpuid` instruction is a
+/// slow exit to the hypervisor. On other processors the kernel passes the features to each program.
+pub(crate) fn detect_features() {
+    #[cfg(target_arch = "x86_64")]
+    let _ = std::is_x86_feature_detected!("avx2");
+}
+
+/// The names of an `e_machine` of ELF: that of images, and that of `std::env::consts::ARCH`.
+pub(crate) fn elf_machine_names(machine: u16) -> Option<(&'static str, &'static str)> {
+    Some(match machine {
+        3 => ("386", "x86"),
+        8 => ("mips", "mips"),
+        21 => ("ppc64le", "powerpc64"),
+        22 => ("s390x", "s390x"),
+        40 => ("arm", "arm"),
+        62 => ("amd64", "x86_64"),
+        183 => ("arm64", "aarch64"),
+        243 => ("riscv64", "riscv64"),
+        258 => ("loong64", "loongarch64"),
+        _ => return None,
+    })
+}

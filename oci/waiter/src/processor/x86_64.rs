@@ -1,0 +1,55 @@
+//! On x86-64 the waiter runs before the C library, and makes its system calls directly.
+
+use core::arch::asm;
+use core::ffi::{c_char, c_long};
+
+/// Returns the result, or the negated `errno`.
+///
+/// # Safety
+/// The arguments must be what the call needs.
+pub(crate) unsafe fn system_call(number: c_long, [a, b, c, d, e, f]: [usize; 6]) -> isize {
+    let result: isize;
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        asm!(
+            "syscall",
+            inlateout("rax") number as isize => result,
+            in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d, in("r8") e, in("r9") f,
+            lateout("rcx") _, lateout("r11") _,
+            options(nostack),
+        );
+    }
+    result
+}
+
+/// The program's entry point.
+///
+/// # Safety
+/// Only for the linker (`-e`): it needs the stack as the kernel leaves it, and never returns.
+#[unsafe(naked)]
+#[unsafe(no_mangle)]
+unsafe extern "C" fn covey_entry() -> ! {
+    core::arch::naked_asm!(
+        // `_start` needs the stack and rdx unchanged.
+        "mov rdi, rsp",
+        "push rdx",
+        "sub rsp, 8",
+        "call {run_if_waiter}",
+        "add rsp, 8",
+        "pop rdx",
+        "jmp {start}",
+        run_if_waiter = sym run_if_waiter,
+        start = sym _start,
+    )
+}
+
+unsafe extern "C" {
+    /// Of the C library.
+    fn _start();
+}
+
+/// `stack` points at argc; argv follows.
+unsafe extern "C" fn run_if_waiter(stack: *const usize) {
+    // SAFETY: the stack of a new program: argc, then argv with NUL-terminated strings.
+    unsafe { crate::run_if_waiter(core::slice::from_raw_parts(stack.add(1).cast::<*const c_char>(), *stack)) }
+}
