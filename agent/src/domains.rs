@@ -136,14 +136,15 @@ impl Keeper {
                 let image = domains.settings.proxy_image();
                 let named =
                     |why: Refusal| Refusal { message: format!("image `{image}`: {}", why.message), ..why };
-                let digest = self.images.resolve(image).await.map_err(named)?.to_string();
+                let pinned = self.images.resolve(image).await.map_err(named)?;
+                let digest = placement::image::Pinned(&pinned).digest();
                 let text = format!("covey submitted the proxy of domains, with {image} as {digest}");
                 let expect = domains.proxy.as_ref().map_or(Expect::Absent, |it| Expect::Version {
                     uid: it.uid,
                     version: it.version,
                     revision: it.revision,
                 });
-                let (job, images) = (job.clone(), [(image.to_owned(), digest)].into());
+                let (job, images) = (job.clone(), [(image.to_owned(), pinned)].into());
                 self.propose(Command::Submit { job, document, images, expect, again: false, force: false })
                     .await?;
                 ("submitted", text)

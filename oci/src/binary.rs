@@ -17,7 +17,7 @@ use crate::content::documents::{
 use crate::content::{Error, Flush, Lease, LocalBuild, Record, Store, boot_id, now_ms};
 use crate::digest::{Digest, Hasher};
 use crate::layout::LoadedImage;
-use crate::platform;
+use crate::processor::ARCHITECTURE;
 use crate::reference::Reference;
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -64,6 +64,7 @@ pub fn image_from_binary(
     store.write_record(&Record {
         reference: reference.tagged(),
         digest: made.digest,
+        variants: None,
         set_ms: now_ms(),
         made: Some(LocalBuild { stamp, boot: boot_id()?, content: made.content }),
     })?;
@@ -89,7 +90,7 @@ pub(crate) fn build(
 ) -> Result<BuiltImage, Error> {
     let (layer, layer_dir) = write_layer(store, lease, exe, len, binary)?;
     let config = ImageConfig {
-        architecture: platform::architecture().into(),
+        architecture: ARCHITECTURE.into(),
         os: "linux".into(),
         config: Some(RunConfig {
             entrypoint: vec![format!("/{}", binary.name)],

@@ -1,23 +1,35 @@
-//! Selects an image for this machine from a registry's document: a manifest, or an index of manifests for several
+//! Selects the image for an architecture from a registry's document: a manifest, or an index of manifests for several
 //! platforms.
 
-use crate::content::documents::{Index, Manifest, is_index, is_manifest};
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::content::documents::{Descriptor, Index, Manifest, is_index, is_manifest};
 use crate::digest::Digest;
 use crate::platform::{self, Platform};
 
-/// The document that describes the image for this machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Selected {
-    /// The given document itself.
-    Itself,
-    /// Another one, which may be an index again.
-    Other(Digest),
+/// An image for several architectures.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Variants {
+    /// The digest of its index.
+    pub index: Digest,
+    /// The digests of its manifests, for those of [`crate::processor::ARCHITECTURES`] that it has.
+    pub manifests: BTreeMap<String, Digest>,
 }
 
-/// There is no image for this machine in the document.
+/// The document that describes the image for an architecture.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selected {
+    Manifest(Digest),
+    /// Another index.
+    Index(Digest),
+}
+
+/// There is no image for the architecture in the document.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it has no variant for this machine ({wanted}); there is {available}")]
+    #[error("it has no variant for linux/{wanted}; there is {available}")]
     NoPlatform { wanted: String, available: String },
     #[error("its manifest has the type {0:?}, which is not an image")]
     MediaType(String),
@@ -28,7 +40,7 @@ pub enum Error {
 }
 
 /// The fields that tell the type. Older documents have no media type.
-#[derive(serde::Deserialize)]
+#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct About {
     #[serde(default)]
@@ -39,8 +51,9 @@ struct About {
     manifests: Option<serde::de::IgnoredAny>,
 }
 
-/// Parse a manifest or an index, and select the image for this machine.
-pub fn select(document: &[u8]) -> Result<Selected, Error> {
+/// Parse a manifest or an index, and select the image for an architecture. A manifest selects itself: only its config
+/// names its architecture.
+pub fn select(document: &[u8], architecture: &str) -> Result<Selected, Error> {
     let about: About = serde_json::from_slice(document)?;
     if about.schema_version == 1 {
         return Err(Error::Schema1);
@@ -53,22 +66,26 @@ pub fn select(document: &[u8]) -> Result<Selected, Error> {
     };
     if !index {
         serde_json::from_slice::<Manifest>(document)?;
-        return Ok(Selected::Itself);
+        return Ok(Selected::Manifest(Digest::of(document)));
     }
     let index: Index = serde_json::from_slice(document)?;
     let unnamed = || Platform { architecture: "unknown".into(), os: "unknown".into(), variant: None };
-    let candidates: Vec<(Platform, Digest)> = index
+    let selected = |entry: &Descriptor| match is_index(&entry.media_type) {
+        true => Selected::Index(entry.digest),
+        false => Selected::Manifest(entry.digest),
+    };
+    let candidates: Vec<(Platform, Selected)> = index
         .manifests
         .into_iter()
         .filter(|entry| is_manifest(&entry.media_type) || is_index(&entry.media_type))
-        .map(|entry| (entry.platform.unwrap_or_else(unnamed), entry.digest))
+        .map(|entry| (entry.platform.clone().unwrap_or_else(unnamed), selected(&entry)))
         .collect();
-    match (platform::best_match(&candidates), candidates.as_slice()) {
-        (Some(digest), _) => Ok(Selected::Other(*digest)),
+    match (platform::best_match(&candidates, architecture), candidates.as_slice()) {
+        (Some(best), _) => Ok(*best),
         // The only entry, without a platform: the image's config will tell.
-        (None, [(platform, digest)]) if *platform == unnamed() => Ok(Selected::Other(*digest)),
+        (None, [(platform, only)]) if *platform == unnamed() => Ok(*only),
         _ => Err(Error::NoPlatform {
-            wanted: platform::this_machine(),
+            wanted: architecture.into(),
             available: platform::describe_all(candidates.iter().map(|(platform, _)| platform)),
         }),
     }
@@ -90,14 +107,13 @@ mod tests {
     }
 
     fn read(document: Value) -> Result<Selected, Error> {
-        select(document.to_string().as_bytes())
+        select(document.to_string().as_bytes(), "arm64")
     }
 
     #[test]
-    fn an_index_leads_to_this_machines_variant() {
-        let index =
-            json!({"schemaVersion": 2, "manifests": [entry("s390x", 1), entry(platform::architecture(), 2)]});
-        assert_eq!(read(index).unwrap(), Selected::Other(Digest::of(&[2])));
+    fn an_index_leads_to_the_variant_of_an_architecture() {
+        let index = json!({"schemaVersion": 2, "manifests": [entry("amd64", 1), entry("arm64", 2)]});
+        assert_eq!(read(index).unwrap(), Selected::Manifest(Digest::of(&[2])));
         let index = json!({"schemaVersion": 2, "manifests": [entry("s390x", 1), entry("arm", 2)]});
         let why = read(index).unwrap_err().to_string();
         assert!(why.ends_with("there is linux/arm, linux/s390x"), "{why}");
@@ -106,10 +122,9 @@ mod tests {
     #[test]
     fn documents_without_an_image_are_refused() {
         let config = json!({"mediaType": "application/vnd.oci.image.config.v1+json", "digest": Digest::of(b"").to_string(), "size": 0});
-        assert_eq!(
-            read(json!({"schemaVersion": 2, "config": config, "layers": []})).unwrap(),
-            Selected::Itself
-        );
+        let manifest = json!({"schemaVersion": 2, "config": config, "layers": []});
+        let itself = Selected::Manifest(Digest::of(manifest.to_string().as_bytes()));
+        assert_eq!(read(manifest).unwrap(), itself);
         assert!(matches!(read(json!({"schemaVersion": 1})), Err(Error::Schema1)));
         assert!(matches!(
             read(json!({"schemaVersion": 2, "mediaType": "text/plain"})),

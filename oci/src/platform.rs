@@ -1,4 +1,4 @@
-//! Platforms of images: which variant fits this machine.
+//! Platforms of images: which variant fits an architecture.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,21 +10,9 @@ pub(crate) struct Platform {
     pub(crate) variant: Option<String>,
 }
 
-/// This machine's architecture, as images name it.
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "x86" => "386",
-        "aarch64" => "arm64",
-        "powerpc64" => "ppc64le",
-        "loongarch64" => "loong64",
-        other => other,
-    }
-}
-
-/// How well a platform fits this machine; `None` if not at all.
-pub(crate) fn match_score(platform: &Platform) -> Option<u32> {
-    if platform.os != "linux" || platform.architecture != architecture() {
+/// How well a platform fits an architecture; `None` if not at all.
+pub(crate) fn match_score(platform: &Platform, architecture: &str) -> Option<u32> {
+    if platform.os != "linux" || platform.architecture != architecture {
         return None;
     }
     // Other variants may need a newer processor.
@@ -34,9 +22,10 @@ pub(crate) fn match_score(platform: &Platform) -> Option<u32> {
     })
 }
 
-/// The best match for this machine; the first among equal ones.
-pub(crate) fn best_match<T>(candidates: &[(Platform, T)]) -> Option<&T> {
-    let fits = candidates.iter().filter_map(|(platform, it)| Some((match_score(platform)?, it)));
+/// The best match for an architecture; the first among equal ones.
+pub(crate) fn best_match<'a, T>(candidates: &'a [(Platform, T)], architecture: &str) -> Option<&'a T> {
+    let fits =
+        candidates.iter().filter_map(|(platform, it)| Some((match_score(platform, architecture)?, it)));
     fits.rev().max_by_key(|(fit, _)| *fit).map(|(_, it)| it)
 }
 
@@ -52,7 +41,7 @@ pub(crate) fn describe_all<'a>(platforms: impl Iterator<Item = &'a Platform>) ->
 
 /// This machine's platform, for messages.
 pub(crate) fn this_machine() -> String {
-    format!("linux/{}", architecture())
+    format!("linux/{}", crate::processor::ARCHITECTURE)
 }
 
 fn shown(platform: &Platform) -> String {

@@ -16,7 +16,7 @@ use crate::{
 pub enum Change {
     /// The copy is up to date.
     None,
-    /// In place, without an effect on the process: its priority, or the name of the image.
+    /// In place, without an effect on the process: its priority, or the name or the index of the image.
     Metadata,
     /// In place, applied to the running process: limits and similar settings.
     InPlace,
@@ -38,6 +38,10 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     bare.priority = old.priority;
     bare.stop_after_ms = old.stop_after_ms;
     bare.image.clone_from(&old.image);
+    if new.pinned().includes(old.pinned()) {
+        bare.digest.clone_from(&old.digest);
+        bare.variants.clone_from(&old.variants);
+    }
     if bare == *old {
         return Change::Metadata;
     }
@@ -95,6 +99,9 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("stop_after_ms", or_none(old.stop_after_ms), or_none(new.stop_after_ms));
     number("retries", old.retries.to_string(), new.retries.to_string());
     number("image", old.image.clone(), new.image.clone());
+    if old.variants != new.variants {
+        words.push("the index of its image".into());
+    }
     if was.files != now.files {
         words.push("its files".into());
     }

@@ -10,6 +10,7 @@ use core::cmp::Ordering;
 use crate::{
     capacity::FreeCapacity,
     ids::NodeId,
+    image::is_same_value,
     job::{Band, Constraint, Job, Op, Template},
     node::TAINT,
     obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
@@ -181,7 +182,7 @@ pub(crate) fn untolerated<'n>(tolerate: &[String], taints: Option<&'n str>) -> i
 /// Whether a label with this value satisfies the constraint. Without the label only `!=` is satisfied.
 pub fn satisfies(constraint: &Constraint, value: Option<&str>) -> bool {
     let Some(value) = value else { return constraint.op == Op::Ne };
-    let listed = constraint.values.iter().any(|v| v == value);
+    let listed = constraint.values.iter().any(|v| is_same_value(&constraint.label, v, value));
     let order = || compare(value, constraint.values.first().map_or("", String::as_str));
     match constraint.op {
         Op::Eq | Op::In => listed,
@@ -283,6 +284,11 @@ mod tests {
             ("arch=x86_64", Some("x86_64"), true),
             ("arch=x86_64", Some("aarch64"), false),
             ("arch=x86_64", None, false),
+            ("arch=amd64", Some("x86_64"), true),
+            ("arch=amd64", Some("aarch64"), false),
+            ("arch!=arm64", Some("aarch64"), false),
+            ("arch in (arm64,riscv64)", Some("aarch64"), true),
+            ("build=amd64", Some("x86_64"), false),
             ("disk!=hdd", None, true),
             ("disk!=hdd", Some("hdd"), false),
             ("zone in (a,b)", Some("b"), true),

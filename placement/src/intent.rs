@@ -4,6 +4,7 @@ mod after;
 mod changes;
 mod indexes;
 mod system;
+pub(crate) mod variants;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -17,6 +18,7 @@ use self::changes::changes;
 use crate::{
     change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
+    image::is_same_value,
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
     ledger::{JobRecord, Ledger, Recoveries, Update, UpdateState, level},
     task::{Report, TaskSpec},
@@ -310,7 +312,7 @@ impl DesiredJob {
     /// # Errors
     /// The reason, for people: an image without a digest, or a document that cannot be read.
     pub fn spec(&self, index: u32) -> Result<TaskSpec, String> {
-        let images = self.settled(index).map_or(&self.record.images, |settled| &settled.images);
+        let images = self.images_of(index);
         let job = self.job_of(index).map_err(Clone::clone)?;
         let mut spec =
             job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
@@ -407,7 +409,9 @@ impl DesiredJob {
         for stage in job.update.stages.iter().take(update.stage as usize + 1) {
             match stage {
                 Stage::Tasks(_) => return true,
-                Stage::Label { label: name, value, .. } if label(name) == Some(value.as_str()) => {
+                Stage::Label { label: name, value, .. }
+                    if label(name).is_some_and(|has| is_same_value(name, has, value)) =>
+                {
                     return true;
                 }
                 Stage::Label { .. } => restricted = true,

@@ -12,6 +12,7 @@ pub mod change;
 pub mod feasible;
 pub mod forecast;
 pub mod ids;
+pub mod image;
 pub mod intent;
 pub mod job;
 pub mod ledger;

@@ -11,7 +11,7 @@ use core::fmt;
 
 use self::amounts::Amounts;
 pub use self::amounts::{format_amount, resource_name, shortage_text};
-use crate::{ids::Generation, job::quantity::format_duration};
+use crate::{ids::Generation, image::Architecture, job::quantity::format_duration};
 
 /// Previews cut the text of obstacles at this length, since they have one for each task.
 pub(crate) const MAX_SHOWN_BYTES: usize = 400;
@@ -69,6 +69,8 @@ pub enum Infeasible {
     OtherValues {
         constraint: String,
     },
+    /// The task's image has no variant for the node's architecture.
+    NoVariant(Architecture),
     /// The node has this taint, which the job does not tolerate.
     Taint(String),
     /// The nodes with the same value of this label have as many tasks of the job as `max_per` allows.
@@ -154,6 +156,7 @@ impl Infeasible {
             Infeasible::Job(_)
             | Infeasible::AfterFailed { .. }
             | Infeasible::NoMatchingNode { .. }
+            | Infeasible::NoVariant(_)
             | Infeasible::Taint(_)
             | Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. } => true,
@@ -216,6 +219,7 @@ impl fmt::Display for Obstacle {
             }
             Infeasible::Lease { lease_ms } => self.lease(f, *lease_ms),
             Infeasible::Unheard => self.unheard(f),
+            Infeasible::NoVariant(of) => self.no_variant(f, *of),
             Infeasible::Brake { nodes, rate } => write!(
                 f,
                 "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
@@ -292,6 +296,10 @@ impl Obstacle {
             f,
             "it is a strict singleton and may still run on {nodes}: it starts when its lease of {lease} has ended"
         )
+    }
+
+    fn no_variant(&self, f: &mut fmt::Formatter<'_>, of: Architecture) -> fmt::Result {
+        write!(f, "its image has no variant for {}, the architecture of {}", of.name(), self.names())
     }
 
     fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

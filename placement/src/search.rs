@@ -14,6 +14,7 @@ use self::class::{Cached, Class, Mode, Shape, Tier, Top};
 use self::spread::Crowd;
 pub(crate) use self::spread::Spread;
 use crate::{
+    image::Pinned,
     job::{Job, Template},
     preemption::Victim,
     table::{Demand, Labels, RowSet, Scored, Table, least},
@@ -66,12 +67,15 @@ impl Nodes {
         Nodes { table: Table::new(view), ..Nodes::default() }
     }
 
-    /// Begins a search for tasks whose image has this digest.
-    pub(crate) fn search(&self, job: &Job, task: &Template, digest: &str) -> Search {
+    /// Begins a search for tasks with this image.
+    pub(crate) fn search(&self, job: &Job, task: &Template, image: Pinned<'_>) -> Search {
+        // Nodes report manifests, and a forecast adds the digests of tasks.
+        let digests = image.manifests().map(|(_, manifest)| manifest);
+        let digests = digests.chain(image.is_index().then(|| image.digest()));
         let shape = Shape {
             priority: job.priority,
             demand: self.table.demand(job.band, &task.limit, task.ports.len()),
-            image: self.table.digests.get(digest).copied(),
+            image: digests.filter_map(|digest| self.table.digests.get(digest).copied()).collect(),
             require: job.require.clone(),
             prefer: job.prefer.clone(),
             tolerate: job.tolerate.clone(),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{in_alloc::InAlloc, oom::OomKills};
 use crate::{
     ids::{Generation, JobKey, TaskKey, Version},
+    image::Pinned,
     job::{
         Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Kind, container::Container, update::Gate,
     },
@@ -146,8 +147,11 @@ pub struct TaskSpec {
     pub priority: u32,
     /// The image reference as the user wrote it, for display.
     pub image: String,
-    /// The digest that runs: `sha256:…`.
+    /// The digest of a manifest: `sha256:…`. Nodes that do not know `variants` run it; they are all amd64.
     pub digest: String,
+    /// The text of a [`Pinned`], if `digest` does not say all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variants: Option<String>,
     /// None: the image's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
@@ -220,6 +224,11 @@ fn is_usual_settle(ms: &u64) -> bool {
 }
 
 impl TaskSpec {
+    /// The image, from which the node takes the manifest for its architecture.
+    pub fn pinned(&self) -> Pinned<'_> {
+        Pinned(self.variants.as_ref().unwrap_or(&self.digest))
+    }
+
     pub fn check(&self, check: Check) -> Option<&Health> {
         match check {
             Check::Startup => self.startup.as_ref(),
@@ -318,7 +327,7 @@ impl Report {
             version,
             state: State::Starting,
             image: spec.image.clone(),
-            digest: spec.digest.clone(),
+            digest: spec.pinned().digest().into(),
             pid: None,
             ports: BTreeMap::new(),
             address: None,

@@ -236,6 +236,11 @@ impl NodeView {
         value.or_else(|| (label == "node").then_some(self.name.as_str()))
     }
 
+    /// Whether the label has this value, by any of its names.
+    pub fn has_label(&self, label: &str, value: &str) -> bool {
+        self.label(label).is_some_and(|has| crate::image::is_same_value(label, has, value))
+    }
+
     /// All labels, detected ones and those of operators.
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let mut all = self.info.as_ref().map(|i| i.labels.clone()).unwrap_or_default();

@@ -9,6 +9,7 @@ use std::{
 
 use placement::{
     ids::NodeId,
+    image::Pinned,
     job::{Kind, document::difference},
     ledger::{JobRecord, Ledger, Member, VersionRecord},
     node::IndexVolumes,
@@ -294,7 +295,11 @@ fn version(record: &VersionRecord) -> JobVersion {
         version: record.version.number,
         time: rfc3339(record.at_ms),
         by: record.by.clone(),
-        images: record.images.clone(),
+        images: record
+            .images
+            .iter()
+            .map(|(name, image)| (name.clone(), Pinned(image).digest().into()))
+            .collect(),
         document: record.document.value(),
         origin: record.origin.clone(),
     }

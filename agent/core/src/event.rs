@@ -349,8 +349,8 @@ pub struct StartRun {
     pub image: String,
     /// The container's host name.
     pub hostname: String,
-    /// `sha256:…`
-    pub digest: String,
+    /// The text of a [`placement::image::Pinned`].
+    pub pinned: String,
     /// None: the image's entrypoint and command. Variables are not yet expanded.
     pub command: Option<Vec<String>>,
     /// The task's variables and covey's (COVEY_…, PORT_…). They override the image's.

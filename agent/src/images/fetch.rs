@@ -56,7 +56,7 @@ fn asked(answered: &[String], unanswered: &[String]) -> String {
 }
 
 impl FetchError {
-    fn is_permanent(&self) -> bool {
+    pub(super) fn is_permanent(&self) -> bool {
         matches!(self, FetchError::NotAnImage { .. })
     }
 }

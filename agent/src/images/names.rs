@@ -3,16 +3,23 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use oci::{content::NamedImage, digest::Digest, reference::Reference};
+use oci::{content::NamedImage, digest::Digest, processor::ARCHITECTURES, reference::Reference};
 use placement::{
     ids::NodeId,
+    image::Pinned,
     ledger::{JobRecord, Refusal},
     text::nearest,
 };
 use tokio::task::spawn_blocking;
 use wire::image::{ImageName, ImageRequest, ImageResponse};
 
-use super::{Images, join_names, peer_requests::RequestError, pull::FILE_SCHEME};
+use super::{
+    Images, join_names,
+    peer_requests::RequestError,
+    pull::FILE_SCHEME,
+    registry::Resolved,
+    variants::{checked, pin_index, pin_named, pin_own},
+};
 
 /// The time of a name that a run has fetched from a registry: any other use of the name is newer.
 pub(super) const RUN_NAME_MS: u64 = 1;
@@ -58,9 +65,9 @@ fn agent_ending<T>(_: T) -> Refusal {
 }
 
 impl Images {
-    /// Resolves an image reference to a digest: by the names on this node, then by the newest on other nodes,
+    /// Resolves an image reference to the text of a [`Pinned`]: by the names on this node, then by the newest on other nodes,
     /// then by the image's registry. A `file://` reference becomes a new image.
-    pub async fn resolve(&self, text: &str) -> Result<Digest, Refusal> {
+    pub async fn resolve(&self, text: &str) -> Result<String, Refusal> {
         match self.resolve_exactly(text).await {
             Err(refusal) if !text.starts_with(FILE_SCHEME) => {
                 Err(self.with_similar_name(text, refusal).await)
@@ -83,15 +90,18 @@ impl Images {
         Refusal { hint: Some(format!("did you mean {similar}?{otherwise}")), ..refusal }
     }
 
-    async fn resolve_exactly(&self, text: &str) -> Result<Digest, Refusal> {
+    async fn resolve_exactly(&self, text: &str) -> Result<String, Refusal> {
         if text.starts_with(FILE_SCHEME) {
-            return self.image_from_file(text).await;
+            return self.image_from_file(text).await.map(|digest| pin_own(&digest));
         }
         let refusal = match self.resolve_in_cell(text).await {
-            Ok(digest) => {
-                // Protects it from garbage collection until its job is in the ledger.
-                self.0.store.mark_used(&digest);
-                return Ok(digest);
+            Ok(image) => {
+                self.mark_used(Pinned(&image));
+                let named = Reference::from_str(text).map_err(invalid)?.digest().copied();
+                return match named.filter(|_| !Pinned(&image).is_index()) {
+                    Some(manifest) => self.pin_manifest(text, manifest).await,
+                    None => Ok(image),
+                };
             }
             Err(refusal) => refusal,
         };
@@ -99,12 +109,17 @@ impl Images {
         let Some(reference) = reference else { return Err(refusal) };
         let begun = std::time::Instant::now();
         self.0.registries.clear_failures();
-        match self.0.registries.resolve(&reference).await {
-            Ok(digest) => {
+        match self.0.registries.resolve(&reference, &ARCHITECTURES).await {
+            Ok(resolved) => {
+                let image = match resolved {
+                    Resolved::Manifest(digest) => self.pin_manifest(text, digest).await?,
+                    Resolved::Index(variants) => pin_index(&variants),
+                };
+                let digest = Pinned(&image).digest();
                 let (from, ms) = (self.registry_name(&reference), begun.elapsed().as_millis());
                 let text = format!("{from} resolved {reference} to {digest} in {ms} ms");
                 self.0.journal.node("image_resolved", text);
-                Ok(digest)
+                Ok(image)
             }
             Err(error) => {
                 let code = match error.code() {
@@ -117,15 +132,15 @@ impl Images {
     }
 
     /// Like [`Images::resolve`], for a job that `user` submits: what he has pulled or sent counts, unless an admin has set the name since.
-    pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<Digest, Refusal> {
-        if let (Some(user), Some(shared)) = (user, Reference::from_str(text).ok())
+    pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<String, Refusal> {
+        if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
             && shared.digest().is_none()
             && let Ok(own) = name_of_user(&shared, user)
-            && let Ok((pulled_ms, digest)) = self.look_up(&own).await
+            && let Ok((pulled_ms, image)) = self.look_up(&own).await
             && !self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms)
         {
-            self.0.store.mark_used(&digest);
-            return Ok(digest);
+            self.mark_used(Pinned(&image));
+            return Ok(image);
         }
         self.resolve(text).await
     }
@@ -160,42 +175,50 @@ impl Images {
         Err(Refusal::new("denied", message, Some(hint)))
     }
 
-    async fn resolve_in_cell(&self, text: &str) -> Result<Digest, Refusal> {
+    /// For the digest of a manifest it returns that alone, whatever its architecture is.
+    async fn resolve_in_cell(&self, text: &str) -> Result<String, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         let hint = format!("load it on any node: covey image load FILE --name {text}");
         if let Some(digest) = reference.digest() {
             let digest = *digest;
             if self.0.store.blob_size(&digest).is_some() {
-                return Ok(digest);
+                return Ok(digest.to_string());
             }
             let locations = self.locate_blobs(&[digest]).await;
             let asked = QueriedNodes {
                 answered: self.node_names(locations.answered),
                 unanswered: self.node_names(locations.unanswered),
             };
-            return match locations.nodes.contains_key(&digest) {
-                true => Ok(digest),
-                false => Err(not_found(format_args!("no node has {digest}{asked}"), &hint)),
-            };
+            if locations.nodes.contains_key(&digest) {
+                return Ok(digest.to_string());
+            }
+            // An index is not stored, but names know it.
+            let (names, index) = (self.list().await?.names, digest.to_string());
+            let image = names.iter().map(|image| image.name.pinned()).find(|image| image.digest() == index);
+            return image
+                .and_then(checked)
+                .ok_or_else(|| not_found(format_args!("no node has {digest}{asked}"), &hint));
         }
         self.look_up(&reference)
             .await
-            .map(|(_, digest)| digest)
+            .map(|(_, image)| image)
             .map_err(|refusal| Refusal { hint: Some(hint), ..refusal })
     }
 
     /// When a name was set, and to which image: on this node, else the newest on other nodes.
-    async fn look_up(&self, reference: &Reference) -> Result<(u64, Digest), Refusal> {
-        let here = self.0.store.lookup(reference).map_err(invalid)?.map(|named| (named.set_ms, named.digest));
+    async fn look_up(&self, reference: &Reference) -> Result<(u64, String), Refusal> {
+        let here =
+            self.0.store.lookup(reference).map_err(invalid)?.map(|named| (named.set_ms, pin_named(&named)));
         // Any user's task may have left the name here, so that must not hide what an admin has set on other nodes.
-        if let Some(named) = here.filter(|(set_ms, _)| *set_ms > RUN_NAME_MS) {
-            return Ok(named);
+        if let Some(named) = here.as_ref().filter(|(set_ms, _)| *set_ms > RUN_NAME_MS) {
+            return Ok(named.clone());
         }
         let request = ImageRequest::Names { reference: Some(reference.to_string()) };
         let answers = self.request_each(self.other_nodes(), request).await;
         let (names, asked) = self.collect_names(&answers);
-        let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, name.digest.parse().ok()?)));
-        theirs.chain(here).max().ok_or_else(|| {
+        let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, checked(name.pinned())?)));
+        let order = |(set_ms, image): &(u64, String)| (*set_ms, Pinned(image).is_index(), image.clone());
+        theirs.chain(here).max_by_key(order).ok_or_else(|| {
             Refusal::new("not_found", format_args!("no node has an image named {reference}{asked}"), None)
         })
     }
@@ -209,7 +232,7 @@ impl Images {
         let mut merged = BTreeMap::<(String, String), CellImage>::new();
         let mine = here.into_iter().map(|name| (me, name));
         for (node, name) in mine.chain(names.into_iter().map(|(node, name)| (node, name.clone()))) {
-            let key = (name.reference.clone(), name.digest.clone());
+            let key = (name.reference.clone(), name.pinned().digest().to_owned());
             let row =
                 merged.entry(key).or_insert_with(|| CellImage { name: name.clone(), nodes: Vec::new() });
             row.name.set_ms = row.name.set_ms.max(name.set_ms);
@@ -230,7 +253,10 @@ impl Images {
         let known = ImageRequest::Names { reference: Some(asked_for.clone()) };
         let answers = self.request_each(others, known).await;
         let (names, mut asked) = self.collect_names(&answers);
-        let theirs = names.iter().max_by_key(|(_, name)| name.set_ms).map(|(_, name)| name.digest.clone());
+        let theirs = names
+            .iter()
+            .max_by_key(|(_, name)| name.set_ms)
+            .map(|(_, name)| name.pinned().digest().to_owned());
         let having: Vec<NodeId> = names.iter().map(|(node, _)| *node).collect();
         let mine = self.remove_local(text).await?;
         let removals = self.request_each(having, ImageRequest::Remove { reference: asked_for }).await;
@@ -284,8 +310,7 @@ impl Images {
     pub(super) async fn remove_local(&self, text: &str) -> Result<Option<String>, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         let named = self.0.store.lookup(&reference).map_err(invalid)?;
-        let meant = |named: &NamedImage| reference.digest().is_none_or(|digest| *digest == named.digest);
-        let Some(named) = named.filter(meant) else { return Ok(None) };
+        let Some(named) = named.filter(|named| named.is_meant_by(&reference)) else { return Ok(None) };
         let in_use = self.in_use().await?;
         let store = self.0.store.clone();
         let removed = spawn_blocking(move || {
@@ -293,7 +318,7 @@ impl Images {
             store.collect(&in_use)
         });
         removed.await.map_err(agent_ending)?.map_err(invalid)?;
-        let digest = named.digest.to_string();
+        let digest = Pinned(&pin_named(&named)).digest().to_owned();
         self.0.journal.node("image_removed", format!("removed {} ({digest})", named.reference));
         self.notify_changed();
         Ok(Some(digest))
@@ -304,7 +329,9 @@ impl Images {
         let mut used = self.0.node.read(|core| core.images()).await.ok_or_else(|| agent_ending(()))?;
         let ledger = self.0.cell.state();
         let wanted = ledger.jobs.values().filter(|job| !job.is_ended());
-        used.extend(wanted.flat_map(|job| job.needed_images().cloned()));
+        let manifests =
+            wanted.flat_map(|job| job.needed_images()).flat_map(|image| Pinned(image).manifests());
+        used.extend(manifests.map(|(_, manifest)| manifest.to_owned()));
         Ok(used.iter().filter_map(|digest| digest.parse().ok()).collect())
     }
 
@@ -362,6 +389,7 @@ fn image_name(store: &oci::content::Store, named: NamedImage) -> ImageName {
     ImageName {
         reference: named.reference.to_string(),
         digest: named.digest.to_string(),
+        variants: Some(pin_named(&named)).filter(|image| !Pinned(image).is_plain()),
         set_ms: named.set_ms,
         made: named.built_here,
         size_bytes: image.as_ref().map(|image| image.size),

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use oci::{binary, content, digest::Digest, reference::Reference};
-use placement::ledger::Refusal;
+use host::clock;
+use oci::{binary, content, digest::Digest, processor::ARCHITECTURE, reference::Reference};
+use placement::{image::Pinned, ledger::Refusal};
 use tokio::{
     sync::mpsc,
     task::spawn_blocking,
@@ -14,6 +15,8 @@ use wire::image::ImageName;
 use super::{
     FetchPhase, Fetched, Images,
     names::{RUN_NAME_MS, name_of_user},
+    registry::Resolved,
+    variants::{own_manifest, pin_index, variants_of},
 };
 
 /// The prefix of an image that is made from a file.
@@ -57,7 +60,11 @@ impl Images {
         let from = self.registry_name(&reference);
         let _ = progress_sender.try_send((format!("asking {from} for {wanted}"), 0, 0));
         let refused = |error: super::registry::RegistryError| Refusal::new(error.code(), error, None);
-        let digest = self.0.registries.resolve(&reference).await.map_err(refused)?;
+        let (digest, variants) =
+            match self.0.registries.resolve(&reference, &[ARCHITECTURE]).await.map_err(refused)? {
+                Resolved::Manifest(digest) => (digest, None),
+                Resolved::Index(index) => (own_manifest(text, Pinned(&pin_index(&index)))?, Some(index)),
+            };
         let mut phase = self.fetch(text, digest);
         let fetched = loop {
             let now = phase.borrow_and_update().clone();
@@ -87,7 +94,7 @@ impl Images {
             store.ensure_unpacked(&digest)?;
             store.mark_used(&digest);
             if name.digest().is_none() {
-                store.set_name(&name, &digest)?;
+                store.set_name_at(&name, &digest, variants, clock::now().wall_ms)?;
             }
             Ok::<_, content::Error>(())
         });
@@ -109,14 +116,16 @@ impl Images {
     }
 
     /// Names an image that a run has fetched from a registry.
-    pub async fn name_pulled_image(&self, name: &str, digest: Digest, fetched: &Fetched) {
+    pub async fn name_pulled_image(&self, name: &str, image: Pinned<'_>, fetched: &Fetched) {
         let Some(reference) =
             self.0.registries.reference(name).filter(|r| fetched.from_registry && r.digest().is_none())
         else {
             return;
         };
-        let store = self.0.store.clone();
-        let named = spawn_blocking(move || store.set_name_at(&reference, &digest, RUN_NAME_MS)).await;
+        let Ok(digest) = own_manifest(name, image) else { return };
+        let (store, variants) = (self.0.store.clone(), variants_of(image));
+        let named =
+            spawn_blocking(move || store.set_name_at(&reference, &digest, variants, RUN_NAME_MS)).await;
         match named {
             Ok(Err(error)) => tracing::warn!("cannot store the name {name}: {error}"),
             _ => self.notify_changed(),

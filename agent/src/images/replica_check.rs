@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oci::reference::Reference;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{ids::NodeId, image::Pinned, ledger::Refusal};
 use tokio::{sync::mpsc, time::sleep};
 use wire::image::{ImageName, ImageRequest, ImageResponse};
 
-use super::{Images, replicate::DESIRED_REPLICAS};
+use super::{Images, replicate::DESIRED_REPLICAS, variants::pin_named};
 
 /// The names on other nodes, as of the last request.
 type NamesByNode = BTreeMap<NodeId, Vec<ImageName>>;
@@ -44,13 +44,18 @@ pub async fn maintain_replicas(images: Images) {
 
 /// Whether both are the same image under the same name.
 fn is_same_image(a: &ImageName, b: &ImageName) -> bool {
-    a.reference == b.reference && a.digest == b.digest
+    a.reference == b.reference && a.pinned().is_same(b.pinned())
+}
+
+/// Whether `new` is another image than `old`, or the index to which `old` belongs.
+fn replaces(new: Pinned<'_>, old: Pinned<'_>) -> bool {
+    !new.is_same(old) || new.is_index() && !old.is_index()
 }
 
 /// Whether `a` is a newer image with the name of `b`.
 fn supersedes(a: &ImageName, b: &ImageName) -> bool {
     let order = |name: &ImageName| (name.set_ms, name.digest.clone());
-    a.reference == b.reference && a.digest != b.digest && !a.made && order(a) > order(b)
+    a.reference == b.reference && replaces(a.pinned(), b.pinned()) && !a.made && order(a) > order(b)
 }
 
 impl Images {
@@ -143,7 +148,9 @@ impl Images {
         let here = self.0.store.lookup(&reference).map_err(|e| invalid(&e))?;
         let older = here.filter(|here| {
             let digest = here.digest.to_string();
-            !here.built_here && digest != name.digest && (here.set_ms, &digest) < (name.set_ms, &name.digest)
+            !here.built_here
+                && replaces(name.pinned(), Pinned(&pin_named(here)))
+                && (here.set_ms, &digest) < (name.set_ms, &name.digest)
         });
         let Some(older) = older else { return Ok(false) };
         self.0.store.remove(&reference).map_err(|e| invalid(&e))?;

@@ -17,7 +17,10 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{FetchPhase, Images, locked};
+use super::{
+    FetchPhase, Images, locked,
+    variants::{own_manifest, variants_of},
+};
 
 /// Nodes that keep a loaded image, if the cell has that many.
 pub(super) const DESIRED_REPLICAS: usize = 3;
@@ -138,7 +141,7 @@ impl Images {
     /// here.
     pub(super) async fn store_replica(&self, name: &ImageName) -> Result<bool, Refusal> {
         let invalid = |error: &dyn std::fmt::Display| Refusal::new("invalid", error, None);
-        let digest: Digest = name.digest.parse().map_err(|e| invalid(&e))?;
+        let digest = own_manifest(&name.reference, name.pinned())?;
         let reference: Reference = name.reference.parse().map_err(|e| invalid(&e))?;
         let mut phase = self.fetch(&name.reference, digest);
         let fetched = loop {
@@ -152,11 +155,11 @@ impl Images {
                 return Err(invalid(&"the agent is ending"));
             }
         };
-        let (store, set_ms) = (self.0.store.clone(), name.set_ms);
+        let (store, variants, set_ms) = (self.0.store.clone(), variants_of(name.pinned()), name.set_ms);
         let kept = spawn_blocking(move || {
             store.ensure_unpacked(&digest)?;
             let known = store.lookup(&reference)?.is_some_and(|named| named.digest == digest);
-            Ok::<_, oci::content::Error>(store.set_name_at(&reference, &digest, set_ms)? && !known)
+            Ok::<_, oci::content::Error>(store.set_name_at(&reference, &digest, variants, set_ms)? && !known)
         });
         let new = kept.await.map_err(|_| invalid(&"the agent is ending"))?.map_err(|e| invalid(&e))?;
         // Until here the fetch has protected the content.

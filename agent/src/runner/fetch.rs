@@ -1,13 +1,11 @@
 //! Provides the image before a start: fetches it from other nodes if it is missing, and unpacks it. Users see
 //! each phase.
 
-use std::{
-    str::FromStr,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use agent_core::event::{Fault, RunEvent, StartRun};
 use oci::{content::Lease, digest::Digest};
+use placement::image::Pinned;
 use tokio::{
     sync::{oneshot, watch},
     task::spawn_blocking,
@@ -18,7 +16,7 @@ use super::{
     prepare::{Failure, lasting, transient},
     watch::Watched,
 };
-use crate::images::{FetchPhase, Fetched};
+use crate::images::{FetchPhase, Fetched, own_manifest};
 
 /// Interval between progress reports of a fetch.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,9 +35,12 @@ impl Watched {
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Vec<Hold>, Failure> {
-        let mut all = vec![self.have_image(&start.image, &start.digest, called_off).await?];
+        let pinned = Pinned(&start.pinned);
+        let manifest = own_manifest(&start.image, pinned).map_err(lasting)?;
+        let mut all = vec![self.have_image(&start.image, pinned, manifest, called_off).await?];
+        // The files of a volume are the same on each architecture.
         for (name, digest) in Vec::from_iter(start.container.images()) {
-            all.push(self.have_image(name, digest, called_off).await?);
+            all.push(self.have_image(name, Pinned(digest), digest.parse().map_err(lasting)?, called_off).await?);
         }
         Ok(all)
     }
@@ -47,10 +48,10 @@ impl Watched {
     async fn have_image(
         &self,
         name: &str,
-        digest: &str,
+        pinned: Pinned<'_>,
+        digest: Digest,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Hold, Failure> {
-        let digest = Digest::from_str(digest).map_err(lasting)?;
         let images = &self.containers.storage.images;
         let mut lease = images.store().lease();
         lease.pin(&digest);
@@ -76,7 +77,7 @@ impl Watched {
         let unpacked = spawn_blocking(move || store.ensure_unpacked(&digest)).await;
         unpacked.map_err(transient)?.map_err(lasting)?;
         self.over("unpacked", format!("unpacked {name}"), begun);
-        images.name_pulled_image(name, digest, &fetched).await;
+        images.name_pulled_image(name, pinned, &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })
     }
 

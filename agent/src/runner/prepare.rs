@@ -4,7 +4,6 @@ use std::{
     io::PipeReader,
     net::{Ipv4Addr, TcpListener},
     path::PathBuf,
-    str::FromStr,
     sync::Arc,
 };
 
@@ -12,7 +11,6 @@ use agent_core::event::{Fault, StartRun};
 use oci::{
     bundle::{Bind, BindKind, Bundle, BundleConfig, IdMap},
     cgroup::{Disk, IoLimits, Limits},
-    digest::Digest,
     network::{Attachment, Namespace, files::EtcFiles},
     quota::Quotas,
     spec::{self, SpecInput},
@@ -20,6 +18,7 @@ use oci::{
 };
 use placement::{
     ids::JobKey,
+    image::Pinned,
     job::{
         self,
         container::{Class, Container, Network, ProcessKind},
@@ -141,7 +140,7 @@ fn bundle(
     wired: &Wired,
     etc: Vec<(PathBuf, PathBuf)>,
 ) -> Result<(BundleConfig, oci_spec::runtime::Spec), Failure> {
-    let digest = Digest::from_str(&start.digest).map_err(lasting)?;
+    let digest = crate::images::own_manifest(&start.image, Pinned(&start.pinned)).map_err(lasting)?;
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
     let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
     let env = environment(&image.env, &start.env)?;

@@ -9,6 +9,7 @@ use host::clock;
 use ledger::{ProposeError, Role};
 use placement::{
     ids::JobKey,
+    image::Pinned,
     job::{Job, document::MAX_JOB_TASKS, name::is_label},
     ledger::{
         Answer, Command, Entry, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime,
@@ -231,7 +232,7 @@ fn record_submission(services: &Services, stamp: &RequestStamp, key: &JobKey, te
             ("band", json!(job.band)),
             ("priority", json!(job.priority)),
             ("image", json!(job.task.image)),
-            ("digest", json!(record.images.get(&job.task.image))),
+            ("digest", json!(record.images.get(&job.task.image).map(|it| Pinned(it).digest()))),
             ("limit", json!(job.task.limit)),
         ];
         event.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));

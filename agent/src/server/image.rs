@@ -10,11 +10,14 @@ use std::{
 
 use host::clock;
 use oci::{
+    digest::Digest,
     layout::{LoadedImage, Upload},
     reference::Reference,
 };
 use placement::{
     ids::NodeId,
+    image::{Architecture, Pinned, VARIANTS_LEVEL},
+    job::Job,
     ledger::{Refusal, RequestStamp, Role},
 };
 use serde_json::{Value, json};
@@ -35,7 +38,7 @@ use wire::{
 use super::{Out, Services, Stopped, invalid};
 use crate::{
     api,
-    images::{LoginChange, PruneResult, RemovedImage, ReplicatedImage},
+    images::{LoginChange, PruneResult, RemovedImage, ReplicatedImage, own_manifest},
 };
 
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
@@ -207,13 +210,41 @@ pub(super) async fn list(services: &Services) -> Result<Value, Refusal> {
     Ok(json!(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items)))
 }
 
+/// What a job keeps of its images, by name. While a voter does not know variants, that is one manifest (PROTOCOL 200).
+pub(super) async fn pin(
+    services: &Services,
+    stamp: &RequestStamp,
+    job: &Job,
+) -> Result<BTreeMap<String, String>, Refusal> {
+    let mut images = BTreeMap::new();
+    for name in job.images() {
+        let named = |why: Refusal| Refusal {
+            message: format!("image `{name}` of job {}: {}", job.name, why.message),
+            ..why
+        };
+        let image =
+            services.storage.images.resolve_for(name, namespace(services, stamp)).await.map_err(named)?;
+        let ledger = services.cell.state();
+        let is_old = ledger.cell.is_some() && ledger.level < VARIANTS_LEVEL;
+        let kept = Pinned(&image).manifest(Architecture::Amd64).filter(|_| is_old).unwrap_or(&image);
+        images.insert(name.to_owned(), kept.to_owned());
+    }
+    Ok(images)
+}
+
 /// The ports that an image exposes.
 pub(super) async fn ports(services: &Services, stamp: &RequestStamp, name: &str) -> Result<Value, Refusal> {
     // Resolving a file would make an image of it, which needs a right. Such an image exposes nothing.
     Reference::from_str(name).map_err(|e| invalid(e.to_string()))?;
     let images = &services.storage.images;
-    let digest = images.resolve_for(name, namespace(services, stamp)).await?;
-    let image = images.describe(name, digest).await.map_err(|why| Refusal::new("unreachable", why, None))?;
+    let pinned = images.resolve_for(name, namespace(services, stamp)).await?;
+    let digest = Pinned(&pinned).digest();
+    // Any variant will do. This node's own is the one that it may have.
+    let first =
+        || Digest::from_str(Pinned(&pinned).first_manifest()).map_err(|e| invalid(format!("{name}: {e}")));
+    let manifest: Digest = own_manifest(name, Pinned(&pinned)).or_else(|_| first())?;
+    let image =
+        images.describe(name, manifest).await.map_err(|why| Refusal::new("unreachable", why, None))?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
     let volumes = image.volumes.iter().cloned().collect();
     Ok(json!(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes }))
@@ -262,6 +293,7 @@ fn kept_image(kept: ReplicatedImage) -> Image {
 }
 
 fn image(name: ImageName, nodes: Vec<String>) -> Image {
-    let ImageName { reference, digest, size_bytes, layers, .. } = name;
+    let digest = name.pinned().digest().to_owned();
+    let ImageName { reference, size_bytes, layers, .. } = name;
     Image { reference, digest, size_bytes, layers, nodes, ..Image::default() }
 }

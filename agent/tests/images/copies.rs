@@ -147,6 +147,6 @@ async fn a_newer_image_replaces_the_name_on_all_nodes() {
     }
     keepers.iter().for_each(tokio::task::JoinHandle::abort);
     for node in &nodes {
-        assert_eq!(node.images.resolve("web:1").await.unwrap(), new);
+        assert_eq!(node.images.resolve("web:1").await.unwrap(), new.to_string());
     }
 }

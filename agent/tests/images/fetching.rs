@@ -101,7 +101,7 @@ async fn a_name_has_the_same_digest_on_all_nodes() {
     assert_eq!(refusal.code, "not_found");
     assert_eq!(refusal.message, "no node has an image named web:1: neither this node nor h2 and h3");
     let old = load(&nodes[1], "web:1", 1, &[100_000]);
-    assert_eq!(nodes[0].images.resolve("web:1").await.unwrap(), old);
+    assert_eq!(nodes[0].images.resolve("web:1").await.unwrap(), old.to_string());
     for misspelt in ["wbe:1", "web:2", "web"] {
         let hint = nodes[0].images.resolve(misspelt).await.unwrap_err().hint.unwrap();
         assert!(hint.starts_with("did you mean web:1?"), "{misspelt}: {hint}");
@@ -112,8 +112,8 @@ async fn a_name_has_the_same_digest_on_all_nodes() {
         tokio::task::yield_now().await;
     }
     let new = load(&nodes[2], "web:1", 2, &[100_000]);
-    assert_eq!(nodes[0].images.resolve("web:1").await.unwrap(), new);
-    assert_eq!(nodes[0].images.resolve(&format!("web@{old}")).await.unwrap(), old);
+    assert_eq!(nodes[0].images.resolve("web:1").await.unwrap(), new.to_string());
+    assert_eq!(nodes[0].images.resolve(&format!("web@{old}")).await.unwrap(), old.to_string());
     let unknown = Digest::of(b"unknown");
     let refusal = nodes[0].images.resolve(&format!("web@{unknown}")).await.unwrap_err();
     assert_eq!(refusal.message, format!("no node has {unknown}: neither this node nor h2 and h3"));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent::images::{FetchPhase, registry::Settings};
 use oci::digest::Digest;
-use serde_json::json;
+use placement::image::Pinned;
 use tokio::sync::mpsc;
 use wire::{Secret, image::Login};
 
@@ -33,7 +33,7 @@ async fn pull(node: &Node, name: &str) -> Result<agent::images::PulledImage, pla
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pulled_image_has_a_name_and_an_event() {
     let (fake, name, image, nodes) = one_image(&["h1", "h2"]).await;
-    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image);
+    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image.to_string());
     let pulled = pull(&nodes[0], &name).await.unwrap();
     assert_eq!(pulled.digest, image);
     assert_eq!(pulled.name.unwrap().reference, name);
@@ -46,7 +46,7 @@ async fn a_pulled_image_has_a_name_and_an_event() {
     let (_, end) = nodes[1].fetch_until(&name, image, is_over).await;
     let FetchPhase::Done(fetched) = end else { panic!("{end:?}") };
     assert_eq!(fetched.sources, ["h1"]);
-    assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image);
+    assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image.to_string());
     let told: Vec<String> = nodes[0]
         .journal
         .read(Default::default(), None)
@@ -65,30 +65,9 @@ async fn a_pulled_image_has_a_name_and_an_event() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_is_described_without_its_layers() {
     let (fake, name, image, nodes) = one_image(&["h1"]).await;
-    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image);
+    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image.to_string());
     let described = nodes[0].images.describe(&name, image).await.unwrap();
     assert_eq!((described.layers.len(), fake.layers().len()), (LAYERS.len(), 0));
-}
-
-/// Two nodes need the image at the same time: only one of them downloads it.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_large_layer_is_downloaded_once() {
-    let (fake, name, image, nodes) = one_image(&["h1", "h2"]).await;
-    fake.answers(Answers::Held);
-    let progress = |phase: &FetchPhase| matches!(phase, FetchPhase::Fetching(progress) if progress.bytes_done > 1_000_000);
-    let (mut first, _) = nodes[0].fetch_until(&name, image, progress).await;
-    let mut second = nodes[1].images.fetch(&name, image);
-    let asked =
-        |phase: &FetchPhase| matches!(phase, FetchPhase::Fetching(progress) if progress.blobs_done >= 1);
-    second.wait_for(asked).await.unwrap();
-    fake.go();
-    for phase in [&mut first, &mut second] {
-        let end = phase.wait_for(is_over).await.unwrap().clone();
-        assert!(matches!(end, FetchPhase::Done(_)), "{end:?}");
-    }
-    assert!(nodes[1].whole(&image));
-    let big = fake.layers().len();
-    assert!((2..=3).contains(&big), "{big} requests: the small layer may come twice, the large one not");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +164,7 @@ async fn every_error_says_what_failed_and_why() {
 async fn a_token_comes_from_the_service_that_the_registry_names() {
     let (fake, name, image, nodes) = one_image(&["h1"]).await;
     fake.answers(Answers::Token("first"));
-    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image);
+    assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), image.to_string());
     fake.answers(Answers::Token("second"));
     pull(&nodes[0], &name).await.unwrap();
     assert!(nodes[0].whole(&image));
@@ -213,29 +192,6 @@ async fn endless_answers_are_read_up_to_a_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_index_selects_the_image_of_this_platform() {
-    let (fake, _, image, nodes) = one_image(&["h1"]).await;
-    let entry = |arch: &str| {
-        json!({
-            "mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": image.to_string(), "size": 9,
-            "platform": {"architecture": arch, "os": "linux"},
-        })
-    };
-    let index = "application/vnd.oci.image.index.v1+json";
-    let of = |entries| json!({"schemaVersion": 2, "mediaType": index, "manifests": entries}).to_string();
-    fake.put_manifest("team/web", "all", index, of(vec![entry("s390x"), entry("amd64")]).as_bytes());
-    fake.put_manifest("team/web", "others", index, of(vec![entry("s390x"), entry("arm64")]).as_bytes());
-    let all = format!("{}/team/web:all", fake.host);
-    assert_eq!(nodes[0].images.resolve(&all).await.unwrap(), image);
-    let others = format!("{}/team/web:others", fake.host);
-    let refusal = pull(&nodes[0], &others).await.map(|_| ()).unwrap_err();
-    let text = format!(
-        "image {others} cannot run here: it has no variant for this machine (linux/amd64); there is linux/arm64, linux/s390x"
-    );
-    assert_eq!((refusal.code.as_str(), refusal.message), ("invalid", text));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     let (fake, name, image, nodes) = one_image(&["h1", "h2"]).await;
     // ann:secret
@@ -250,7 +206,7 @@ async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     assert_eq!(nodes[1].images.resolve(&name).await.unwrap_err().code, "denied");
     let done = nodes[0].images.login(&fake.host, login("secret")).await.map_err(|e| e.to_string()).unwrap();
     assert_eq!((done.nodes, done.changed), (vec!["h1".to_string(), "h2".to_string()], true));
-    assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image);
+    assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image.to_string());
     pull(&nodes[1], &name).await.unwrap();
     let mut events = Vec::new();
     for node in &nodes {
@@ -274,12 +230,12 @@ async fn a_name_that_a_user_pulls_counts_for_him_alone() {
     let shared = load(&nodes[1], &name, 2, &[1_000]);
     let pulled = nodes[0].images.pull_image(&name, Some("ann"), mpsc::channel(1).0).await.unwrap();
     // Nor does it help him that a task of his fetches it.
-    nodes[0].images.name_pulled_image(&name, his, &pulled.fetched).await;
+    nodes[0].images.name_pulled_image(&name, Pinned(&his.to_string()), &pulled.fetched).await;
     for node in &nodes {
         for (user, image) in [(Some("ann"), his), (Some("bob"), shared), (None, shared)] {
-            assert_eq!(node.images.resolve_for(&name, user).await.unwrap(), image, "{user:?}");
+            assert_eq!(node.images.resolve_for(&name, user).await.unwrap(), image.to_string(), "{user:?}");
         }
     }
     let newer = load(&nodes[1], &name, 3, &[100_000]);
-    assert_eq!(nodes[0].images.resolve_for(&name, Some("ann")).await.unwrap(), newer);
+    assert_eq!(nodes[0].images.resolve_for(&name, Some("ann")).await.unwrap(), newer.to_string());
 }

@@ -139,7 +139,7 @@ async fn an_image_of_a_registry_without_tls() {
     // Also by its digest.
     let elsewhere = cell(&["h1"]).await;
     let by_digest = format!("{}/team/web@{image}", registry.host);
-    assert_eq!(elsewhere[0].images.resolve(&by_digest).await.unwrap(), image);
+    assert_eq!(elsewhere[0].images.resolve(&by_digest).await.unwrap(), image.to_string());
     let unknown = format!("{}/team/web@{}", registry.host, Digest::of(b"unknown"));
     assert_eq!(elsewhere[0].images.resolve(&unknown).await.unwrap_err().code, "not_found");
 }

@@ -5,6 +5,7 @@
 mod access;
 mod access_matrix;
 mod agent;
+mod architectures;
 mod attach;
 mod bad_input;
 mod cell;

@@ -12,6 +12,7 @@ fn name() -> ImageName {
     ImageName {
         reference: "web:1".into(),
         digest: format!("sha256:{}", "0a".repeat(32)),
+        variants: None,
         set_ms: 1_700_000_000_000,
         made: false,
         size_bytes: Some(41_943_040),

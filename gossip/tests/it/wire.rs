@@ -60,6 +60,7 @@ fn spec() -> TaskSpec {
         priority: 250,
         image: "hello:1".into(),
         digest: format!("sha256:{}", "ab".repeat(32)),
+        variants: None,
         command: Some(vec!["/hello".into()]),
         env: BTreeMap::from([("A".into(), "b".into())]),
         limit: Resources::new(250, 64 << 20),

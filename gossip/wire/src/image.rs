@@ -1,6 +1,7 @@
 //! Requests between nodes about images. Blob contents follow their frame as raw bytes, since JSON would triple their
 //! size.
 
+use placement::image::Pinned;
 use serde::{Deserialize, Serialize};
 
 use super::Secret;
@@ -93,7 +94,11 @@ pub struct StoredBlob {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageName {
     pub reference: String,
+    /// Of the manifest for the node's architecture.
     pub digest: String,
+    /// The text of a [`Pinned`], if `digest` does not say all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variants: Option<String>,
     /// When it was set, by the clock of the node that took the request. The newest counts.
     pub set_ms: u64,
     /// The node made the image from its own binary. Other nodes keep no copies of it.
@@ -103,4 +108,11 @@ pub struct ImageName {
     pub size_bytes: Option<u64>,
     #[serde(default)]
     pub layers: Option<usize>,
+}
+
+impl ImageName {
+    /// What a job with this name keeps.
+    pub fn pinned(&self) -> Pinned<'_> {
+        Pinned(self.variants.as_ref().unwrap_or(&self.digest))
+    }
 }

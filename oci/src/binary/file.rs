@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::{Binary, build};
 use crate::content::{self, Record, Store, now_ms};
 use crate::layout::LoadedImage;
-use crate::platform;
+use crate::processor::{ARCHITECTURE, THIS, elf_machine_names};
 use crate::reference::Reference;
 
 /// An error for a file that cannot become an image.
@@ -68,6 +68,7 @@ pub fn image_from_file(store: &Store, path: &Path) -> Result<LoadedImage, Error>
         store.write_record(&Record {
             reference: reference.clone(),
             digest: made.digest,
+            variants: None,
             set_ms: now_ms(),
             made: None,
         })?;
@@ -119,9 +120,9 @@ fn check(exe: &File, path: &Path) -> Result<(), Error> {
     // Little-endian, as this machine. A big-endian file is for another machine anyway.
     let u16_at = |at: usize| u16::from_le_bytes([header[at], header[at + 1]]);
     let machine = u16_at(18);
-    if header[4] != CLASS_64 || header[5] != 1 || machine != MACHINE {
+    if header[4] != CLASS_64 || header[5] != 1 || machine != THIS.elf_machine {
         let found = if header[5] == 1 { machine_name(machine) } else { machine_name(machine.swap_bytes()) };
-        return Err(Error::Architecture { path, found, wanted: platform::architecture() });
+        return Err(Error::Architecture { path, found, wanted: ARCHITECTURE });
     }
     if !matches!(u16_at(16), EXECUTABLE | SHARED) {
         return Err(Error::NotAProgram { path });
@@ -157,20 +158,6 @@ fn check(exe: &File, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// `e_machine` of this machine.
-const MACHINE: u16 = if cfg!(target_arch = "aarch64") { 183 } else { 62 };
-
 fn machine_name(machine: u16) -> String {
-    match machine {
-        3 => "386".into(),
-        8 => "mips".into(),
-        21 => "ppc64le".into(),
-        22 => "s390x".into(),
-        40 => "arm".into(),
-        62 => "amd64".into(),
-        183 => "arm64".into(),
-        243 => "riscv64".into(),
-        258 => "loong64".into(),
-        other => format!("ELF machine {other}"),
-    }
+    elf_machine_names(machine).map_or_else(|| format!("ELF machine {machine}"), |(name, _)| name.into())
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::documents::{ImageConfig, MAX_DOCUMENT_BYTES, Manifest};
-use super::{Error, State, Store, image};
+use super::{Error, NamedImage, State, Store, image};
 use crate::digest::Digest;
 use crate::reference::Reference;
 
@@ -81,7 +81,10 @@ impl Store {
     /// All stored images, complete or not.
     pub fn stored_images(&self) -> Result<Vec<StoredImage>, Error> {
         let mut names: BTreeMap<Digest, (Vec<Reference>, bool)> = BTreeMap::new();
+        // The variants for other architectures are deleted with their name.
+        let mut of_names = BTreeSet::new();
         for named in self.list()?.names {
+            of_names.extend(named.manifests().copied());
             let (known, made) = names.entry(named.digest).or_default();
             known.push(named.reference);
             *made |= named.built_here;
@@ -91,7 +94,11 @@ impl Store {
             // Deleted since it was listed.
             let Ok(meta) = fs::metadata(&path) else { continue };
             let named = names.remove(&digest);
-            if named.is_none() && (meta.len() > MAX_DOCUMENT_BYTES || !self.is_manifest(&digest, &path)) {
+            if named.is_none()
+                && (of_names.contains(&digest)
+                    || meta.len() > MAX_DOCUMENT_BYTES
+                    || !self.is_manifest(&digest, &path))
+            {
                 continue;
             }
             let (names, made) = named.unwrap_or_default();
@@ -174,7 +181,7 @@ impl Store {
             return Err(error);
         }
         let mut needed: BTreeSet<Digest> = state.pins.keys().copied().collect();
-        let named = listing.names.iter().map(|named| &named.digest);
+        let named = listing.names.iter().flat_map(NamedImage::manifests);
         // A pinned manifest needs all its content.
         let held = state.pins.keys().filter(|pin| self.is_manifest(pin, &self.blob_path(pin)));
         for manifest in named.chain(in_use).chain(held).copied().collect::<BTreeSet<_>>() {

@@ -8,12 +8,15 @@ use super::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_layer};
 use super::{Error, Store};
 use crate::digest::Digest;
 use crate::platform::{self, Platform};
+use crate::processor::ARCHITECTURE;
 
 /// An image's configuration and content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     /// The digest of the manifest: the image's identity.
     pub digest: Digest,
+    /// As images name it: `amd64`.
+    pub architecture: String,
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
     /// `NAME=value`.
@@ -41,6 +44,7 @@ impl Store {
         let run = config.config.unwrap_or_default();
         Ok(Image {
             digest: *digest,
+            architecture: config.architecture,
             entrypoint: run.entrypoint,
             cmd: run.cmd,
             env: run.env,
@@ -81,7 +85,7 @@ pub(super) fn runs_here(image: &Digest, manifest: &Manifest, config: &ImageConfi
     let image = *image;
     let built_for =
         Platform { architecture: config.architecture.clone(), os: config.os.clone(), variant: None };
-    if platform::match_score(&built_for).is_none() {
+    if platform::match_score(&built_for, ARCHITECTURE).is_none() {
         let found = platform::describe_all([&built_for].into_iter());
         return Err(Error::Platform { image, found, wanted: platform::this_machine() });
     }

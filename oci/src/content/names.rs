@@ -9,18 +9,34 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, Store, remove_all, sync_dir};
 use crate::digest::Digest;
+use crate::manifest::Variants;
 use crate::reference::Reference;
 
 /// An image name with the manifest it refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedImage {
     pub reference: Reference,
-    /// The digest of the manifest.
+    /// The digest of the manifest for this machine.
     pub digest: Digest,
+    /// The index to which that manifest belongs.
+    pub variants: Option<Variants>,
     /// When the name was set to this manifest, in milliseconds since 1970; 0 if unknown.
     pub set_ms: u64,
     /// Built on this node from a file, not loaded.
     pub built_here: bool,
+}
+
+impl NamedImage {
+    /// Whether `reference` has no digest, or that of this manifest or of its index.
+    pub fn is_meant_by(&self, reference: &Reference) -> bool {
+        let index = self.variants.as_ref().map(|variants| variants.index);
+        reference.digest().is_none_or(|digest| *digest == self.digest || Some(*digest) == index)
+    }
+
+    /// The manifests for all architectures. The store need not have those of others.
+    pub(super) fn manifests(&self) -> impl Iterator<Item = &Digest> {
+        self.variants.iter().flat_map(|variants| variants.manifests.values()).chain([&self.digest])
+    }
 }
 
 /// All names, and the errors of unreadable ones.
@@ -36,6 +52,8 @@ pub struct Listing {
 pub(crate) struct Record {
     pub(crate) reference: Reference,
     pub(crate) digest: Digest,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) variants: Option<Variants>,
     /// Milliseconds since 1970.
     #[serde(default)]
     pub(crate) set_ms: u64,
@@ -97,8 +115,7 @@ impl Store {
         let _state = self.state();
         let path = self.name_path(reference);
         // If the reference has a digest, the name must refer to it. Otherwise another image would lose its name.
-        let meant = |record: &Record| reference.digest().is_none_or(|digest| *digest == record.digest);
-        let record = read_record(&path)?.filter(meant);
+        let record = read_record(&path)?.map(named).filter(|image| image.is_meant_by(reference));
         let Some(record) = record else { return Err(self.unknown(reference)?) };
         self.remove_name(reference)?;
         Ok(record.digest)
@@ -118,17 +135,29 @@ impl Store {
 
     /// Set a name to the image with the manifest `digest`. An existing name is replaced.
     pub fn set_name(&self, reference: &Reference, digest: &Digest) -> Result<(), Error> {
-        self.set_name_at(reference, digest, now_ms()).map(drop)
+        self.set_name_at(reference, digest, None, now_ms()).map(drop)
     }
 
-    /// As [`Store::set_name`], with the time `set_ms`. Returns false and changes nothing if the name was set later
+    /// As [`Store::set_name`], with the index of the manifest and the time `set_ms`. Returns false and changes nothing if the name was set later
     /// than that.
-    pub fn set_name_at(&self, reference: &Reference, digest: &Digest, set_ms: u64) -> Result<bool, Error> {
+    pub fn set_name_at(
+        &self,
+        reference: &Reference,
+        digest: &Digest,
+        variants: Option<Variants>,
+        set_ms: u64,
+    ) -> Result<bool, Error> {
         self.read_blob("manifest", digest)?;
         if self.record(reference).is_some_and(|record| record.set_ms > set_ms) {
             return Ok(false);
         }
-        self.write_record(&Record { reference: reference.tagged(), digest: *digest, set_ms, made: None })?;
+        self.write_record(&Record {
+            reference: reference.tagged(),
+            digest: *digest,
+            variants,
+            set_ms,
+            made: None,
+        })?;
         Ok(true)
     }
 
@@ -181,8 +210,8 @@ impl Store {
 }
 
 fn named(record: Record) -> NamedImage {
-    let Record { reference, digest, set_ms, made } = record;
-    NamedImage { reference, digest, set_ms, built_here: made.is_some() }
+    let Record { reference, digest, variants, set_ms, made } = record;
+    NamedImage { reference, digest, variants, set_ms, built_here: made.is_some() }
 }
 
 /// Milliseconds since 1970.

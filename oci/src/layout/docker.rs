@@ -8,6 +8,7 @@ use super::files::Files;
 use super::{Error, Found, check};
 use crate::content::documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MANIFEST, Manifest};
 use crate::digest::{Digest, Hasher};
+use crate::processor::ARCHITECTURE;
 use crate::reference::Reference;
 
 #[derive(Deserialize)]
@@ -58,8 +59,17 @@ fn image(files: &Files, entry: Entry, name: Option<&Reference>) -> Result<Found,
         source,
     })?;
     let digest = Digest::of(&manifest_bytes);
-    check(files, &digest, &manifest, &config)?;
-    Ok(Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files: entry.layers })
+    check(files, &digest, &manifest, &config, ARCHITECTURE)?;
+    Ok(Found {
+        names,
+        digest,
+        manifest_bytes,
+        config_bytes,
+        manifest,
+        layer_files: entry.layers,
+        variants: None,
+        others: Vec::new(),
+    })
 }
 
 /// Layers have no digest in such an archive. They are verified by the config's diff ids while they are unpacked.

@@ -16,8 +16,9 @@ pub use pack::pack;
 pub use upload::Upload;
 
 use crate::content::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer};
-use crate::content::{ExistingLayer, Lease, Store};
+use crate::content::{ExistingLayer, Lease, Store, now_ms};
 use crate::digest::Digest;
+use crate::manifest::Variants;
 use crate::platform::{self, Platform};
 use crate::reference::Reference;
 use files::Files;
@@ -42,15 +43,22 @@ struct Found {
     manifest: Manifest,
     /// The file of each layer, in the order of the manifest.
     layer_files: Vec<String>,
+    /// The index, if the file has variants for other architectures, and these. They are stored for other nodes, and not unpacked.
+    variants: Option<Variants>,
+    others: Vec<Found>,
 }
 
 impl Found {
-    /// The number of bytes to process, for the progress: each layer is copied, then unpacked.
+    /// The number of bytes to process, for the progress: all is copied, then the layers for this machine are unpacked.
     fn work(&self) -> u64 {
-        let layers = self.manifest.layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
-        layers
-            .saturating_mul(2)
-            .saturating_add(self.manifest_bytes.len() as u64 + self.config_bytes.len() as u64)
+        let documents = |image: &Found| (image.manifest_bytes.len() + image.config_bytes.len()) as u64;
+        let copied =
+            self.others.iter().chain([self]).map(|it| it.layer_bytes().saturating_add(documents(it)));
+        copied.fold(self.layer_bytes(), u64::saturating_add)
+    }
+
+    fn layer_bytes(&self) -> u64 {
+        self.manifest.layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add)
     }
 }
 
@@ -93,7 +101,7 @@ pub fn load(
         let size =
             image.manifest.blobs().map(|blob| blob.size).sum::<u64>() + image.manifest_bytes.len() as u64;
         for reference in &image.names {
-            store.set_name(reference, &image.digest)?;
+            store.set_name_at(reference, &image.digest, image.variants.clone(), now_ms())?;
             loaded.push(LoadedImage { reference: reference.tagged(), digest: image.digest, size });
         }
     }
@@ -101,6 +109,20 @@ pub fn load(
 }
 
 fn store_image(
+    store: &Store,
+    lease: &mut Lease,
+    files: &Files,
+    image: &Found,
+    progress: &mut dyn FnMut(u64),
+) -> Result<(), Error> {
+    for variant in image.others.iter().chain([image]) {
+        store_blobs(store, lease, files, variant, progress)?;
+    }
+    store.unpack(lease, &image.digest, ExistingLayer::Compare, progress)?;
+    Ok(())
+}
+
+fn store_blobs(
     store: &Store,
     lease: &mut Lease,
     files: &Files,
@@ -123,12 +145,17 @@ fn store_image(
     for (what, digest, bytes) in documents {
         store.insert_blob(lease, what, (&digest, bytes.len() as u64), &mut bytes.as_slice(), progress)?;
     }
-    store.unpack(lease, &image.digest, ExistingLayer::Compare, progress)?;
     Ok(())
 }
 
 /// Check a manifest and its config before layers are read.
-fn check(files: &Files, digest: &Digest, manifest: &Manifest, config: &ImageConfig) -> Result<(), Error> {
+fn check(
+    files: &Files,
+    digest: &Digest,
+    manifest: &Manifest,
+    config: &ImageConfig,
+    architecture: &str,
+) -> Result<(), Error> {
     let path = || files.path.clone();
     let media_type = |what, descriptor: &Descriptor| Error::MediaType {
         path: path(),
@@ -151,7 +178,7 @@ fn check(files: &Files, digest: &Digest, manifest: &Manifest, config: &ImageConf
     }
     let platform =
         Platform { architecture: config.architecture.clone(), os: config.os.clone(), variant: None };
-    if platform::match_score(&platform).is_none() {
+    if platform::match_score(&platform, architecture).is_none() {
         return Err(no_platform(files, format!("the image {digest}"), &[platform]));
     }
     Ok(())

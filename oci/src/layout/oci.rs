@@ -1,11 +1,16 @@
 //! Reads OCI image layouts: index.json refers to manifests, or to further indexes.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 
 use super::files::{Files, blob_name};
 use super::{Error, Found, check, no_platform};
 use crate::content::documents::{Descriptor, ImageConfig, Index, Manifest, is_index, is_manifest};
+use crate::digest::Digest;
+use crate::manifest::Variants;
 use crate::platform::{self, Platform};
+use crate::processor::{ARCHITECTURE, ARCHITECTURES};
 use crate::reference::Reference;
 
 /// The full image name, written by containerd, BuildKit and Docker.
@@ -28,7 +33,8 @@ pub(super) fn images(files: &Files, name: Option<&Reference>) -> Result<Vec<Foun
             return Err(Error::LayoutVersion { path: files.path.clone(), version });
         }
     }
-    let index: Index = files.parse("index.json", &files.read("index.json", "the layout")?)?;
+    let index_bytes = files.read("index.json", "the layout")?;
+    let index: Index = files.parse("index.json", &index_bytes)?;
     // The variants of one image may be listed separately, with the same name or without one.
     let mut groups: Vec<(Option<String>, Vec<Descriptor>)> = Vec::new();
     for descriptor in index.manifests {
@@ -52,8 +58,11 @@ pub(super) fn images(files: &Files, name: Option<&Reference>) -> Result<Vec<Foun
             Some(name) => name.clone(),
             None => reference(files, own_name.as_deref())?,
         };
-        let chosen = choose(files, &format!("the image {reference}"), &descriptors)?;
-        images.push(read_image(files, reference, chosen)?);
+        let index = match descriptors.as_slice() {
+            [only] => only.digest,
+            _ => Digest::of(&index_bytes),
+        };
+        images.push(read_variants(files, reference, index, &descriptors)?);
     }
     Ok(images)
 }
@@ -72,19 +81,36 @@ fn reference(files: &Files, name: Option<&str>) -> Result<Reference, Error> {
     }
 }
 
-/// Select the manifest for this machine.
-fn choose(files: &Files, image: &str, descriptors: &[Descriptor]) -> Result<Descriptor, Error> {
+/// Read the variant for this machine, and those for other nodes. `index`: the digest of the document with the `descriptors`.
+fn read_variants(
+    files: &Files,
+    reference: Reference,
+    index: Digest,
+    descriptors: &[Descriptor],
+) -> Result<Found, Error> {
     let mut candidates = Vec::new();
     for descriptor in descriptors {
         gather(files, descriptor, 0, &mut candidates)?;
     }
-    match platform::best_match(&candidates) {
-        Some(descriptor) => Ok(descriptor.clone()),
-        None => {
-            let available: Vec<_> = candidates.into_iter().map(|(platform, _)| platform).collect();
-            Err(no_platform(files, image.into(), &available))
+    let Some(own) = platform::best_match(&candidates, ARCHITECTURE) else {
+        let available: Vec<_> = candidates.into_iter().map(|(platform, _)| platform).collect();
+        return Err(no_platform(files, format!("the image {reference}"), &available));
+    };
+    let mut image = Found { names: vec![reference], ..read_image(files, own, ARCHITECTURE)? };
+    let mut manifests = BTreeMap::from([(ARCHITECTURE.to_owned(), image.digest)]);
+    for architecture in ARCHITECTURES.into_iter().filter(|name| *name != ARCHITECTURE) {
+        // `docker save` writes the whole index, but only the content that its machine has.
+        let is_complete =
+            |other: &Found| other.layer_files.iter().all(|name| matches!(files.find(name), Ok(Some(_))));
+        let other = platform::best_match(&candidates, architecture)
+            .and_then(|it| read_image(files, it, architecture).ok());
+        if let Some(other) = other.filter(is_complete) {
+            manifests.insert(architecture.to_owned(), other.digest);
+            image.others.push(other);
         }
     }
+    image.variants = (!image.others.is_empty()).then_some(Variants { index, manifests });
+    Ok(image)
 }
 
 fn gather(
@@ -118,13 +144,13 @@ fn gather(
     Ok(())
 }
 
-fn read_image(files: &Files, reference: Reference, descriptor: Descriptor) -> Result<Found, Error> {
-    let (manifest, manifest_bytes) = read_manifest(files, &descriptor)?;
+fn read_image(files: &Files, descriptor: &Descriptor, architecture: &str) -> Result<Found, Error> {
+    let (manifest, manifest_bytes) = read_manifest(files, descriptor)?;
     let (config, config_bytes) = read_config(files, &manifest)?;
-    check(files, &descriptor.digest, &manifest, &config)?;
+    check(files, &descriptor.digest, &manifest, &config, architecture)?;
     let layer_files = manifest.layers.iter().map(|layer| blob_name(&layer.digest)).collect();
-    let digest = descriptor.digest;
-    Ok(Found { names: vec![reference], digest, manifest_bytes, config_bytes, manifest, layer_files })
+    let (digest, names, variants, others) = (descriptor.digest, Vec::new(), None, Vec::new());
+    Ok(Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others })
 }
 
 fn read_manifest(files: &Files, descriptor: &Descriptor) -> Result<(Manifest, Vec<u8>), Error> {

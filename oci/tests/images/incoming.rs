@@ -79,9 +79,9 @@ fn an_older_name_does_not_replace_a_newer_one() {
     let named = || world.store.lookup(&a.reference).unwrap().unwrap();
     let set_ms = named().set_ms;
     assert!(set_ms > 1_600_000_000_000 && !named().built_here, "when it was loaded");
-    assert!(!world.store.set_name_at(&a.reference, &b.digest, set_ms - 1).unwrap());
+    assert!(!world.store.set_name_at(&a.reference, &b.digest, None, set_ms - 1).unwrap());
     assert_eq!(named().digest, a.digest);
-    assert!(world.store.set_name_at(&a.reference, &b.digest, set_ms + 1).unwrap());
+    assert!(world.store.set_name_at(&a.reference, &b.digest, None, set_ms + 1).unwrap());
     assert_eq!((named().digest, named().set_ms), (b.digest, set_ms + 1));
 }
 

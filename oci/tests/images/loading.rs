@@ -6,6 +6,7 @@ use std::fs;
 use oci::content::Store;
 use oci::digest::Digest;
 use oci::layout;
+use oci::processor::{ARCHITECTURE, ARCHITECTURES};
 use oci::reference::Reference;
 use serde_json::json;
 
@@ -145,6 +146,35 @@ fn the_platform_of_this_machine_is_chosen() {
         "DIR/image.tar: the image x:1 is not for this machine (linux/{arch}); there is linux/riscv64, windows/{arch}"
     );
     assert_eq!(world.shown(&error), expected);
+}
+
+#[test]
+fn the_variant_for_other_nodes_is_kept_with_the_name() {
+    let mut files = Files::default();
+    let mut variant = |architecture: &str| {
+        let image = Image { architecture: architecture.into(), ..Image::new("x:1") };
+        let mut manifest = image.layer(Tar::default().file("of", architecture)).add_to(&mut files);
+        manifest["platform"] = json!({"architecture": architecture, "os": "linux"});
+        manifest
+    };
+    let entries = ARCHITECTURES.map(&mut variant);
+    files.index(&entries);
+    let world = World::new();
+    let own = world.load(&files).unwrap().remove(0).digest;
+    let variants = world.store.lookup(&reference("x:1")).unwrap().unwrap().variants.unwrap();
+    assert_eq!(variants.manifests[ARCHITECTURE], own);
+    let other = *variants.manifests.values().find(|digest| **digest != own).unwrap();
+    assert_eq!(world.store.stored_images().unwrap().len(), 1);
+    world.store.collect(&[]).unwrap();
+    assert!(world.store.missing_blobs(&other).unwrap().is_empty() && !world.store.is_unpacked(&other));
+    world.store.remove(&reference(&format!("x:1@{}", variants.index))).unwrap();
+    world.store.collect(&[]).unwrap();
+    assert_eq!(world.store.blob_size(&other), None);
+
+    // `docker save` lists variants whose content it lacks.
+    files.0.retain(|(name, _)| !name.ends_with(&other.hex()));
+    world.load(&files).unwrap();
+    assert_eq!(world.store.lookup(&reference("x:1")).unwrap().unwrap().variants, None);
 }
 
 #[test]

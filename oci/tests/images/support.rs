@@ -143,7 +143,7 @@ pub struct Image {
 
 impl Image {
     pub fn new(name: &str) -> Self {
-        let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let architecture = oci::processor::ARCHITECTURE;
         let config = json!({"Entrypoint": ["/bin/sh"], "Env": ["A=1"], "Cmd": null});
         Self { name: Some(name.into()), architecture: architecture.into(), config, layers: Vec::new() }
     }

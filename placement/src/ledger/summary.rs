@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use super::{JobRecord, Ledger, Refusal, index::Age};
 use crate::{
     ids::JobKey,
+    image::{Pinned, has_same_images},
     job::{Job, document::is_equivalent},
 };
 
@@ -56,11 +57,14 @@ impl JobRecord {
     /// Whether the job has, or had, this document with these images.
     pub(super) fn is_made_of(&self, document: &Value, images: &BTreeMap<String, String>) -> bool {
         match &self.summary {
-            Some(summary) => summary.hash == hash(document, images),
-            None => {
-                self.images.iter().all(|(name, digest)| images.get(name) == Some(digest))
-                    && is_equivalent(&self.document, document)
+            Some(summary) => {
+                // A job from before `VARIANTS_LEVEL` has kept only one manifest.
+                let plain =
+                    |(name, image): (&String, &String)| (name.clone(), Pinned(image).first_manifest().into());
+                summary.hash == hash(document, images)
+                    || summary.hash == hash(document, &images.iter().map(plain).collect())
             }
+            None => has_same_images(images, &self.images) && is_equivalent(&self.document, document),
         }
     }
 

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     ids::{Generation, JobKey, NodeId, Uid, Version},
+    image::has_same_images,
     job::document::{is_equivalent, is_same_version, with_job_settings},
     text::truncate,
 };
@@ -376,7 +377,9 @@ impl JobRecord {
             map.insert("count".to_string(), Value::from(self.count()));
         }
         let same = |other: &Value, theirs: &BTreeMap<String, String>| {
-            *theirs == images && is_same_version(other, document)
+            theirs.len() == images.len()
+                && has_same_images(theirs, &images)
+                && is_same_version(other, document)
         };
         if same(&self.document, &self.images) {
             let changed = !is_equivalent(&self.document, &settings);
@@ -429,7 +432,7 @@ impl JobRecord {
         self.forget_indexes_beyond_count(at);
     }
 
-    /// The digests of the images that its tasks need, also after it went back.
+    /// The images ([`crate::image::Pinned`]) that its tasks need, also after it went back.
     pub fn needed_images(&self) -> impl Iterator<Item = &String> {
         let needed = self.needed_versions();
         let versions = self.versions.iter().filter(move |record| needed.contains(&record.version));

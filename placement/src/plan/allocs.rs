@@ -151,7 +151,10 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
             && !alloc.node.is_named(alloc.report)
     };
     match now.cell.newest(now.cell.directory.locations(&set.key), set.task(index)).filter(is_ready) {
-        Some(alloc) if alloc.is_connected() => Ok(alloc),
+        Some(alloc) if alloc.is_connected() => match now.wanted.missing_variant(index, alloc.node) {
+            Some(reason) => Err(Obstacle::on(reason, &alloc.node.name)),
+            None => Ok(alloc),
+        },
         Some(alloc) => Err(Obstacle::on(Infeasible::Disconnected, &alloc.node.name)),
         None => Err(Obstacle::everywhere(Infeasible::AllocNotReady(name()))),
     }

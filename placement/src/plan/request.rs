@@ -9,11 +9,12 @@ use alloc::{
 
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
+    image::ARCH,
     job::{Job, Kind},
     ledger::{ALLOC_LEVEL, LEASE_LEVEL},
     obstacle::{Infeasible, Obstacle},
     search::{Nodes, Place, Search},
-    table::{RowSet, Table},
+    table::{Labels, RowSet, Table},
     task::TaskSpec,
     volume_affinity::VolumeAffinity,
 };
@@ -67,7 +68,7 @@ impl<'a> Request<'a> {
         let spec = Arc::new(wanted.spec(index).map_err(unusable)?);
         let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
         let (key, task) = (wanted.task(index), job.template(index));
-        let search = nodes.search(job, task, &spec.digest);
+        let search = nodes.search(job, task, spec.pinned());
         let mut request = Request {
             job,
             index,
@@ -91,6 +92,7 @@ impl<'a> Request<'a> {
             let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
         }
+        request.exclude_other_architectures(table, &mut nodes.labels);
         if let Some((level, feature)) = needed_level(job) {
             let info = |row: usize| cell.view.nodes.get(&table.rows[row].id)?.info.as_ref();
             let is_old = |row| info(row).is_some_and(|info| info.ledger_level < level);
@@ -144,6 +146,16 @@ impl<'a> Request<'a> {
                 self.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
             }
             self.data_loss = volumes.data_loss;
+        }
+    }
+
+    fn exclude_other_architectures(&mut self, table: &Table, labels: &mut Labels) {
+        let domains = labels.domains(table, ARCH);
+        for (domain, value) in (0..).zip(&domains.values) {
+            if let Some(architecture) = self.spec.pinned().lacks(value.as_deref()) {
+                let rows = RowSet::matching(table, |row| domains.of[row] == domain);
+                self.exclude(table, rows, Infeasible::NoVariant(architecture));
+            }
         }
     }
 

@@ -11,7 +11,10 @@ use super::Plan;
 use crate::{
     feasible::Obstacles,
     ids::{JobKey, NodeId, Uid},
-    intent::{DesiredJob, Intent},
+    intent::{
+        DesiredJob, Intent,
+        variants::{Images, missing_variant},
+    },
     job::Job,
     ledger::NodeUse,
     obstacle::{Infeasible, Obstacle},
@@ -84,7 +87,7 @@ impl KnownNodes {
 
 fn next_use(was: NodeUse, node: &NodeView, wanted: &DesiredJob, intent: &Intent) -> NodeUse {
     let suspended = if was == NodeUse::Unused { was } else { NodeUse::Suspended };
-    let fits = |job: &Job| misfits(job, node).next().is_none();
+    let fits = |(job, images): (&Job, &Images)| misfits(job, images, node).next().is_none();
     let has_other_tasks = || {
         let copies = node.tasks.values().filter(|copy| copy.state.holds_resources()).map(|copy| &copy.key);
         copies.chain(node.offers.keys()).any(|key| !intent.by_uid(key.uid).is_some_and(DesiredJob::is_system))
@@ -96,17 +99,20 @@ fn next_use(was: NodeUse, node: &NodeView, wanted: &DesiredJob, intent: &Intent)
         // The other tasks may need it until they have left.
         NodeStatus::Live if node.draining && has_other_tasks() => suspended,
         NodeStatus::Live if node.draining => NodeUse::Unused,
-        NodeStatus::Live if wanted.job.as_ref().is_ok_and(fits) => NodeUse::Active,
+        NodeStatus::Live if wanted.job.as_ref().is_ok_and(|job| fits((job, &wanted.record.images))) => {
+            NodeUse::Active
+        }
         // It fits the old version, to which the open update may go back.
-        NodeStatus::Live if wanted.versions().any(fits) => suspended,
+        NodeStatus::Live if wanted.settled_version().is_some_and(fits) => suspended,
         NodeStatus::Live => NodeUse::Unused,
     }
 }
 
 /// Why the job could not run on the node even if that were empty.
-fn misfits(job: &Job, node: &NodeView) -> impl Iterator<Item = Infeasible> {
+fn misfits(job: &Job, images: &Images, node: &NodeView) -> impl Iterator<Item = Infeasible> {
     let short = node.info.as_ref().and_then(|info| info.capacity.first_shortage(&job.task.limit));
-    job.unmet_on(node).chain(short.map(|(name, wanted, capacity)| Infeasible::InsufficientResource {
+    let unmet = job.unmet_on(node).chain(missing_variant(&job.task, images, node));
+    unmet.chain(short.map(|(name, wanted, capacity)| Infeasible::InsufficientResource {
         resource: name.into(),
         wanted,
         free: capacity,
@@ -164,7 +170,7 @@ pub fn excluded(wanted: &DesiredJob, view: &View) -> Vec<Obstacle> {
             NodeStatus::Gone => Some(Infeasible::Gone),
             _ if node.draining => Some(Infeasible::Draining),
             _ if node.info.is_none() => None,
-            _ => misfits(job, node).next().map(|reason| match reason {
+            _ => misfits(job, &wanted.record.images, node).next().map(|reason| match reason {
                 // One sentence, however many values there are.
                 Infeasible::UnmetConstraint { constraint, .. } => Infeasible::OtherValues { constraint },
                 other => other,

@@ -311,7 +311,7 @@ fn stage_step(
     let stage = job.update.stages.get(update.stage as usize);
     let on_label = |task: &&Seen<'_>| match stage {
         Some(Stage::Label { label, value, .. }) => {
-            task.copy.is_some_and(|copy| copy.node.label(label) == Some(value.as_str()))
+            task.copy.is_some_and(|copy| copy.node.has_label(label, value))
         }
         _ => true,
     };

@@ -13,8 +13,8 @@ use crate::{
 pub(super) struct Shape {
     pub(super) priority: u32,
     pub(super) demand: Demand,
-    /// The position of their image in the table. None: no node has it.
-    pub(super) image: Option<usize>,
+    /// The positions of their image's variants in the table. Empty: no node has it.
+    pub(super) image: Vec<usize>,
     pub(super) require: Vec<Constraint>,
     pub(super) prefer: Vec<(Constraint, u32)>,
     pub(super) tolerate: Vec<String>,
@@ -132,7 +132,7 @@ impl Class {
                 .iter()
                 .map(|(wish, weight)| (labels.satisfying(table, wish), *weight))
                 .collect(),
-            scorer: Scorer::new(table, &shape.demand, shape.image),
+            scorer: Scorer::new(table, &shape.demand, shape.image.clone()),
             tops: Default::default(),
             eviction_bounds: Vec::new(),
             no_place_in: 0,

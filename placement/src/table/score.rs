@@ -39,13 +39,13 @@ pub(crate) struct Scorer {
     side: Side,
     /// Columns, and the shares that the task takes.
     shares: Vec<(usize, f32)>,
-    /// The position of the task's image in the table.
-    image: Option<usize>,
+    /// The positions of the variants of the task's image in the table.
+    image: Vec<usize>,
     image_cost: f32,
 }
 
 impl Scorer {
-    pub(crate) fn new(table: &Table, demand: &Demand, image: Option<usize>) -> Scorer {
+    pub(crate) fn new(table: &Table, demand: &Demand, image: Vec<usize>) -> Scorer {
         let resources = demand.asked().filter(|(at, _)| *at != PORTS);
         let shares: Vec<(usize, f32)> =
             resources.map(|(at, amount)| (at, (amount as f64 * table.columns[at].weight) as f32)).collect();
@@ -62,7 +62,7 @@ impl Scorer {
             |at| self.shares.iter().find(|(column, _)| *column == at).map_or(0.0, |(_, share)| *share);
         let least = (PORTS + 1..table.columns.len()).filter(is_scarce).map(share).reduce(f32::min);
         least.unwrap_or(0.0) * table.fewest_dimensions
-            + if self.image.is_none() { self.image_cost } else { 0.0 }
+            + if self.image.is_empty() { self.image_cost } else { 0.0 }
     }
 
     /// The cheapest of some rows of a block; of equal ones the first.
@@ -77,7 +77,7 @@ impl Scorer {
             }
         }
         let dimensions = &table.dimensions[range.clone()];
-        let with_image = self.image.map_or(0, |image| table.images[image].0[block]);
+        let with_image = self.image.iter().fold(0, |rows, at| rows | table.images[*at].0[block]);
         let best = |rows: u64, more: f32| {
             let scored =
                 |offset: usize| Scored::new(falls[offset] * dimensions[offset] + more, range.start + offset);

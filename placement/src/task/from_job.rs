@@ -5,6 +5,7 @@ use alloc::{boxed::Box, collections::BTreeMap, string::String};
 use super::{InAlloc, TaskSpec};
 use crate::{
     ids::JobKey,
+    image::Pinned,
     job::{Job, Kind, UnresolvedImage},
 };
 
@@ -23,7 +24,7 @@ impl Job {
             task.container.container_ports.clear();
         }
         let is_alloc = self.kind == Kind::Alloc;
-        let digest = images
+        let pinned = images
             .get(&task.image)
             .cloned()
             .or(is_alloc.then(String::new))
@@ -33,7 +34,8 @@ impl Job {
             kind: if self.kind.is_service() { Kind::Service } else { self.kind },
             band: self.band,
             priority: self.priority,
-            digest,
+            digest: Pinned(&pinned).first_manifest().into(),
+            variants: (!Pinned(&pinned).is_plain()).then_some(pinned),
             image: task.image,
             command: task.command,
             env: task.env,

@@ -24,7 +24,7 @@ impl NodeCore {
                 .hostname
                 .clone()
                 .unwrap_or_else(|| format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index)),
-            digest: spec.digest.clone(),
+            pinned: spec.pinned().0.into(),
             command: spec.command.clone(),
             env: self.environment(copy),
             grace_ms: spec.grace_ms,

@@ -28,11 +28,12 @@ impl NodeCore {
         self.keys().into_iter().filter_map(|key| self.report(key)).collect()
     }
 
-    /// The digests of the images of all copies.
+    /// The digests of the manifests of all copies, for all architectures.
     pub fn images(&self) -> BTreeSet<String> {
-        let specs = self.tasks.values().map(|task| &task.record.spec);
-        let all =
-            specs.flat_map(|spec| spec.container.images().map(|(_, digest)| digest).chain([&*spec.digest]));
+        let all = self.tasks.values().map(|task| &task.record.spec).flat_map(|spec| {
+            let of_volumes = spec.container.images().map(|(_, digest)| digest);
+            spec.pinned().manifests().map(|(_, manifest)| manifest).chain(of_volumes)
+        });
         all.map(str::to_owned).collect()
     }
 
@@ -220,7 +221,7 @@ impl Task {
             version: record.version,
             state: self.state,
             image: record.spec.image.clone(),
-            digest: record.spec.digest.clone(),
+            digest: record.spec.pinned().digest().into(),
             pid,
             ports: record.ports.clone(),
             address: self.run.as_ref().and_then(|r| r.address).map(|address| address.to_string()),

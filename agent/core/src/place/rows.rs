@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use placement::{
     change::Change,
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
+    image::Pinned,
     intent::{DesiredJob, HELD, Verdict},
     ledger::truncate,
     node::{FailureRecord, NodeInfo, PredictedUsage},
@@ -355,7 +356,7 @@ impl Active {
             reason: report.and_then(|r| r.reason.clone()),
             exit: report.and_then(|r| r.exit.clone()),
             limit: template.map(|t| t.limit.clone()).unwrap_or_default(),
-            digest: wanted.record.images.get(&image).cloned().unwrap_or_default(),
+            digest: wanted.record.images.get(&image).map_or("", |it| Pinned(it).digest()).into(),
             image,
             report: report.cloned(),
             unlisted: 0,

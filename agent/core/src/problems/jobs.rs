@@ -92,7 +92,10 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
             | Infeasible::Volume { .. } => 0,
             Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
             Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
-            Infeasible::UnmetConstraint { .. } | Infeasible::OtherValues { .. } | Infeasible::Taint(_) => 4,
+            Infeasible::UnmetConstraint { .. }
+            | Infeasible::OtherValues { .. }
+            | Infeasible::NoVariant(_)
+            | Infeasible::Taint(_) => 4,
             _ => 3,
         };
         (order, std::cmp::Reverse(obstacle.nodes.len() + obstacle.more))

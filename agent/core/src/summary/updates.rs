@@ -125,9 +125,7 @@ fn stages(census: &Census<'_>, job: &Job, update: &Update, needs_decision: bool)
         let name = stage.map_or("the rest".to_owned(), ToString::to_string);
         let mut progress = StageProgress { name, state: state.into(), ..StageProgress::default() };
         let concerned = tasks.iter_mut().filter(|(_, _, copy, _)| {
-            label.is_none_or(|(label, value)| {
-                copy.is_some_and(|copy| copy.node.label(label) == Some(value.as_str()))
-            })
+            label.is_none_or(|(label, value)| copy.is_some_and(|copy| copy.node.has_label(label, value)))
         });
         // The number of a stage includes the tasks of earlier stages.
         let (earlier, left): (Vec<_>, Vec<_>) = concerned.partition(|(.., is_assigned)| *is_assigned);

@@ -23,6 +23,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         priority: 150,
         image: "hello:1".into(),
         digest: "sha256:00".into(),
+        variants: None,
         command: None,
         env: BTreeMap::new(),
         limit: Resources::new(100, 1 << 20),

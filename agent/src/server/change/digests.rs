@@ -28,7 +28,7 @@ pub(in crate::server) async fn images(
     };
     let mut images = BTreeMap::new();
     for document in documents {
-        images.extend(resolve(services, stamp, &Job::from_submission(document)?).await?);
+        images.extend(image::pin(services, stamp, &Job::from_submission(document)?).await?);
     }
     Ok(Some(images))
 }
@@ -36,24 +36,4 @@ pub(in crate::server) async fn images(
 /// The digests that one job of a request needs. With all of them for each job, the size would be quadratic.
 pub(in crate::server) fn digests_of(job: &Job, all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     job.images().into_iter().filter_map(|name| Some((name.to_string(), all.get(name)?.clone()))).collect()
-}
-
-/// Resolves every image of the job to a digest, with the image names of this node or of the other nodes.
-async fn resolve(
-    services: &Services,
-    stamp: &RequestStamp,
-    job: &Job,
-) -> Result<BTreeMap<String, String>, Refusal> {
-    let mut images = BTreeMap::new();
-    for name in job.images() {
-        let digest =
-            services.storage.images.resolve_for(name, image::namespace(services, stamp)).await.map_err(
-                |refusal| Refusal {
-                    message: format!("image `{name}` of job {}: {}", job.name, refusal.message),
-                    ..refusal
-                },
-            )?;
-        images.insert(name.to_string(), digest.to_string());
-    }
-    Ok(images)
 }

@@ -1,0 +1,106 @@
+//! Images for several architectures (docs/architectures.md). A job keeps the manifests of all ([`Pinned`]), and a node takes its
+//! own. So fetches and the store deal with manifests only.
+
+use std::time::Duration;
+
+use oci::{content::NamedImage, digest::Digest, manifest::Variants, processor::ARCHITECTURE};
+use placement::{
+    image::{Architecture, Pinned, pin},
+    ledger::Refusal,
+};
+use tokio::time::timeout;
+
+use super::Images;
+
+/// For the manifest and the config of an image. `covey run` waits for them.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The manifest for this node. `name` is for the message.
+///
+/// # Errors
+/// `invalid`: the image has none.
+pub fn own_manifest(name: &str, image: Pinned<'_>) -> Result<Digest, Refusal> {
+    let Some((_, manifest)) = image.manifests().find(|(of, _)| of.name() == ARCHITECTURE) else {
+        let message =
+            format!("image {name} has no variant for {ARCHITECTURE}, the architecture of this node");
+        return Err(Refusal::new("invalid", message, None));
+    };
+    manifest.parse().map_err(|error| Refusal::new("invalid", error, None))
+}
+
+/// The index of an image, as the store keeps it with a name.
+pub(super) fn variants_of(image: Pinned<'_>) -> Option<Variants> {
+    let manifest =
+        |(of, manifest): (Architecture, &str)| Some((of.name().to_owned(), manifest.parse().ok()?));
+    let index = image.digest().parse().ok().filter(|_| image.is_index())?;
+    Some(Variants { index, manifests: image.manifests().map(manifest).collect::<Option<_>>()? })
+}
+
+pub(super) fn pin_index(variants: &Variants) -> String {
+    let manifest = |(of, digest): (&String, &Digest)| Some((Architecture::named(of)?, digest.to_string()));
+    pin(&variants.index.to_string(), variants.manifests.iter().filter_map(manifest))
+}
+
+/// For an image without an index that runs on this node.
+pub(super) fn pin_own(digest: &Digest) -> String {
+    pin(&digest.to_string(), Architecture::named(ARCHITECTURE).map(|of| (of, digest.to_string())))
+}
+
+pub(super) fn pin_named(named: &NamedImage) -> String {
+    named.variants.as_ref().map_or_else(|| pin_own(&named.digest), pin_index)
+}
+
+/// What another node has sent, without anything but valid digests.
+pub(super) fn checked(image: Pinned<'_>) -> Option<String> {
+    let mut digests = image.manifests().map(|(_, manifest)| manifest).chain([image.digest()]);
+    let is_valid = image.manifests().next().is_some() && digests.all(|text| text.parse::<Digest>().is_ok());
+    is_valid.then(|| pin(image.digest(), image.manifests().map(|(of, manifest)| (of, manifest.to_owned()))))
+}
+
+impl Images {
+    /// For a manifest without an index: fetches its config, which names its architecture.
+    pub(super) async fn pin_manifest(&self, name: &str, digest: Digest) -> Result<String, Refusal> {
+        let image = match timeout(DESCRIBE_TIMEOUT, self.describe(name, digest)).await {
+            Ok(Ok(image)) => image,
+            Ok(Err(error)) if error.is_permanent() => return Err(Refusal::new("invalid", error, None)),
+            Ok(Err(error)) => return Err(Refusal::new("unreachable", error, None)),
+            Err(_) => {
+                let seconds = DESCRIBE_TIMEOUT.as_secs();
+                let message = format!("the config of {name} did not arrive within {seconds} s");
+                return Err(Refusal::new("unreachable", message, Some("try again")));
+            }
+        };
+        match Architecture::named(&image.architecture) {
+            Some(of) => Ok(pin(&digest.to_string(), [(of, digest.to_string())])),
+            None => {
+                let message = format!("{name} is built for {:?}", image.architecture);
+                Err(Refusal::new("invalid", message, Some("covey runs images for amd64 and arm64")))
+            }
+        }
+    }
+
+    /// Protects an image from garbage collection until its job is in the ledger.
+    pub(super) fn mark_used(&self, image: Pinned<'_>) {
+        let manifests = image.manifests().filter_map(|(_, manifest)| manifest.parse::<Digest>().ok());
+        manifests.for_each(|manifest| self.0.store.mark_used(&manifest));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_placer_and_the_store_know_the_same_architectures() {
+        assert_eq!(Architecture::ALL.map(Architecture::name), oci::processor::ARCHITECTURES);
+    }
+
+    #[test]
+    fn only_valid_digests_are_taken_from_other_nodes() {
+        let [index, one] = [b"i", b"m"].map(|bytes| Digest::of(bytes));
+        let valid = format!("{index} arm64={one}");
+        assert_eq!(checked(Pinned(&format!("{valid} more=x"))), Some(valid));
+        assert_eq!(checked(Pinned(&format!("{index} arm64=../x"))), None);
+        assert_eq!(checked(Pinned(&format!("{index} more={one}"))), None);
+    }
+}

@@ -1,0 +1,37 @@
+//! The architectures on which the tasks of a job can run.
+
+use alloc::{collections::BTreeMap, string::String};
+
+use super::DesiredJob;
+use crate::{
+    image::{ARCH, Pinned},
+    job::{Job, Template},
+    obstacle::Infeasible,
+    view::NodeView,
+};
+
+/// The images of a version, by name.
+pub(crate) type Images = BTreeMap<String, String>;
+
+/// The obstacle on a node for whose architecture the task's image has no variant (PROTOCOL 201).
+pub(crate) fn missing_variant(task: &Template, images: &Images, node: &NodeView) -> Option<Infeasible> {
+    Pinned(images.get(&task.image)?).lacks(node.label(ARCH)).map(Infeasible::NoVariant)
+}
+
+impl DesiredJob {
+    /// The images of the version that an index has.
+    pub(super) fn images_of(&self, index: u32) -> &Images {
+        self.settled(index).map_or(&self.record.images, |settled| &settled.images)
+    }
+
+    /// The obstacle on a node for whose architecture the image of an index has no variant.
+    pub(crate) fn missing_variant(&self, index: u32, node: &NodeView) -> Option<Infeasible> {
+        missing_variant(self.template(index)?, self.images_of(index), node)
+    }
+
+    /// The version to which the open update can go back.
+    pub(crate) fn settled_version(&self) -> Option<(&Job, &Images)> {
+        let settled = self.settled.as_ref()?;
+        Some((settled.job.as_ref().ok()?, &settled.images))
+    }
+}
