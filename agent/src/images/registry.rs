@@ -5,6 +5,8 @@ mod client;
 mod credentials;
 mod endpoint;
 mod error;
+mod mirror;
+mod resolve;
 
 use std::{
     collections::BTreeMap,
@@ -14,32 +16,39 @@ use std::{
     time::Duration,
 };
 
-use oci::{
-    digest::Digest,
-    manifest::{Selected, select},
-    reference::Reference,
-};
+use oci::{digest::Digest, reference::Reference};
 use reqwest::{Certificate, Response, StatusCode};
 use tokio::time::{Instant, timeout};
 use wire::image::{Credential, Login};
 
-pub(super) use self::credentials::{CredentialsError, host};
 use self::{
     client::Client,
     credentials::Credentials,
     endpoint::Endpoint,
     error::{RequestContext, RequestFailure},
 };
+pub(super) use self::{
+    credentials::{CredentialsError, host},
+    resolve::Resolved,
+};
 pub use self::{
     endpoint::{DOCKER_HUB, Settings},
     error::{RegistriesError, RegistryError},
+    mirror::{InvalidMirror, Mirror},
 };
 use super::locked;
 
-/// Most levels of nested image indexes.
-const MAX_INDEX_DEPTH: usize = 4;
 /// Most registries with a cached client. Users may name any number of registries.
 const MAX_CLIENTS: usize = 64;
+/// For this time a mirror that did not answer is asked last.
+const SILENT_MIRROR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Who is asked first. The others are asked if that fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    MirrorsFirst,
+    RegistryFirst,
+}
 
 /// Access to registries, with credentials. Clones share their state.
 #[derive(Clone)]
@@ -49,8 +58,10 @@ struct Inner {
     settings: Settings,
     roots: Vec<Certificate>,
     credentials: Credentials,
-    /// One for each registry.
-    clients: Mutex<BTreeMap<String, Client>>,
+    /// By host, and whether it has no TLS.
+    clients: Mutex<BTreeMap<(String, bool), Client>>,
+    /// The hosts of mirrors that did not answer, and until when they are asked last.
+    silent_mirrors: Mutex<BTreeMap<String, Instant>>,
     /// Blobs that a registry failed to deliver, and until when it is not asked for them again.
     failed: Mutex<BTreeMap<Digest, (Instant, RegistryError)>>,
 }
@@ -62,6 +73,7 @@ pub(super) struct BlobDownload {
     skip: u64,
     /// The size of the whole blob, if the registry reports it.
     pub(super) size: Option<u64>,
+    pub(super) is_from_mirror: bool,
     context: RequestContext,
 }
 
@@ -77,6 +89,7 @@ impl Registries {
             roots: roots.concat(),
             credentials,
             clients: Mutex::default(),
+            silent_mirrors: Mutex::default(),
             failed: Mutex::default(),
         })))
     }
@@ -102,40 +115,9 @@ impl Registries {
         self.0.settings.registry(reference).unwrap_or_default().to_string()
     }
 
-    /// The digest of the manifest for this machine's platform.
-    pub(super) async fn resolve(&self, reference: &Reference) -> Result<Digest, RegistryError> {
-        // `covey run` waits for this, possibly over several mirrors and indexes.
-        let response_timeout = self.0.settings.response_timeout * 5 / 4;
-        match timeout(response_timeout, self.resolve_manifest(reference)).await {
-            Ok(resolved) => resolved,
-            Err(_) => {
-                Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout })
-            }
-        }
-    }
-
-    async fn resolve_manifest(&self, reference: &Reference) -> Result<Digest, RegistryError> {
-        let mut wanted = reference.clone();
-        for _ in 0..=MAX_INDEX_DEPTH {
-            let document = self.manifest(&wanted).await?;
-            match select(&document) {
-                Ok(Selected::Itself) => return Ok(Digest::of(&document)),
-                Ok(Selected::Other(digest)) => wanted = wanted.with_digest(digest),
-                Err(error) => {
-                    return Err(RegistryError::UnusableImage {
-                        image: reference.to_string(),
-                        why: error.to_string(),
-                    });
-                }
-            }
-        }
-        let why = "its image indexes are nested too deeply".to_string();
-        Err(RegistryError::UnusableImage { image: reference.to_string(), why })
-    }
-
     /// A manifest or an index. Its digest is verified if the reference has one.
     pub(super) async fn manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
-        self.try_endpoints(reference, |endpoint, client| async move {
+        self.try_endpoints(reference, Order::MirrorsFirst, |endpoint, client| async move {
             let (repository, version) = endpoint.image(reference);
             let bytes = client.manifest(&repository, &version).await?;
             match reference.digest().is_none_or(|digest| Digest::of(&bytes) == *digest) {
@@ -154,15 +136,16 @@ impl Registries {
         reference: &Reference,
         digest: &Digest,
         from: u64,
+        order: Order,
     ) -> Result<BlobDownload, RegistryError> {
         let digest = &digest.to_string();
-        self.try_endpoints(reference, |endpoint, client| async move {
+        self.try_endpoints(reference, order, |endpoint, client| async move {
             let (repository, _) = endpoint.image(reference);
             let context = endpoint.context(reference, client.login());
             let answer = client.blob(&repository, digest, from).await?;
             let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
             let size = answer.content_length().map(|rest| rest + from - skip);
-            Ok(BlobDownload { answer, skip, size, context })
+            Ok(BlobDownload { answer, skip, size, is_from_mirror: endpoint.is_mirror(), context })
         })
         .await
     }
@@ -218,14 +201,26 @@ impl Registries {
         self.0.credentials.cell_login(registry).map(|login| login.user)
     }
 
-    /// Asks the mirrors, then the registry itself. Returns the first success, or the last error.
+    fn ordered_endpoints(&self, reference: &Reference, order: Order) -> Vec<Endpoint> {
+        let mut silent = locked(&self.0.silent_mirrors);
+        silent.retain(|_, until| *until > Instant::now());
+        let mut endpoints = self.0.settings.endpoints(reference);
+        endpoints.sort_by_key(|endpoint| {
+            endpoint.is_mirror() && (order == Order::RegistryFirst || silent.contains_key(&endpoint.host))
+        });
+        endpoints
+    }
+
+    /// Asks the mirrors and the registry itself. Returns the first success, or the registry's error.
     async fn try_endpoints<T, F: Future<Output = Result<T, RequestFailure>>>(
         &self,
         reference: &Reference,
+        order: Order,
         ask: impl Fn(Endpoint, Client) -> F,
     ) -> Result<T, RegistryError> {
         let mut last = RegistryError::NoRegistry { image: reference.to_string() };
-        for endpoint in self.0.settings.endpoints(reference) {
+        for endpoint in self.ordered_endpoints(reference, order) {
+            let is_mirror = endpoint.is_mirror();
             let login = self.0.credentials.login_for(&endpoint.host);
             let context = endpoint.context(reference, login.as_ref().ok().and_then(Option::as_ref));
             let client =
@@ -240,23 +235,34 @@ impl Registries {
             };
             match answer {
                 Ok(it) => return Ok(it),
+                Err(why) if is_mirror => {
+                    self.note_mirror_failure(&context.registry, &why.with_context(&context))
+                }
                 Err(why) => last = why.with_context(&context),
             }
-            tracing::debug!("{last}");
         }
         Err(last)
     }
 
+    /// Users only see the registry's errors, so those of a mirror go to the log.
+    fn note_mirror_failure(&self, host: &str, error: &RegistryError) {
+        tracing::info!("a mirror has failed: {error}");
+        if matches!(error, RegistryError::Unreachable { .. } | RegistryError::Timeout { .. }) {
+            locked(&self.0.silent_mirrors).insert(host.to_string(), Instant::now() + SILENT_MIRROR_INTERVAL);
+        }
+    }
+
     fn client(&self, endpoint: &Endpoint, login: Option<Login>) -> Result<Client, RequestFailure> {
         let mut clients = locked(&self.0.clients);
-        if let Some(client) = clients.get(&endpoint.host).filter(|client| client.login() == login.as_ref()) {
+        let key = (endpoint.host.clone(), endpoint.plain_http);
+        if let Some(client) = clients.get(&key).filter(|client| client.login() == login.as_ref()) {
             return Ok(client.clone());
         }
         let client = Client::new(endpoint, login, &self.0.roots, self.0.settings.response_timeout)?;
         if clients.len() >= MAX_CLIENTS {
             clients.clear();
         }
-        clients.insert(endpoint.host.clone(), client.clone());
+        clients.insert(key, client.clone());
         Ok(client)
     }
 }
@@ -294,5 +300,33 @@ fn certificates(path: &PathBuf) -> Result<Vec<Certificate>, RegistriesError> {
     match found.is_empty() {
         true => Err(failed("it contains no certificate (PEM)".into())),
         false => Ok(found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn a_mirror_that_does_not_answer_is_asked_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let mirrors = ["127.0.0.1:1", "127.0.0.1:2"].map(|mirror| mirror.parse().unwrap());
+        let mirrors = [("127.0.0.1:3".to_string(), mirrors.to_vec())].into();
+        let settings = Settings { mirrors, ..Settings::named_only() };
+        let registries = Registries::open(settings, &dir.path().join("registries.json")).unwrap();
+        let (reference, asked) = ("127.0.0.1:3/web:1".parse().unwrap(), Mutex::new(Vec::new()));
+        let ask = |endpoint: Endpoint, _: Client| {
+            let port = endpoint.host.chars().last().unwrap();
+            locked(&asked).push(port);
+            let failure =
+                if port == '1' { RequestFailure::Timeout(Duration::ZERO) } else { RequestFailure::Denied };
+            std::future::ready(Err::<(), _>(failure))
+        };
+        for _ in 0..2 {
+            let error = registries.try_endpoints(&reference, Order::MirrorsFirst, ask).await.unwrap_err();
+            assert!(error.to_string().starts_with("registry 127.0.0.1:3 "), "{error}");
+        }
+        assert_eq!(*locked(&asked), ['1', '2', '3', '2', '3', '1']);
     }
 }

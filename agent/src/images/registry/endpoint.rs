@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, path::PathBuf, time::Duration};
 use oci::reference::Reference;
 use wire::image::Login;
 
-use super::error::RequestContext;
+use super::{error::RequestContext, mirror::Mirror};
 
 /// The registry of names without a registry, by Docker's convention.
 pub const DOCKER_HUB: &str = "docker.io";
@@ -22,7 +22,7 @@ pub struct Settings {
     /// PEM files with certificates to trust, in addition to the system's.
     pub ca_files: Vec<PathBuf>,
     /// Registry → its mirrors, which are asked first.
-    pub mirrors: BTreeMap<String, Vec<String>>,
+    pub mirrors: BTreeMap<String, Vec<Mirror>>,
     /// A file in the format of Docker's `config.json`. Its `auths` are used for registries without credentials
     /// of the cell.
     pub auth_file: Option<PathBuf>,
@@ -60,9 +60,17 @@ impl Settings {
     /// The registry's mirrors and the registry itself, in the order of requests.
     pub(super) fn endpoints(&self, reference: &Reference) -> Vec<Endpoint> {
         let Some(registry) = self.registry(reference) else { return Vec::new() };
-        let mirrors = self.mirrors.get(registry).into_iter().flatten().map(String::as_str);
-        let endpoint = |host| Endpoint { mirror_of: Some(registry.to_string()), ..self.endpoint(host) };
-        mirrors.chain([registry]).map(endpoint).collect()
+        let mirror = |mirror: &Mirror| {
+            let usual = self.endpoint(&mirror.host);
+            Endpoint {
+                plain_http: mirror.plain_http.unwrap_or(usual.plain_http),
+                mirror_of: Some(registry.to_string()),
+                prefix: mirror.prefix.clone(),
+                ..usual
+            }
+        };
+        let mirrors = self.mirrors.get(registry).into_iter().flatten().map(mirror);
+        mirrors.chain([self.endpoint(registry)]).collect()
     }
 
     /// Whether users who are not admins may make this node send requests to a registry.
@@ -75,7 +83,7 @@ impl Settings {
 
     pub(super) fn endpoint(&self, host: &str) -> Endpoint {
         let plain_http = is_localhost(host) || self.plain_http.iter().any(|plain_http| plain_http == host);
-        Endpoint { host: host.to_string(), plain_http, mirror_of: None }
+        Endpoint { host: host.to_string(), plain_http, mirror_of: None, prefix: String::new() }
     }
 }
 
@@ -91,9 +99,15 @@ pub(super) struct Endpoint {
     pub(super) plain_http: bool,
     /// The registry that it mirrors.
     mirror_of: Option<String>,
+    /// Comes before the name of each repository.
+    prefix: String,
 }
 
 impl Endpoint {
+    pub(super) fn is_mirror(&self) -> bool {
+        self.mirror_of.is_some()
+    }
+
     /// The host of the API.
     pub(super) fn api(&self) -> &str {
         if self.host == DOCKER_HUB { "index.docker.io" } else { &self.host }
@@ -104,11 +118,8 @@ impl Endpoint {
         let path = reference.repository();
         // Docker's official images are in the repository `library`, which names omit.
         let of = self.mirror_of.as_deref().unwrap_or(&self.host);
-        let path = if of == DOCKER_HUB && !path.contains('/') {
-            format!("library/{path}")
-        } else {
-            path.to_string()
-        };
+        let library = if of == DOCKER_HUB && !path.contains('/') { "library/" } else { "" };
+        let path = format!("{}{library}{path}", self.prefix);
         let tag = || reference.tag().unwrap_or(oci::reference::DEFAULT_TAG).to_string();
         (path, reference.digest().map_or_else(tag, ToString::to_string))
     }
@@ -160,13 +171,19 @@ mod tests {
     fn a_name_leads_where_users_expect() {
         let settings = Settings {
             plain_http: vec!["10.0.0.5:5000".into()],
-            mirrors: [("docker.io".to_string(), vec!["mirror.example.org".to_string()])].into(),
+            mirrors: [
+                ("docker.io".to_string(), vec!["mirror.example.org".parse().unwrap()]),
+                ("quay.io".to_string(), vec!["http://10.0.0.6/quay".parse().unwrap()]),
+            ]
+            .into(),
             ..Settings::default()
         };
         let tls = |text: &str| (text.to_string(), false);
         let plain_http = |text: &str| (text.to_string(), true);
         let hub = [tls("mirror.example.org/library/nginx:1.27"), tls("docker.io/library/nginx:1.27")];
         assert_eq!(endpoints(&settings, "nginx:1.27"), hub);
+        let quay = [plain_http("10.0.0.6/quay/a/b:1"), tls("quay.io/a/b:1")];
+        assert_eq!(endpoints(&settings, "quay.io/a/b:1"), quay);
         assert_eq!(endpoints(&settings, "docker.io/team/web")[1], tls("docker.io/team/web:latest"));
         assert_eq!(endpoints(&settings, "localhost:5000/web:1"), [plain_http("localhost:5000/web:1")]);
         assert_eq!(endpoints(&settings, "127.0.0.1:5000/a/b"), [plain_http("127.0.0.1:5000/a/b:latest")]);

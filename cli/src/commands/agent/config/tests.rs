@@ -85,7 +85,9 @@ fn registries_and_image_collection_are_configured_in_the_file() {
         (default, plain_http, ca_files),
         (None, vec!["r:5000".to_string()], vec![PathBuf::from("/ca.pem")])
     );
-    assert_eq!(mirrors["docker.io"], ["m"]);
+    assert_eq!(mirrors["docker.io"], ["m".parse::<Mirror>().unwrap()]);
+    let why = written("[registry]\nmirror = { \"docker.io\" = [\"ftp://m\"] }\n").unwrap_err();
+    assert!(why.contains("not the address of a mirror"), "{why}");
     let unused = Duration::from_secs(36 * 3600);
     assert_eq!(
         config.collect,
