@@ -10,6 +10,7 @@ mod names;
 mod peer_requests;
 mod prune;
 mod pull;
+mod pull_claims;
 pub mod registry;
 mod registry_blobs;
 mod replica_check;
@@ -17,6 +18,7 @@ mod replicate;
 mod serve;
 mod shared_fetch;
 mod transfer;
+mod variants;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,14 +45,15 @@ pub use self::{
     replicate::{ReplicaProgress, ReplicatedImage},
     serve::handle_request,
     shared_fetch::{FetchPhase, Fetched},
+    variants::own_manifest,
 };
 use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle};
 
 /// Blobs that are downloaded at the same time. Their stream windows take at most half of the connection's
 /// receive window (an eighth each). The other half is left for urgent messages.
 const MAX_INCOMING_BLOBS: usize = 4;
-/// Blobs that are sent to other nodes at the same time. Further requests wait briefly, and are then refused as
-/// busy.
+/// Stored blobs that are sent to other nodes at the same time. Further requests wait briefly, and are then refused
+/// as busy.
 const MAX_OUTGOING_BLOBS: usize = 8;
 /// Most image digests in a node's report.
 const MAX_REPORTED_IMAGES: usize = 256;
@@ -60,7 +63,8 @@ const MAX_REPORTED_IMAGES: usize = 256;
 pub struct Timing {
     /// For the answer to a request.
     pub request_timeout: Duration,
-    /// For the first byte of a blob, and for each chunk of it (see `transfer`).
+    /// For the first byte of a blob, and for each chunk of it (see `transfer`). Also the interval in which the rate of
+    /// a node that passes on its pull is measured.
     pub chunk_timeout: Duration,
     /// Time until nodes are asked again for an image that none of them had. It doubles with each attempt, up to
     /// 32 times this value.
@@ -95,8 +99,8 @@ struct Inner {
     fetches: Mutex<BTreeMap<Digest, watch::Sender<FetchPhase>>>,
     /// Held during the transfer of a blob, so that two images do not download it twice.
     blob_locks: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
-    /// Blobs that this node downloads from a registry (true), or is about to (false).
-    registry_pulls: Mutex<BTreeMap<Digest, bool>>,
+    /// Blobs that this node pulls from a registry, or is about to.
+    pulls: Mutex<BTreeMap<Digest, pull_claims::Pull>>,
     /// The number of blobs that each node sends to this one now.
     active_sources: Mutex<BTreeMap<NodeId, usize>>,
     incoming: Semaphore,
@@ -135,7 +139,7 @@ impl Images {
             timing,
             fetches: Mutex::default(),
             blob_locks: Mutex::default(),
-            registry_pulls: Mutex::default(),
+            pulls: Mutex::default(),
             active_sources: Mutex::default(),
             incoming: Semaphore::new(MAX_INCOMING_BLOBS),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),

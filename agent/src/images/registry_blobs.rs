@@ -1,94 +1,38 @@
-//! Blobs from the image's registry, if no node has them. If several nodes need the same large blob, one
-//! downloads it and the others get it from that node.
+//! Blobs from the image's registry, if no node has them. `pull_claims` decides which node pulls a blob.
 
 use oci::{
     content::{ImageBlob, IncomingBlob},
-    digest::Digest,
     reference::Reference,
 };
-use placement::ids::NodeId;
-use tokio::sync::watch;
-use wire::image::{self, ImageRequest, ImageResponse};
+use tokio::{sync::watch, time::Instant};
 
 use super::{
-    FetchPhase, Images, locked,
-    registry::RegistryError,
+    FetchPhase, Images,
+    pull_claims::PullClaim,
+    registry::{BlobDownload, Order, RegistryError},
     transfer::{TransferEnd, received, update_progress, write_chunk},
 };
 
 /// Bytes that are written at once.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Smaller blobs are downloaded without asking other nodes first: that would take as long.
-const MIN_SHARED_BYTES: u64 = 1 << 20;
+/// A slow pull writes smaller chunks, so many in each `Timing::chunk_timeout`. Otherwise it would look stopped to other nodes.
+const MIN_WRITES_PER_TIMEOUT: u32 = 8;
 /// After a failure, the registry is asked for the same blob again after `Timing::retry_interval` times this.
 const FAILURE_RETRY_FACTOR: u32 = 60;
 
-/// Whether other nodes have a blob.
-pub(super) enum PeerAvailability {
-    /// These nodes have it.
-    Held(Vec<NodeId>),
-    /// A node downloads it from the registry.
-    Pulling,
-    Absent,
-}
-
-/// Tells other nodes that this node downloads the blob from the registry, or is about to. Ends when it is
-/// dropped.
-pub(super) struct PullClaim {
-    images: Images,
-    digest: Digest,
-}
-
-impl PullClaim {
-    pub(super) fn begin(&self) {
-        locked(&self.images.0.registry_pulls).insert(self.digest, true);
-    }
-}
-
-impl Drop for PullClaim {
-    fn drop(&mut self) {
-        locked(&self.images.0.registry_pulls).remove(&self.digest);
-    }
+/// One attempt to pull a blob.
+pub(super) struct RegistryPull {
+    pub(super) reference: Reference,
+    pub(super) order: Order,
+    /// It lasts until the blob is stored: other nodes could not know earlier that it is here.
+    pub(super) claim: PullClaim,
 }
 
 impl Images {
-    pub(super) fn claim_pull(&self, digest: Digest) -> PullClaim {
-        locked(&self.0.registry_pulls).insert(digest, false);
-        PullClaim { images: self.clone(), digest }
-    }
-
-    pub(super) fn pulls_under_way(&self, digests: &[Digest]) -> Vec<image::IncomingBlob> {
-        let coming = locked(&self.0.registry_pulls);
-        let found = digests.iter().filter_map(|digest| Some((digest, *coming.get(digest)?)));
-        found.map(|(digest, begun)| image::IncomingBlob { digest: digest.to_string(), begun }).collect()
-    }
-
-    /// Whether other nodes have the blob, or download it. Of several that are about to, the one with the lowest
-    /// id does.
-    pub(super) async fn peer_availability(&self, wanted: &ImageBlob) -> PeerAvailability {
-        if wanted.size.is_none_or(|size| size < MIN_SHARED_BYTES) {
-            return PeerAvailability::Absent;
-        }
-        let request = ImageRequest::Have { digests: vec![wanted.digest.to_string()] };
-        let (mut nodes, mut is_pulled) = (Vec::new(), false);
-        for (node, answer) in self.request_each(self.other_nodes(), request).await {
-            let Ok(ImageResponse::Blobs { blobs, coming }) = answer else { continue };
-            if !blobs.is_empty() {
-                nodes.push(node);
-            }
-            is_pulled |= coming.iter().any(|blob| blob.begun || node < self.0.cell.me());
-        }
-        match (nodes.is_empty(), is_pulled) {
-            (false, _) => PeerAvailability::Held(nodes),
-            (true, true) => PeerAvailability::Pulling,
-            (true, false) => PeerAvailability::Absent,
-        }
-    }
-
     /// Downloads the rest of the blob from the registry, as far as it sends it.
     pub(super) async fn pull_from_registry(
         &self,
-        reference: &Reference,
+        pull: &RegistryPull,
         wanted: &ImageBlob,
         incoming: &mut Option<IncomingBlob>,
         phase: &watch::Sender<FetchPhase>,
@@ -99,8 +43,8 @@ impl Images {
         }
         let before = received(incoming);
         let end = match wanted.size {
-            None => self.pull_manifest(reference, wanted, incoming, phase).await,
-            Some(size) => self.pull_blob(reference, wanted, size, incoming, phase).await,
+            None => self.pull_manifest(&pull.reference, wanted, incoming, phase).await,
+            Some(size) => self.pull_blob(pull, wanted, size, incoming, phase).await,
         };
         match end {
             Ok(end) => end,
@@ -143,13 +87,32 @@ impl Images {
 
     async fn pull_blob(
         &self,
-        reference: &Reference,
+        pull: &RegistryPull,
         wanted: &ImageBlob,
         size: u64,
         incoming: &mut Option<IncomingBlob>,
         phase: &watch::Sender<FetchPhase>,
     ) -> Result<TransferEnd, RegistryError> {
-        let mut from = self.0.registries.blob(reference, &wanted.digest, received(incoming)).await?;
+        let from =
+            self.0.registries.blob(&pull.reference, &wanted.digest, received(incoming), pull.order).await?;
+        let is_from_mirror = from.is_from_mirror;
+        match self.write_download(from, pull, (wanted, size), incoming, phase).await {
+            Ok(TransferEnd::Interrupted(why) | TransferEnd::Invalid(why)) if is_from_mirror => {
+                Ok(TransferEnd::MirrorFailed(format!("a mirror {why}")))
+            }
+            Err(error) if is_from_mirror => Ok(TransferEnd::MirrorFailed(error.to_string())),
+            end => end,
+        }
+    }
+
+    async fn write_download(
+        &self,
+        mut from: BlobDownload,
+        pull: &RegistryPull,
+        (wanted, size): (&ImageBlob, u64),
+        incoming: &mut Option<IncomingBlob>,
+        phase: &watch::Sender<FetchPhase>,
+    ) -> Result<TransferEnd, RegistryError> {
         if let Some(said) = from.size.filter(|said| *said != size) {
             return Ok(TransferEnd::Invalid(format!("has {said} bytes under that digest")));
         }
@@ -161,6 +124,8 @@ impl Images {
             },
         };
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let write_interval = self.0.timing.chunk_timeout / MIN_WRITES_PER_TIMEOUT;
+        let mut written_at = Instant::now();
         loop {
             let left = usize::try_from(size - blob.received()).unwrap_or(usize::MAX);
             let next = match chunk.len() < left {
@@ -173,7 +138,8 @@ impl Images {
             }
             // Bytes beyond the size are ignored.
             chunk.truncate(left);
-            if !chunk.is_empty() && (over || chunk.len() >= CHUNK_BYTES || chunk.len() == left) {
+            let is_due = chunk.len() >= CHUNK_BYTES.min(left) || written_at.elapsed() >= write_interval;
+            if !chunk.is_empty() && (over || is_due) {
                 let filled = chunk.len();
                 let result;
                 (blob, chunk, result) = write_chunk(blob, chunk, filled).await;
@@ -181,7 +147,9 @@ impl Images {
                 if let Err(error) = result {
                     return Ok(TransferEnd::LocalError(error.to_string()));
                 }
-                self.add_progress(reference, filled, phase);
+                written_at = Instant::now();
+                pull.claim.advance(&blob);
+                self.add_progress(&pull.reference, filled, phase);
             }
             let got = blob.received();
             if got == size || over {

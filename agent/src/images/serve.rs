@@ -1,16 +1,13 @@
 //! Answers other nodes' requests about images.
 
-use std::{
-    fs::File,
-    io::{Read, Seek, SeekFrom},
-    time::Duration,
-};
+use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use gossip::{frame::FrameError, transport::Stream};
 use oci::digest::Digest;
 use placement::ledger::Refusal;
 use tokio::{
     io::AsyncWriteExt,
+    sync::watch,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
@@ -19,7 +16,7 @@ use wire::{
     peer_request::PeerResponse,
 };
 
-use super::Images;
+use super::{Images, pull_claims::Readable};
 
 /// The code of a refusal because this node sends too many blobs already.
 pub(super) const BUSY: &str = "busy";
@@ -100,60 +97,91 @@ impl Images {
             )));
         }
         let known: Vec<Digest> = digests.iter().filter_map(|digest| digest.parse().ok()).collect();
+        // Claims first: a claim ends after its blob is stored, so a blob that is stored meanwhile is in one of the lists.
+        let coming = self.pulls_under_way(&known);
         let held = digests.iter().filter_map(|digest| {
             let size = self.0.store.blob_size(&digest.parse().ok()?)?;
             Some(StoredBlob { digest: digest.clone(), size })
         });
-        Ok(ImageResponse::Blobs { blobs: held.collect(), coming: self.pulls_under_way(&known) })
+        Ok(ImageResponse::Blobs { blobs: held.collect(), coming })
     }
 
-    /// Sends the blob in chunks. The receiver verifies it.
+    /// Sends a stored blob, or passes one on while this node pulls it. The receiver verifies it.
     async fn send_blob(&self, digest: &str, from: u64, stream: &mut Stream) -> Result<(), FrameError> {
         let _ = stream.outgoing.set_priority(STREAM_PRIORITY);
-        let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, self.0.outgoing.acquire()).await else {
+        let digest: Digest = match digest.parse() {
+            Ok(digest) => digest,
+            Err(error) => return respond(stream, Err(invalid(error))).await,
+        };
+        // A pull has slots of its own: it keeps them for as long as the registry takes.
+        let pull = self.pull_of(&digest);
+        let slots = pull.as_ref().map_or(&self.0.outgoing, |pull| &*pull.receivers);
+        let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, slots.acquire()).await else {
             let refusal = Refusal::new(BUSY, "this node sends to as many others as it can", None);
-            return stream.write(&PeerResponse::Refused(refusal)).await;
+            return respond(stream, Err(refusal)).await;
         };
-        let (mut file, size) = match self.open_blob(digest, from) {
-            Ok(opened) => opened,
-            Err(refusal) => return stream.write(&PeerResponse::Refused(refusal)).await,
-        };
-        stream.write(&PeerResponse::Image(ImageResponse::Blob { size })).await?;
-        let mut chunk = vec![0; CHUNK_BYTES];
-        let mut left = size.saturating_sub(from);
-        while left > 0 {
-            let wanted = usize::try_from(left).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
-            let read;
-            (file, chunk, read) = spawn_blocking(move || {
-                let read = file.read(&mut chunk[..wanted]);
-                (file, chunk, read)
-            })
-            .await
-            .map_err(|broken| FrameError::Broken(broken.into()))?;
-            let n = match read {
-                // The file was truncated since it was opened. The receiver notices the early end.
-                Ok(0) => return Ok(()),
-                Ok(n) => n,
-                Err(error) => {
-                    tracing::warn!("blob {digest} cannot be read: {error}");
-                    return Err(FrameError::Broken(error));
-                }
-            };
-            let stuck = |_| FrameError::Broken(std::io::ErrorKind::TimedOut.into());
-            let sent = timeout(WRITE_TIMEOUT, stream.outgoing.write_all(&chunk[..n])).await.map_err(stuck)?;
-            sent.map_err(|error| FrameError::Broken(error.into()))?;
-            left -= n as u64;
+        if let Some(mut readable) = pull.as_ref().map(|pull| pull.readable.clone())
+            && let Some(begun) = wait_for(&mut readable, |_| true).await
+        {
+            return send_chunks(&digest, readable, from, begun.size, stream).await;
         }
-        stream.outgoing.flush().await.map_err(FrameError::Broken)
+        match self.0.store.blob(&digest) {
+            Ok((file, size)) => {
+                let (_, whole) = watch::channel(Some(Readable { file: Arc::new(file), size, written: size }));
+                send_chunks(&digest, whole, from, size, stream).await
+            }
+            Err(error) => respond(stream, Err(Refusal::new("not_found", error, None))).await,
+        }
     }
+}
 
-    fn open_blob(&self, digest: &str, from: u64) -> Result<(File, u64), Refusal> {
-        let digest: Digest = digest.parse().map_err(invalid)?;
-        let gone = |error: &dyn std::fmt::Display| Refusal::new("not_found", error, None);
-        let (mut file, size) = self.0.store.blob(&digest).map_err(|error| gone(&error))?;
-        if from > 0 {
-            file.seek(SeekFrom::Start(from)).map_err(|error| gone(&error))?;
-        }
-        Ok((file, size))
+/// Waits until the readable part of a blob is as wanted. `None`: it will not change any more.
+async fn wait_for(
+    readable: &mut watch::Receiver<Option<Readable>>,
+    is_wanted: impl Fn(&Readable) -> bool,
+) -> Option<Readable> {
+    let found = readable.wait_for(|readable| readable.as_ref().is_some_and(&is_wanted)).await;
+    found.ok().and_then(|readable| (*readable).clone())
+}
+
+/// Sends the bytes of a blob from the offset `from` on, as they become readable. If its pull fails or its file is truncated, the
+/// receiver notices the early end.
+async fn send_chunks(
+    digest: &Digest,
+    mut readable: watch::Receiver<Option<Readable>>,
+    mut from: u64,
+    size: u64,
+    stream: &mut Stream,
+) -> Result<(), FrameError> {
+    stream.write(&PeerResponse::Image(ImageResponse::Blob { size })).await?;
+    let mut chunk = vec![0; CHUNK_BYTES];
+    while from < size {
+        let more = tokio::select! {
+            biased;
+            more = wait_for(&mut readable, move |readable| readable.written > from) => more,
+            _ = stream.outgoing.stopped() => None,
+        };
+        let Some(Readable { file, written, .. }) = more else { return Ok(()) };
+        let wanted = usize::try_from(written - from).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+        let read;
+        (chunk, read) = spawn_blocking(move || {
+            let read = file.read_at(&mut chunk[..wanted], from);
+            (chunk, read)
+        })
+        .await
+        .map_err(|broken| FrameError::Broken(broken.into()))?;
+        let n = match read {
+            Ok(0) => return Ok(()),
+            Ok(n) => n,
+            Err(error) => {
+                tracing::warn!("blob {digest} cannot be read: {error}");
+                return Err(FrameError::Broken(error));
+            }
+        };
+        let stuck = |_| FrameError::Broken(std::io::ErrorKind::TimedOut.into());
+        let sent = timeout(WRITE_TIMEOUT, stream.outgoing.write_all(&chunk[..n])).await.map_err(stuck)?;
+        sent.map_err(|error| FrameError::Broken(error.into()))?;
+        from += n as u64;
     }
+    stream.outgoing.flush().await.map_err(FrameError::Broken)
 }

@@ -1,6 +1,8 @@
-//! Transfer of one blob: from one node after another until it is complete, or else from the image's registry.
+//! Transfer of one blob: from one node after another until it is complete. If no node has it, from a node that pulls it, or else
+//! from the image's registry.
 
 mod download;
+mod pace;
 mod sources;
 
 use std::{
@@ -16,10 +18,12 @@ use placement::ids::NodeId;
 use tokio::{sync::watch, time::sleep};
 
 pub(super) use self::download::{received, update_progress, write_chunk};
-use self::{download::CHUNK_BYTES, sources::ActiveSource};
+use self::{
+    download::{CHUNK_BYTES, MinRate},
+    sources::ActiveSource,
+};
 use super::{
-    FetchError, Images,
-    registry_blobs::{PeerAvailability, PullClaim},
+    FetchError, Images, join_names, pull_claims::Origin, registry::Order, registry_blobs::RegistryPull,
     shared_fetch::FetchPhase,
 };
 
@@ -42,6 +46,10 @@ pub(super) enum TransferEnd {
     Interrupted(String),
     /// The source has other content under that digest, or none.
     Invalid(String),
+    /// The node pulls the blob, but is gone or too slow. The bytes received so far can be used.
+    Left(String),
+    /// A mirror has begun to answer, and then failed. The registry itself may not.
+    MirrorFailed(String),
     /// The node sends to as many others as it can.
     Busy,
     /// This node cannot store the blob.
@@ -63,10 +71,8 @@ struct Failures {
 
 /// A source that is in use.
 enum Chosen {
-    /// With the bytes that it must send within `Timing::chunk_timeout`.
-    Node(ActiveSource, usize),
-    /// The claim lasts until the blob is stored: other nodes could not know earlier that it is here.
-    Registry { reference: Reference, _claim: PullClaim },
+    Node(ActiveSource, MinRate),
+    Registry(RegistryPull),
 }
 
 struct Transfer<'a> {
@@ -142,7 +148,7 @@ impl Transfer<'_> {
             let Some(chosen) = self.choose().await? else { continue };
             let source = match &chosen {
                 Chosen::Node(active, _) => Source::Node(active.node()),
-                Chosen::Registry { .. } => Source::Registry,
+                Chosen::Registry(_) => Source::Registry,
             };
             let before = received(&self.incoming);
             let end = self.download(&chosen).await;
@@ -161,7 +167,12 @@ impl Transfer<'_> {
                 TransferEnd::Interrupted(why) => {
                     self.fail(source, if gained { 1 } else { MAX_FAILURES }, why);
                 }
-                TransferEnd::Invalid(why) => self.fail(source, MAX_FAILURES, why),
+                // The node has left the pull to another one. It may have the blob later.
+                TransferEnd::Invalid(why) if matches!(chosen, Chosen::Node(_, MinRate::Registry(_))) => {
+                    self.fail(source, 1, why);
+                }
+                TransferEnd::Invalid(why) | TransferEnd::Left(why) => self.fail(source, MAX_FAILURES, why),
+                TransferEnd::MirrorFailed(why) => self.fail(source, 1, why),
                 TransferEnd::Busy => {
                     drop(chosen);
                     self.wait_while_busy().await;
@@ -175,32 +186,46 @@ impl Transfer<'_> {
         self.failures.get(&source).is_none_or(|failures| failures.count < MAX_FAILURES)
     }
 
-    /// The next source; none if the blob may be on a node soon: then choose again.
-    async fn choose(&mut self) -> Result<Option<Chosen>, FetchError> {
-        let nodes = self.nodes.iter().copied().filter(|node| self.is_usable(Source::Node(*node)));
-        let nodes: Vec<NodeId> = nodes.collect();
+    fn usable(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        nodes.iter().copied().filter(|node| self.is_usable(Source::Node(*node))).collect()
+    }
+
+    fn choose_node(&self, nodes: &[NodeId]) -> Option<ActiveSource> {
         let failures = |node| self.failures.get(&Source::Node(node)).map_or(0, |failures| failures.count);
-        if let Some(active) = self.images.choose_node(&nodes, failures, &self.blob.digest) {
+        self.images.choose_node(nodes, failures, &self.blob.digest)
+    }
+
+    /// The next source; none if more nodes have the blob now: then choose again.
+    async fn choose(&mut self) -> Result<Option<Chosen>, FetchError> {
+        let nodes = self.usable(&self.nodes);
+        if let Some(active) = self.choose_node(&nodes) {
             let min_bytes = if nodes.len() > 1 { CHUNK_BYTES } else { MIN_CHUNK_BYTES };
-            return Ok(Some(Chosen::Node(active, min_bytes)));
+            return Ok(Some(Chosen::Node(active, MinRate::Bytes(min_bytes))));
         }
         let Some(reference) = self.registry.clone().filter(|_| self.is_usable(Source::Registry)) else {
             return Err(self.all_sources_failed());
         };
         let claim = self.images.claim_pull(self.blob.digest);
-        match self.images.peer_availability(&self.blob).await {
-            PeerAvailability::Held(nodes) if nodes.iter().any(|node| self.is_usable(Source::Node(*node))) => {
+        let others = self.usable(&self.images.other_nodes());
+        match self.images.find_origin(&self.blob, others).await {
+            Origin::Stored(nodes) => {
                 self.nodes = nodes;
                 Ok(None)
             }
-            PeerAvailability::Pulling => {
-                drop(claim);
-                sleep(self.images.retry_interval()).await;
-                Ok(None)
+            Origin::Pulling(nodes) => {
+                Ok(self.choose_node(&nodes).map(|active| Chosen::Node(active, MinRate::Registry(reference))))
             }
-            _ => {
-                claim.begin();
-                Ok(Some(Chosen::Registry { reference, _claim: claim }))
+            Origin::Registry => {
+                if self.incoming.is_none() {
+                    self.incoming = self.images.resume(self.image, &self.blob).await?;
+                }
+                if let Some(blob) = &self.incoming {
+                    claim.begin(blob).map_err(|error| store_failed(self.image, error))?;
+                }
+                // What has failed may have been a mirror.
+                let has_failed = self.failures.contains_key(&Source::Registry);
+                let order = if has_failed { Order::RegistryFirst } else { Order::MirrorsFirst };
+                Ok(Some(Chosen::Registry(RegistryPull { reference, order, claim })))
             }
         }
     }
@@ -208,12 +233,10 @@ impl Transfer<'_> {
     async fn download(&mut self, chosen: &Chosen) -> TransferEnd {
         let (images, blob, incoming) = (self.images, &self.blob, &mut self.incoming);
         match chosen {
-            Chosen::Node(active, min_bytes) => {
-                images.download_from_node(active.node(), blob, incoming, *min_bytes, self.phase).await
+            Chosen::Node(active, min_rate) => {
+                images.download_from_node(active.node(), blob, incoming, min_rate, self.phase).await
             }
-            Chosen::Registry { reference, .. } => {
-                images.pull_from_registry(reference, blob, incoming, self.phase).await
-            }
+            Chosen::Registry(pull) => images.pull_from_registry(pull, blob, incoming, self.phase).await,
         }
     }
 
@@ -228,13 +251,13 @@ impl Transfer<'_> {
             Err(error) => return Err(store_failed(self.image, error)),
         }
         self.subtract_progress(size);
+        self.report_mismatch();
         let is_source_known = self.contributors.len() <= 1 && !self.resumed;
         self.contributors.clear();
         self.resumed = false;
         self.single_source = !is_source_known;
         if is_source_known {
             let name = self.source_name(source);
-            tracing::warn!("{} of {name} does not match its digest", self.blob.digest);
             let why = "sent content that does not match the digest";
             match source {
                 Source::Node(_) => self.fail(source, MAX_FAILURES, why.to_string()),
@@ -242,6 +265,17 @@ impl Transfer<'_> {
             }
         }
         Ok((lease, false))
+    }
+
+    fn report_mismatch(&self) {
+        let mut from: Vec<String> =
+            self.contributors.iter().map(|source| self.source_name(*source)).collect();
+        from.extend(self.resumed.then(|| "an earlier attempt".to_string()));
+        let (ImageBlob { what, digest, .. }, from) = (self.blob, join_names(&from));
+        let text =
+            format!("discarded {what} {digest} of {} from {from}: it does not match its digest", self.image);
+        tracing::warn!("{text}");
+        self.images.0.journal.node("image_mismatch", text);
     }
 
     fn fail(&mut self, source: Source, weight: u32, why: String) {

@@ -35,6 +35,8 @@ pub(crate) enum Answers {
     Cut(usize, u32, bool),
     /// Half of a layer; the rest follows after `Fake::go`.
     Held,
+    /// The headers of a layer, and none of its bytes.
+    Stalled,
     /// Requires this `Authorization`.
     Basic(&'static str),
     /// Requires this token. The registry issues it for the repository `team/web`.
@@ -218,6 +220,9 @@ impl Fake {
             rest.len()
         );
         stream.write_all(head.as_bytes()).await?;
+        if answers == Answers::Stalled {
+            return std::future::pending().await;
+        }
         let first = cut.unwrap_or(if answers == Answers::Held { rest.len() / 2 } else { rest.len() });
         stream.write_all(&rest[..first]).await?;
         if answers == Answers::Held {

@@ -75,12 +75,21 @@ pub(crate) struct Node {
 
 /// Starts nodes that know each other. A name may include a rack: `h1/r1`.
 pub(crate) async fn cell(names: &[&str]) -> Vec<Node> {
-    cell_with(names, registry::Settings { response_timeout: TIMEOUT, ..registry::Settings::named_only() })
-        .await
+    cell_timed(names, timing()).await
+}
+
+/// As `cell`, with these timeouts.
+pub(crate) async fn cell_timed(names: &[&str], timing: Timing) -> Vec<Node> {
+    let registries = registry::Settings { response_timeout: TIMEOUT, ..registry::Settings::named_only() };
+    start_cell(names, registries, timing).await
 }
 
 /// As `cell`, with these registry settings.
 pub(crate) async fn cell_with(names: &[&str], registries: registry::Settings) -> Vec<Node> {
+    start_cell(names, registries, timing()).await
+}
+
+async fn start_cell(names: &[&str], registries: registry::Settings, timing: Timing) -> Vec<Node> {
     let authority = Authority::create("test").unwrap();
     let opened = Authority::open(&authority, "test").unwrap();
     let split = |name: &&str| {
@@ -94,7 +103,7 @@ pub(crate) async fn cell_with(names: &[&str], registries: registry::Settings) ->
     for (name, _, key) in &keys {
         let me = credentials(&opened, &authority.certificate, key, name);
         let greet = nodes.first().map(|first| first.addr()).into_iter().collect();
-        nodes.push(Node::start(name, me, greet, &roster, registries.clone()).await);
+        nodes.push(Node::start(name, me, greet, &roster, registries.clone(), timing).await);
     }
     for node in &mut nodes {
         node.wait_for_members(names.len() - 1).await;
@@ -107,7 +116,12 @@ fn credentials(authority: &Authority, certificate: &str, key: &Key, name: &str) 
     Credentials::new(&key.pem(), &own, certificate).unwrap()
 }
 
-fn timing() -> Timing {
+/// No node counts as stuck or slow.
+pub(crate) fn patient() -> Timing {
+    Timing { chunk_timeout: TIMEOUT, ..timing() }
+}
+
+pub(crate) fn timing() -> Timing {
     Timing {
         request_timeout: Duration::from_secs(5),
         chunk_timeout: Duration::from_millis(300),
@@ -123,6 +137,7 @@ impl Node {
         greet: Vec<SocketAddr>,
         roster: &[(NodeId, String, String)],
         registries: registry::Settings,
+        timing: Timing,
     ) -> Node {
         let (dir, id, cell_id) = (tempfile::tempdir().unwrap(), me.subject.node, me.cell.clone());
         let listen = "127.0.0.1:0".parse().unwrap();
@@ -146,7 +161,7 @@ impl Node {
         let node = read_only_node(id, name);
         let registries = Registries::open(registries, &dir.path().join("registries.json")).unwrap();
         let images =
-            Images::with_timing(Arc::new(content), node, journal.clone(), cell.clone(), registries, timing());
+            Images::with_timing(Arc::new(content), node, journal.clone(), cell.clone(), registries, timing);
         let sends = Arc::new(Mutex::new(Sends::Well));
         let requested = Arc::new(Mutex::new(BTreeMap::new()));
         let members = driver.members.clone();
@@ -275,8 +290,10 @@ async fn serve(
             let sends = *sends.lock().unwrap();
             if let ImageRequest::Blob { digest, from } = &question {
                 *requested.lock().unwrap().entry(digest.clone()).or_default() += 1;
-                let (mut file, size) = images.store().blob(&digest.parse().unwrap()).unwrap();
-                if size > MIN_LAYER_BYTES && sends != Sends::Well {
+                if let Ok((mut file, size)) = images.store().blob(&digest.parse().unwrap())
+                    && size > MIN_LAYER_BYTES
+                    && sends != Sends::Well
+                {
                     let mut bytes = Vec::new();
                     file.read_to_end(&mut bytes).unwrap();
                     return send_badly(stream, sends, bytes, *from as usize, &transport).await;

@@ -84,6 +84,11 @@ impl IncomingBlob {
         Ok(())
     }
 
+    /// Open the file for reading: the bytes received so far, and those that follow. They are not verified.
+    pub fn reader(&self) -> Result<File, Error> {
+        File::open(self.temp.path()).map_err(Error::io("open the partial blob", self.temp.path()))
+    }
+
     /// Delete what was received: it is useless.
     pub fn discard(mut self) {
         self.lasts = false;

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use gossip::transport::Stream;
-use oci::content::{self, ImageBlob, IncomingBlob, Lease};
+use oci::{
+    content::{self, ImageBlob, IncomingBlob, Lease},
+    reference::Reference,
+};
 use placement::ids::NodeId;
 use tokio::{
     sync::watch,
@@ -17,16 +20,26 @@ use wire::{
 
 use super::{
     super::{
-        FetchError, Images,
+        FetchError, Images, Timing,
         serve::BUSY,
         shared_fetch::{FetchPhase, FetchProgress},
     },
-    TransferEnd, store_failed,
+    TransferEnd,
+    pace::Pace,
+    store_failed,
 };
 use crate::peers::AskError;
 
 /// Bytes of each blob that are in memory.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
+
+/// How fast a node must send.
+pub(super) enum MinRate {
+    /// It has the blob: so many bytes within each `Timing::chunk_timeout`.
+    Bytes(usize),
+    /// It still pulls the blob: not much slower than this image's registry is for this node.
+    Registry(Reference),
+}
 
 impl Images {
     pub(super) fn has_blob(&self, blob: &ImageBlob) -> bool {
@@ -70,22 +83,27 @@ impl Images {
         }
     }
 
-    /// Downloads the rest of the blob, as far as the node sends it. `min_bytes` must come within each `chunk_timeout`.
+    /// Downloads the rest of the blob, as far as the node sends it.
     pub(super) async fn download_from_node(
         &self,
         node: NodeId,
         wanted: &ImageBlob,
         incoming: &mut Option<IncomingBlob>,
-        min_bytes: usize,
+        min_rate: &MinRate,
         phase: &watch::Sender<FetchPhase>,
     ) -> TransferEnd {
-        let chunk_timeout = self.0.timing.chunk_timeout;
+        let Timing { chunk_timeout, request_timeout, .. } = self.0.timing;
+        let (min_bytes, answer_timeout) = match min_rate {
+            MinRate::Bytes(bytes) => (*bytes, chunk_timeout),
+            // The node may still be asking the others whether it should pull.
+            MinRate::Registry(_) => (0, chunk_timeout + request_timeout),
+        };
         let request = self.request_blob(node, wanted, received(incoming));
-        let (size, mut stream) = match timeout(chunk_timeout, request).await {
+        let (size, mut stream) = match timeout(answer_timeout, request).await {
             Ok(Ok(begun)) => begun,
             Ok(Err(end)) => return end,
             Err(_) => {
-                let why = format!("did not answer within {} s", chunk_timeout.as_secs_f32());
+                let why = format!("did not answer within {} s", answer_timeout.as_secs_f32());
                 return TransferEnd::Interrupted(why);
             }
         };
@@ -104,7 +122,14 @@ impl Images {
         };
         let name = self.node_name(node);
         let mut chunk = vec![0; CHUNK_BYTES];
+        let mut pace = Pace::new(chunk_timeout, Instant::now(), blob.received());
         while blob.received() < size {
+            if let MinRate::Registry(reference) = min_rate
+                && let Some(why) = self.reason_to_leave(node, reference, &blob, &mut pace).await
+            {
+                *incoming = Some(blob);
+                return TransferEnd::Left(why.into());
+            }
             let left = usize::try_from(size - blob.received()).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
             let (filled, stop) = read_chunk(&mut stream, &mut chunk[..left], chunk_timeout, min_bytes).await;
             if filled > 0 {
@@ -130,6 +155,23 @@ impl Images {
         }
         *incoming = Some(blob);
         TransferEnd::Complete
+    }
+
+    /// Why the rest of the blob should not come from the node that pulls it.
+    async fn reason_to_leave(
+        &self,
+        node: NodeId,
+        reference: &Reference,
+        blob: &IncomingBlob,
+        pace: &mut Pace,
+    ) -> Option<&'static str> {
+        if !self.0.cell.peers.is_alive(node) {
+            return Some("is gone");
+        }
+        let sample = pace.due_sample(Instant::now(), blob.received(), blob.size())?;
+        let is_slow = self.is_registry_faster(reference, &blob.blob().digest, sample).await;
+        pace.restart(Instant::now(), blob.received());
+        is_slow.then_some("is much slower than the registry")
     }
 
     /// The size of the whole blob, and the stream with its bytes from the offset `from` on.

@@ -9,19 +9,19 @@ use crate::server::{Services, locate::exists, member::find};
 /// The kinds of events that this version writes. One that is missing here is still accepted if the history has such an event.
 const KINDS: &str = "\
     accepted adopted agent_failed agent_started agent_stopped cell_set certificate_failed \
-    certificate_issued changed cp cpu_restored cpu_throttled declared_off deleted device_found device_lost \
-    devices disk_full disk_short disk_well drain dropped duplicate_node evicted exec exited failed fetched \
-    file_changed gate_failed gave_way granted healthy held image_copied image_kept image_loaded \
-    image_pulled image_removed image_resolved image_superseded images_collected initializing killed \
-    labelled leased ledger_behind ledger_level log_lost moved names_restored new_authority no_notice \
-    node_alive node_avoided node_drained node_gone node_removed not_changed not_ready oom_kill \
-    orphans_ended over_disk placer placer_failed port_busy port_forward preempted quota_set readopted \
-    ready recovered refused registry_login reload_failed reloaded removed restarted restarting \
-    rules_restored scaled schedule_paused schedule_resumed secret_removed secret_set session start_failed \
-    started started_up stopped stopping store_failed submitted succeeded successor_failed taken_back \
-    token_made token_removed took_over triggered undrain unhealthy unknown_container unpacked \
-    update_halted update_paused update_promoted update_resumed user_removed volume_lost volume_removed \
-    voter_added voter_removed warning";
+    certificate_issued changed cp cpu_restored cpu_throttled declared_off deleted device_found \
+    device_lost devices disk_full disk_short disk_well drain dropped duplicate_node evicted exec exited \
+    failed fetched file_changed gate_failed gave_way granted healthy held image_copied image_kept \
+    image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
+    images_collected initializing killed labelled leased ledger_behind ledger_level log_lost moved \
+    names_restored new_authority no_notice node_alive node_avoided node_drained node_gone node_removed \
+    not_changed not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward \
+    preempted quota_set readopted ready recovered refused registry_login reload_failed reloaded removed \
+    restarted restarting rules_restored scaled schedule_paused schedule_resumed secret_removed \
+    secret_set session start_failed started started_up stopped stopping store_failed submitted succeeded \
+    successor_failed taken_back token_made token_removed took_over triggered undrain unhealthy \
+    unknown_container unpacked update_halted update_paused update_promoted update_resumed user_removed \
+    volume_lost volume_removed voter_added voter_removed warning";
 
 /// Checks the names of a filter that has selected no event.
 ///

@@ -1,0 +1,194 @@
+//! Which node pulls a blob from the registry, if several need it at the same time (PROTOCOL 210).
+//!
+//! A node claims the blob, and then asks the others for their claims. So of two nodes at least one sees the claim of the
+//! other. The claim also tells how much has arrived, so that `serve` can pass it on.
+
+use std::{fs::File, sync::Arc};
+
+use oci::{
+    content::{self, ImageBlob, IncomingBlob},
+    digest::Digest,
+};
+use placement::ids::NodeId;
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Instant, sleep},
+};
+use wire::image::{self, ImageRequest, ImageResponse};
+
+use super::{Images, locked};
+
+/// Smaller blobs are pulled without asking other nodes first: that would take as long.
+const MIN_SHARED_BYTES: u64 = 1 << 20;
+/// Nodes to which one blob is passed on while it is pulled. Each takes as much bandwidth as the pull. Further nodes wait, and
+/// then have more sources.
+const MAX_RECEIVERS: usize = 8;
+
+/// The part of a blob that a node can send.
+#[derive(Clone)]
+pub(super) struct Readable {
+    pub(super) file: Arc<File>,
+    /// Of the whole blob, in bytes.
+    pub(super) size: u64,
+    /// Bytes that are in the file.
+    pub(super) written: u64,
+}
+
+/// A claim of this node, as requests of other nodes see it.
+#[derive(Clone)]
+pub(super) struct Pull {
+    /// `None` until the pull begins. Closed when the claim ends.
+    pub(super) readable: watch::Receiver<Option<Readable>>,
+    pub(super) receivers: Arc<Semaphore>,
+}
+
+/// Tells other nodes that this node pulls the blob from the registry, or is about to. Ends when it is dropped.
+pub(super) struct PullClaim {
+    images: Images,
+    digest: Digest,
+    readable: watch::Sender<Option<Readable>>,
+}
+
+impl PullClaim {
+    /// From now on other nodes can read what is in `blob`.
+    pub(super) fn begin(&self, blob: &IncomingBlob) -> Result<(), content::Error> {
+        let file = Arc::new(blob.reader()?);
+        self.readable.send_replace(Some(Readable { file, size: blob.size(), written: blob.received() }));
+        Ok(())
+    }
+
+    /// More bytes are in the blob that was given to `begin`.
+    pub(super) fn advance(&self, blob: &IncomingBlob) {
+        self.readable.send_modify(|readable| {
+            if let Some(readable) = readable {
+                readable.written = blob.received();
+            }
+        });
+    }
+}
+
+impl Drop for PullClaim {
+    fn drop(&mut self) {
+        locked(&self.images.0.pulls).remove(&self.digest);
+    }
+}
+
+/// Where a node that has claimed a blob gets it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// These nodes have it.
+    Stored(Vec<NodeId>),
+    /// These nodes pull it, or are about to.
+    Pulling(Vec<NodeId>),
+    Registry,
+}
+
+/// The other nodes, by what they say about a blob.
+#[derive(Default)]
+struct Answers {
+    stored: Vec<NodeId>,
+    pulling: Vec<NodeId>,
+    /// They have claimed it, and still ask the others.
+    claimed: Vec<NodeId>,
+}
+
+impl Answers {
+    /// `None` while nodes with higher ids have claims: they may have asked before this node had one, and so begin.
+    fn origin(&self, me: NodeId) -> Option<Origin> {
+        if !self.stored.is_empty() {
+            return Some(Origin::Stored(self.stored.clone()));
+        }
+        if !self.pulling.is_empty() {
+            return Some(Origin::Pulling(self.pulling.clone()));
+        }
+        match self.claimed.iter().min() {
+            None => Some(Origin::Registry),
+            Some(first) if *first < me => Some(Origin::Pulling(vec![*first])),
+            Some(_) => None,
+        }
+    }
+}
+
+impl Images {
+    /// The caller holds the blob's lock, so there is no other claim.
+    pub(super) fn claim_pull(&self, digest: Digest) -> PullClaim {
+        let (readable, watched) = watch::channel(None);
+        let pull = Pull { readable: watched, receivers: Arc::new(Semaphore::new(MAX_RECEIVERS)) };
+        locked(&self.0.pulls).insert(digest, pull);
+        PullClaim { images: self.clone(), digest, readable }
+    }
+
+    pub(super) fn pull_of(&self, digest: &Digest) -> Option<Pull> {
+        locked(&self.0.pulls).get(digest).cloned()
+    }
+
+    pub(super) fn pulls_under_way(&self, digests: &[Digest]) -> Vec<image::IncomingBlob> {
+        let pulls = locked(&self.0.pulls);
+        let found = digests.iter().filter_map(|digest| {
+            let begun = pulls.get(digest)?.readable.borrow().is_some();
+            Some(image::IncomingBlob { digest: digest.to_string(), begun })
+        });
+        found.collect()
+    }
+
+    /// Agrees with `nodes` on who pulls a blob that this node has claimed. Nodes that do not answer or decide in time do not
+    /// count: at worst the blob is pulled twice.
+    pub(super) async fn find_origin(&self, wanted: &ImageBlob, nodes: Vec<NodeId>) -> Origin {
+        if wanted.size.is_none_or(|size| size < MIN_SHARED_BYTES) {
+            return Origin::Registry;
+        }
+        let mut answers = self.ask_about(&wanted.digest, nodes).await;
+        let until = Instant::now() + self.0.timing.request_timeout * 2;
+        loop {
+            match answers.origin(self.0.cell.me()) {
+                Some(origin) => return origin,
+                None if Instant::now() >= until => return Origin::Registry,
+                None => sleep(self.retry_interval() / 10).await,
+            }
+            // All other nodes see this node's claim when they ask.
+            answers = self.ask_about(&wanted.digest, answers.claimed).await;
+        }
+    }
+
+    async fn ask_about(&self, digest: &Digest, nodes: Vec<NodeId>) -> Answers {
+        let request = ImageRequest::Have { digests: vec![digest.to_string()] };
+        let mut answers = Answers::default();
+        for (node, answer) in self.request_each(nodes, request).await {
+            let Ok(ImageResponse::Blobs { blobs, coming }) = answer else { continue };
+            match coming.first() {
+                _ if !blobs.is_empty() => answers.stored.push(node),
+                Some(pull) if pull.begun => answers.pulling.push(node),
+                Some(_) => answers.claimed.push(node),
+                None => {}
+            }
+        }
+        answers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    /// The decision of node 5.
+    fn origin(stored: &[u64], pulling: &[u64], claimed: &[u64]) -> Option<Origin> {
+        Answers { stored: ids(stored), pulling: ids(pulling), claimed: ids(claimed) }.origin(NodeId(5))
+    }
+
+    #[test]
+    fn a_stored_blob_comes_before_a_pull_and_a_pull_before_a_claim() {
+        assert_eq!(origin(&[9], &[8], &[1]), Some(Origin::Stored(ids(&[9]))));
+        assert_eq!(origin(&[], &[8], &[1]), Some(Origin::Pulling(ids(&[8]))));
+        assert_eq!(origin(&[], &[], &[7, 2, 3]), Some(Origin::Pulling(ids(&[2]))));
+        assert_eq!(origin(&[], &[], &[]), Some(Origin::Registry));
+    }
+
+    #[test]
+    fn the_lowest_id_waits_until_the_other_claims_are_decided() {
+        assert_eq!(origin(&[], &[], &[6, 7]), None);
+    }
+}

@@ -1,0 +1,143 @@
+//! Whether a node that passes on its pull is slow, or the registry is (PROTOCOL 211).
+//!
+//! No fixed rate can tell: behind a slow line all nodes are slow, and more pulls would make it worse. So the receiver measures
+//! the node's rate, and then downloads a sample from the registry itself.
+
+use std::time::Duration;
+
+use oci::{digest::Digest, reference::Reference};
+use tokio::time::{Instant, timeout};
+
+use super::super::{Images, registry::Order};
+
+/// The receiver leaves the node if the registry is this many times faster.
+const MIN_SPEEDUP: u64 = 4;
+/// A smaller sample would measure buffers.
+const MIN_SAMPLE_BYTES: u64 = 256 << 10;
+/// Enough for TCP to reach some MB/s over a long distance.
+const MAX_SAMPLE_BYTES: u64 = 4 << 20;
+/// Between those limits, a sample is at most this part of the bytes that are missing.
+const SAMPLE_DIVISOR: u64 = 16;
+/// At a steady rate, samples are taken after 1, 8, 64, … intervals.
+const SAMPLE_BACKOFF_FACTOR: u32 = 8;
+
+/// The registry is faster than the node if it sends so many bytes in this time.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Sample {
+    bytes: u64,
+    within: Duration,
+}
+
+/// Measures the rate of one download in intervals.
+pub(super) struct Pace {
+    interval: Duration,
+    /// The start of this interval, and the bytes that the blob had then.
+    start: (Instant, u64),
+    intervals: u32,
+    /// The number of the interval that ended with the last sample, and its rate in bytes a second.
+    sampled: Option<(u32, f64)>,
+}
+
+impl Pace {
+    pub(super) fn new(interval: Duration, now: Instant, received: u64) -> Pace {
+        Pace { interval, start: (now, received), intervals: 0, sampled: None }
+    }
+
+    /// Begins an interval. The time that a sample takes belongs to none.
+    pub(super) fn restart(&mut self, now: Instant, received: u64) {
+        self.start = (now, received);
+    }
+
+    /// The sample to take now: after the first interval, whenever the rate has halved, and ever more rarely otherwise.
+    pub(super) fn due_sample(&mut self, now: Instant, received: u64, size: u64) -> Option<Sample> {
+        let (elapsed, gained, left) = (now - self.start.0, received - self.start.1, size - received);
+        if elapsed < self.interval {
+            return None;
+        }
+        self.restart(now, received);
+        self.intervals += 1;
+        let rate = gained as f64 / elapsed.as_secs_f64();
+        let is_due = self.sampled.is_none_or(|(then, rate_then)| {
+            rate <= rate_then / 2.0 || self.intervals >= then.saturating_mul(SAMPLE_BACKOFF_FACTOR)
+        });
+        if !is_due || left <= gained {
+            return None;
+        }
+        self.sampled = Some((self.intervals, rate));
+        let faster = gained * MIN_SPEEDUP;
+        let bytes = faster.min(left / SAMPLE_DIVISOR).clamp(MIN_SAMPLE_BYTES, MAX_SAMPLE_BYTES);
+        Some(Sample { bytes, within: elapsed.mul_f64(bytes as f64 / faster.max(bytes) as f64) })
+    }
+}
+
+impl Images {
+    /// Whether the registry sends the start of the blob in time. The wait for its first answer does not count.
+    pub(super) async fn is_registry_faster(
+        &self,
+        reference: &Reference,
+        blob: &Digest,
+        sample: Sample,
+    ) -> bool {
+        let request = self.0.registries.blob(reference, blob, 0, Order::MirrorsFirst);
+        let Ok(Ok(mut download)) = timeout(self.0.timing.chunk_timeout, request).await else { return false };
+        let read = async {
+            let mut received = 0;
+            while received < sample.bytes {
+                let Ok(Some(chunk)) = download.next_chunk().await else { return false };
+                received += chunk.len() as u64;
+            }
+            true
+        };
+        timeout(sample.within, read).await.unwrap_or(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(4);
+    const MIB: u64 = 1 << 20;
+
+    /// The samples of a download that gains these bytes in its intervals, with the numbers of the intervals.
+    fn samples(size: u64, gains: &[u64]) -> Vec<(u32, Sample)> {
+        let start = Instant::now();
+        let (mut pace, mut received) = (Pace::new(INTERVAL, start, 0), 0);
+        let due = (1..).zip(gains).filter_map(|(number, gained): (u32, &u64)| {
+            let end = start + INTERVAL * number;
+            assert_eq!(pace.due_sample(end - INTERVAL / 2, received, size), None);
+            received += gained;
+            Some((number, pace.due_sample(end, received, size)?))
+        });
+        due.collect()
+    }
+
+    fn times(size: u64, gains: &[u64]) -> Vec<u32> {
+        samples(size, gains).into_iter().map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn a_steady_download_takes_few_samples() {
+        assert_eq!(times(1024 * MIB, &[MIB; 100]), [1, 8, 64]);
+    }
+
+    #[test]
+    fn a_download_that_slows_down_or_stops_takes_a_sample_at_once() {
+        assert_eq!(times(1024 * MIB, &[8 * MIB, 7 * MIB, 3 * MIB, 3 * MIB, 0, 0]), [1, 3, 5, 6]);
+    }
+
+    #[test]
+    fn a_download_that_ends_soon_takes_no_sample_unless_it_stops() {
+        assert_eq!(times(10 * MIB, &[6 * MIB, 3 * MIB, 0]), [3]);
+    }
+
+    #[test]
+    fn a_sample_asks_for_four_times_the_rate_and_has_limits() {
+        let first = |size, gained| samples(size, &[gained]).remove(0).1;
+        let sample = |bytes, ms| Sample { bytes, within: Duration::from_millis(ms) };
+        assert_eq!(first(1024 * MIB, 8 * MIB), sample(4 * MIB, 500));
+        assert_eq!(first(17 * MIB, MIB), sample(MIB, 1000));
+        assert_eq!(first(1024 * MIB, MIB / 4), sample(MIB, 4000));
+        assert_eq!(first(1024 * MIB, 0), sample(MIB / 4, 4000));
+    }
+}
