@@ -1,0 +1,144 @@
+//! Five nodes pull one image at the same time, from a registry behind a slow line. The baseline is one node alone.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use test_vms::Error;
+use test_vms::image::ImageBuilder;
+use test_vms::lab::{LabConfig, Result};
+
+use super::{Cell, HOSTS, lab_config, scratch, timed, wait};
+use crate::report::show_at_most;
+
+/// Bytes that leave the registry, in images.
+const MAX_IMAGES: f64 = 1.1;
+/// The time until all nodes have unpacked the image, against that of one node alone.
+const MAX_TIME_RATIO: f64 = 1.5;
+const REGISTRY_MBIT: u32 = 100;
+/// A host without an agent, and the address of its registry.
+const REGISTRY_HOST: &str = "h200";
+const REGISTRY: &str = "10.77.0.200:5000";
+/// The layers of each image, in 32nds of it. The second has more layers than a node transfers at a time.
+const SHAPES: [&[u64]; 2] = [&[32], &[4, 1, 8, 2, 1, 16]];
+
+pub(crate) fn run(mib: usize) -> Result<bool> {
+    let size = (mib as u64) << 20;
+    let mut met = true;
+    for shape in SHAPES {
+        let storage = scratch()?;
+        let layers: Vec<u64> = shape.iter().map(|share| size * share / 32).collect();
+        publish(storage.path(), &layers).map_err(Error::file("create an image in", storage.path()))?;
+        let (alone, _) = pull(storage.path(), size, 1)?;
+        let (together, sent) = pull(storage.path(), size, HOSTS)?;
+        let (alone, together) = (alone.as_secs_f64(), together.as_secs_f64());
+        println!(
+            "  {mib} MiB, layers: {}; one node {alone:.1} s, {HOSTS} nodes {together:.1} s",
+            shape.len()
+        );
+        let (images, ratio) = (sent as f64 / size as f64, together / alone);
+        println!(
+            "  the registry sent {images:.3} images with headers; Docker takes one for each node (not measured)"
+        );
+        met &= show_at_most("from the registry", images, MAX_IMAGES, "images");
+        met &= show_at_most("time, against one node", ratio, MAX_TIME_RATIO, "×");
+    }
+    Ok(met)
+}
+
+/// Pulls and unpacks the image on so many nodes of a new cell. Returns the time, and the bytes that the registry's host sent.
+fn pull(storage: &Path, size: u64, nodes: u32) -> Result<(Duration, u64)> {
+    let (usual, files) = (lab_config()?, scratch()?);
+    let agent_config = files.path().join("agent.toml");
+    let text = format!("[registry]\ninsecure = [\"{REGISTRY}\"]\n");
+    fs::write(&agent_config, text).map_err(Error::file("write", &agent_config))?;
+    let mut config = LabConfig { agent_config: Some(agent_config), ..usual };
+    // The blobs and the unpacked layers, and room below the limit at which images are removed.
+    config.limits.disk_bytes += 3 * size;
+    let (cell, _) = Cell::create(config, files)?;
+    let registry = Registry::start(&cell, storage)?;
+    let commands: Result<Vec<_>> =
+        (1..=nodes).map(|number| cell.exec(&format!("h{number}"), "covey")).collect();
+    let (commands, image) = (commands?, &format!("{REGISTRY}/large:1"));
+    let begun = Instant::now();
+    thread::scope(|scope| {
+        let start = |mut covey: Command| scope.spawn(move || timed(covey.args(["image", "pull", image])));
+        let pulls: Vec<_> = commands.into_iter().map(start).collect();
+        pulls.into_iter().try_for_each(|pull| {
+            pull.join().unwrap_or_else(|_| Err(Error::Missing("a thread panicked".to_owned()))).map(drop)
+        })
+    })?;
+    Ok((begun.elapsed(), registry.sent_bytes()?))
+}
+
+/// Debian's docker-registry on a host of its own; ended when dropped.
+struct Registry(Child);
+
+impl Registry {
+    fn start(cell: &Cell, storage: &Path) -> Result<Registry> {
+        cell.add_host(REGISTRY_HOST)?;
+        cell.set_bandwidth(REGISTRY_HOST, REGISTRY_MBIT)?;
+        let config = json!({
+            "version": "0.1", "log": {"level": "error"}, "http": {"addr": REGISTRY},
+            "storage": {"filesystem": {"rootdirectory": storage}},
+        });
+        let mut serve = cell.exec(REGISTRY_HOST, "docker-registry")?;
+        serve.arg("serve").arg(cell.file("registry.yml", &config.to_string())?);
+        let started = serve.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let registry = Registry(started.map_err(Error::file("run", "docker-registry"))?);
+        wait("the registry answers", || {
+            let mut curl = cell.exec("h1", "curl").map_err(|why| why.to_string())?;
+            curl.args(["-fsS", "--noproxy", "*", &format!("http://{REGISTRY}/v2/")]);
+            timed(&mut curl).map_err(|why| why.to_string())
+        })?;
+        Ok(registry)
+    }
+
+    /// The counter of the host's network card.
+    fn sent_bytes(&self) -> Result<u64> {
+        let path = format!("/proc/{}/net/dev", self.0.id());
+        let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
+        let counters = text.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
+        let sent = counters.and_then(|counters| counters.split_whitespace().nth(8)?.parse().ok());
+        Ok(sent.ok_or_else(|| Error::Missing(format!("{path} has no counters of eth0")))?)
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Writes the image `large:1` with layers of random bytes into the storage of a registry.
+fn publish(storage: &Path, layers: &[u64]) -> io::Result<()> {
+    let mut image = ImageBuilder::new("large:1", json!({}));
+    for size in layers {
+        let dir = tempfile::tempdir()?;
+        io::copy(&mut File::open("/dev/urandom")?.take(*size), &mut File::create(dir.path().join("data"))?)?;
+        image = image.dir(dir.path());
+    }
+    let (image, root) = (image.finish(), storage.join("docker/registry/v2"));
+    let link = |path: &str, hex: &str| {
+        let dir = root.join("repositories/large").join(path);
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join("link"), format!("sha256:{hex}"))
+    };
+    for blob in fs::read_dir(image.path().join("blobs/sha256"))? {
+        let blob = blob?;
+        let hex = blob.file_name().to_string_lossy().into_owned();
+        let dir = root.join("blobs/sha256").join(&hex[..2]).join(&hex);
+        fs::create_dir_all(&dir)?;
+        fs::rename(blob.path(), dir.join("data"))?;
+        link(&format!("_layers/sha256/{hex}"), &hex)?;
+    }
+    let index: Value = serde_json::from_slice(&fs::read(image.path().join("index.json"))?)?;
+    let manifest = index["manifests"][0]["digest"].as_str().unwrap_or_default().trim_start_matches("sha256:");
+    link(&format!("_manifests/revisions/sha256/{manifest}"), manifest)?;
+    link("_manifests/tags/1/current", manifest)
+}
