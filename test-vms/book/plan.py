@@ -17,7 +17,7 @@ FILES = {
     "db.toml": WEB.replace('"web"', '"db"').replace("count = 2", "") + 'volumes = [{ name = "data", path = "/data" }]\n',
     "etl.toml": BATCH.format("etl", ""),
     "backup.toml": BATCH.format("backup", 'schedule = "@yearly"'),
-    "compose.yaml": "name: shop\nservices:\n  web: { image: 'hello:1', command: [/hello, --listen, ':80'], ports: ['8080:80'] }\n",
+    "compose.yaml": "name: shop\nservices:\n  web: { image: 'hello:1', command: [--listen, ':80'], ports: ['8080:80'] }\n",
     "nodes.csv": "name,cpu_milli,memory_mib\na,4000,4096\nb,4000,4096\n",
     "tasks.csv": "name,cpu_milli,memory_mib,band,priority\nt,1000,1024,batch,150\n",
     "password.txt": "secret",
@@ -47,17 +47,20 @@ REPLACE = [
     (r": sudo ", "sudo ", ""),
     (r"^lab\.md", "target/release/covey-lab", "lab"),
     (r"^users\.md: covey login", "TOKEN", "$(covey token --role user --name ann --socket /run/covey/agent.sock)"),
+    (r"^users\.md: covey quota set", "quota set", "quota set --force"),
+    (r"^users\.md: .*--until", "2027", "2099"),
     (r"^batch\.md: covey stop", ".17", ".1"),
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(README|quick-start|from-.*|jobs|batch|compose|configurations|images|secrets|placement|lab|recovery|domains|volumes)\.md"
+WITHOUT_WEB = r"^(README|quick-start|from-.*|jobs|batch|singletons|compose|configurations|images|secrets|placement|lab|recovery|domains|volumes)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.
 BEFORE = {
     r"^quick-start\.md: covey run web.toml --wait": [("", "covey nodes")],
     r"^batch\.md: covey job": [("", "covey run backup.toml && covey trigger backup --wait")],
+    r"^singletons\.md: covey stop --here": [("", "covey run web.toml --set count=3 --set 'require=[\"node=n1\"]' --wait")],
     r"^volumes\.md: covey volume ls": [("", "covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
     r"^volumes\.md: covey volume rm db/0/data": [("", "covey stop db/0")],
     r"^volumes\.md: covey stop db/0": [("", "covey restart db/0 && covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
@@ -72,6 +75,8 @@ BEFORE = {
 
 # The same after a page, so that the next one finds the cell as it was.
 AFTER = {
+    "images.md": [f"covey image load app.tar --name {image}" for image in IMAGES],
+    "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
     "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],
     "recovery.md": ["covey cell set recover-after=never"],
 }
