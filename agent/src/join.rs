@@ -10,11 +10,12 @@ use std::{
 };
 
 use gossip::{
-    join::{RequestJoinError, request_join},
+    join::{RequestJoinError, SET_CLOCK, request_join},
     tls::Key,
     token::Token,
     transport::{ConnectError, JoinError as NoWay},
 };
+use host::clock;
 use placement::{ids::CellId, ledger::Refusal};
 use wire::join::{JoinCredentials, JoinResponse, NewNode};
 
@@ -40,15 +41,18 @@ pub enum JoinError {
     Identity(#[from] IdentityError),
     #[error("the cell refuses this node: {}", whole(.0))]
     Refused(Refusal),
-    #[error(
-        "cannot join: {0}. Take the token and the address from the same cell (`covey token` on one of its nodes)"
-    )]
+    #[error("{0}. Take the token and the address from the same cell (`covey token` on one of its nodes)")]
     OtherCell(String),
     #[error(
-        "cannot join within {after} s: {why}. Is it the address of an agent (UDP, port 7411 unless its --listen says otherwise), \
+        "no node has admitted this one within {after} s: {why}. Is it the address of an agent (UDP, port 7411 unless its --listen says otherwise), \
          does that agent run, and do firewalls let it through?"
     )]
     NoAnswer { why: String, after: u64 },
+    #[error(
+        "the clock of this machine says {now}, and the certificate of {to} is not valid at that time: {SET_CLOCK}. If this \
+         clock is right, that of the other machine is wrong"
+    )]
+    Clock { to: SocketAddr, now: String },
     #[error("the cell has removed this node")]
     Removed { proof: String },
     #[error("no address to join was given (--join HOST:PORT)")]
@@ -110,6 +114,7 @@ async fn enter(
     loop {
         let mut why = Vec::new();
         let mut hopeless = !addresses.is_empty();
+        let mut other_clock = None;
         for address in addresses {
             match at(address, cell, key, whom).await {
                 Ok((_, JoinResponse::Refused(refusal))) if refusal.code == NO_QUORUM => {
@@ -119,11 +124,18 @@ async fn enter(
                 Ok((_, JoinResponse::Refused(refusal))) => return Err(JoinError::Refused(refusal)),
                 Ok(joined) => return Ok(joined),
                 Err(Failed::OtherCell(text)) => why.push(text),
+                Err(Failed::Clock(to)) => {
+                    other_clock = Some(to);
+                    why.push(format!("the certificate of {to} is not valid by this machine's clock"));
+                }
                 Err(Failed::Now(text)) => {
                     hopeless = false;
                     why.push(text);
                 }
             }
+        }
+        if let Some(to) = other_clock.filter(|_| hopeless) {
+            return Err(JoinError::Clock { to, now: clock::rfc3339(clock::now().wall_ms) });
         }
         let why = why.join("; ");
         match (addresses.is_empty(), hopeless, begun.elapsed() + RETRY_INTERVAL > JOIN_TIMEOUT) {
@@ -151,6 +163,8 @@ fn whole(refusal: &Refusal) -> String {
 enum Failed {
     /// Another attempt cannot succeed.
     OtherCell(String),
+    /// The member's certificate is expired, or not valid yet.
+    Clock(SocketAddr),
     Now(String),
 }
 
@@ -166,6 +180,9 @@ async fn at(
     for to in resolved {
         match request_join(to, cell, key, whom.clone()).await {
             Ok(joined) => return Ok((to, joined)),
+            Err(RequestJoinError::Connect(NoWay::Connect(error))) if error.is_clock_conflict() => {
+                failed = Failed::Clock(to);
+            }
             Err(error) => {
                 let text = error.to_string();
                 let other =

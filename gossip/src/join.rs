@@ -1,6 +1,9 @@
 //! Both sides of a join request. The client has no certificate yet and identifies itself with a token.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use placement::{ids::CellId, ledger::Refusal};
 use serde::Deserialize;
@@ -23,6 +26,10 @@ use crate::{
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the response: the member may have to find the placer first, which may have to wait for a majority.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The largest difference between the clocks of a new node and of the cell. Certificates tolerate no more.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(3600);
+/// What to do about a wrong clock.
+pub const SET_CLOCK: &str = "set the clock (timedatectl set-ntp true, or chrony), and join again";
 /// The version of this build.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -54,6 +61,7 @@ pub async fn request_join(
         version: VERSION.into(),
         proof: key.prove(&binding)?,
         request: CertificateRequest { public_key: key.public().clone(), credentials: whom },
+        time_ms: Some(now_ms()),
     };
     let talk = async {
         // A member that refuses the request early resets the stream, so writing fails. Its response can still be read.
@@ -113,7 +121,27 @@ fn check(value: Value, binding: &Binding) -> Result<CertificateRequest, Refusal>
         let message = "the client has not proved that it holds the key for the certificate";
         return Err(Refusal::new("denied", message, None));
     }
+    if let (JoinCredentials::Node { .. }, Some(time_ms)) = (&join.request.credentials, join.time_ms) {
+        check_clock(time_ms, now_ms())?;
+    }
     Ok(join.request)
+}
+
+fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// PROTOCOL 190.
+fn check_clock(theirs_ms: u64, own_ms: u64) -> Result<(), Refusal> {
+    let offset = Duration::from_millis(theirs_ms.abs_diff(own_ms));
+    if offset <= MAX_CLOCK_OFFSET {
+        return Ok(());
+    }
+    let hours = offset.as_secs_f64() / 3600.0;
+    let which = if theirs_ms > own_ms { "ahead of" } else { "behind" };
+    let message = format_args!("the clock of the new node is {hours:.1} hours {which} that of the cell");
+    Err(Refusal::new("invalid", message, Some(SET_CLOCK)))
 }
 
 fn malformed(why: &str) -> Refusal {

@@ -166,6 +166,20 @@ async fn whoever_may_not_in_is_told_why_and_leaves_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_clock_is_before_the_certificates_of_the_cell_is_told_to_set_it() {
+    let founder = Founder::new().await;
+    let token = founder.token(Role::Node, None, 1).await;
+    let key = Key::from_pem(&founder.held.identity().key).unwrap();
+    let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
+    let certificate = founder.authority().issue(key.public(), "n1", tomorrow).unwrap();
+    let credentials = founder.held.renewed(certificate).unwrap();
+    let (member, _events) = Transport::bind("127.0.0.1:0".parse().unwrap(), &credentials).unwrap();
+    let (_temp, dir) = dir();
+    let error = enter(&dir, &[member.local_addr().unwrap().to_string()], &token, "n2").await.unwrap_err();
+    assert!(matches!(error, JoinError::Clock { .. }) && error.to_string().contains("timedatectl"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_is_not_there_is_passed_over() {
     let founder = Founder::new().await;
     let token = founder.token(Role::Node, None, 1).await;

@@ -30,12 +30,7 @@ pub(super) struct Conflicts(Mutex<BTreeMap<NodeId, Conflict>>);
 impl Conflicts {
     /// Notes how a connection to `node` has ended.
     pub(super) fn note(&self, node: NodeId, ended: Option<&ConnectionError>) {
-        let code = match ended {
-            Some(ConnectionError::ConnectionClosed(closed)) => Some(closed.error_code),
-            Some(ConnectionError::TransportError(error)) => Some(error.code),
-            _ => None,
-        };
-        let is = |alert| code == Some(TransportErrorCode::crypto(alert));
+        let is = |alert| ended.is_some_and(|ended| is_alert(ended, alert));
         if is(CERTIFICATE_EXPIRED) {
             self.nodes().insert(node, Conflict::Clock);
         } else if is(OTHER_AUTHORITY) {
@@ -49,6 +44,22 @@ impl Conflicts {
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Conflict>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_alert(ended: &ConnectionError, alert: u8) -> bool {
+    let code = match ended {
+        ConnectionError::ConnectionClosed(closed) => closed.error_code,
+        ConnectionError::TransportError(error) => error.code,
+        _ => return false,
+    };
+    code == TransportErrorCode::crypto(alert)
+}
+
+impl super::ConnectError {
+    /// Whether a certificate was expired or not valid yet: one of the two clocks is wrong.
+    pub fn is_clock_conflict(&self) -> bool {
+        matches!(self, Self::Lost { source, .. } if is_alert(source, CERTIFICATE_EXPIRED))
     }
 }
 

@@ -120,6 +120,7 @@ async fn a_proof_is_of_the_own_key_and_of_this_connection() {
             public_key: mine.public().clone(),
             credentials: JoinCredentials::Returning,
         },
+        time_ms: None,
     };
     let value = |proof: String| serde_json::to_value(join(proof)).unwrap();
     refused(say(&member, &cell, |here| value(other.prove(here).unwrap())).await, "holds the key");
@@ -128,6 +129,29 @@ async fn a_proof_is_of_the_own_key_and_of_this_connection() {
     say(&member, &cell, |here| replayed.insert(value(mine.prove(here).unwrap())).clone()).await;
     member.asked.recv().await.unwrap();
     refused(say(&member, &cell, |_| replayed.unwrap()).await, "holds the key");
+    member.kept_it();
+}
+
+#[tokio::test]
+async fn a_node_whose_clock_is_a_day_off_is_refused_before_its_token_is_used() {
+    let cell = Cell::new("covey");
+    let mut member = Member::new(&cell);
+    let key = Key::generate().unwrap();
+    let now_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    for (time_ms, says) in
+        [(now_ms + 86_400_000, "24.0 hours ahead"), (now_ms - 86_400_000, "24.0 hours behind")]
+    {
+        let credentials = JoinCredentials::Node { secret: "07".repeat(16), name: "n2".into(), cell: None };
+        let join = |proof| JoinRequest {
+            protocol: PROTOCOL.into(),
+            version: "0.1.0".into(),
+            proof,
+            request: CertificateRequest { public_key: key.public().clone(), credentials },
+            time_ms: Some(time_ms),
+        };
+        let message = |here: &_| serde_json::to_value(join(key.prove(here).unwrap())).unwrap();
+        refused(say(&member, &cell, message).await, says);
+    }
     member.kept_it();
 }
 

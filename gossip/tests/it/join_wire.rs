@@ -33,6 +33,7 @@ fn joins() -> Vec<JoinRequest> {
         version: "0.1.0".into(),
         proof: "30".into(),
         request: wanted(whom),
+        time_ms: Some(1_777_896_000_000),
     };
     whom.into_iter().map(join).collect()
 }

@@ -25,6 +25,9 @@ pub struct JoinRequest {
     /// Proof that the client holds the private key: see `Key::prove`.
     pub proof: String,
     pub request: CertificateRequest,
+    /// The client's clock, in milliseconds since 1970 (PROTOCOL 190).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
 }
 
 /// A request for a certificate for this key.
