@@ -10,6 +10,7 @@ mod late_commands;
 pub mod ledger_copy;
 mod member_events;
 pub mod node;
+pub mod offline;
 mod open;
 mod own_ports;
 pub mod placer;

@@ -5,6 +5,7 @@ mod agent;
 pub(crate) mod attach;
 pub(crate) mod cell;
 mod image;
+pub(crate) mod install;
 pub(crate) mod node_values;
 mod overview;
 pub(crate) mod recover;
@@ -85,6 +86,8 @@ fn endpoint_or_node_name(text: &str) -> Result<String, String> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
+    Init(install::Init),
+    Join(install::Join),
     Agent(Agent),
     /// Start a cell of one node in this terminal, for trying covey
     ///

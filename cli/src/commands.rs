@@ -15,6 +15,7 @@ mod endpoints;
 mod events;
 mod grant;
 mod image;
+pub(crate) mod install;
 mod logs;
 mod node;
 mod once;
@@ -62,6 +63,11 @@ pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
     let socket = socket(given);
     match cli.verb {
         Verb::Agent(args) => agent::agent(args, socket),
+        Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
+            Err(Failure::Arguments("it sets up this machine: leave out --node and --socket".into()))
+        }
+        Verb::Init(args) => block_on(install::init(args, out))?,
+        Verb::Join(args) => block_on(install::join(args, out))?,
         Verb::Dev => dev::dev(socket, out),
         Verb::Schema { markdown } => schema::schema(markdown, out),
         Verb::Login(args) => block_on(context::login(args, node, out))?,
@@ -122,7 +128,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
     match verb {
         // `run` handles these: they send no requests.
         Verb::Agent(_) | Verb::Dev | Verb::Login(_) | Verb::Context(_) | Verb::Simulate(_) => Ok(()),
-        Verb::Schema { .. } => Ok(()),
+        Verb::Schema { .. } | Verb::Init(_) | Verb::Join(_) => Ok(()),
         Verb::Run(args) => run::run(args, session, out).await,
         Verb::Render(args) => render::render(args, session, out).await,
         Verb::Compose(args) => stack::convert(args, session, out).await,
@@ -187,6 +193,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
 pub(crate) fn describe(verb: &Verb) -> String {
     match verb {
         Verb::Agent(_) => "run the agent".into(),
+        Verb::Init(_) => "create a cell".into(),
+        Verb::Join(_) => "join the cell".into(),
         Verb::Dev => "start a development cell".into(),
         Verb::Run(args) if args.sources == ["-"] => "run the job on standard input".into(),
         Verb::Run(args) => format!("run {}", args.sources.join(", ")),

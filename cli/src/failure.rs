@@ -200,7 +200,7 @@ impl Failure {
             Failure::Refused(refusal) => refusal.hint.clone(),
             Failure::Connect { source, .. } => match source.kind() {
                 ErrorKind::NotFound | ErrorKind::ConnectionRefused => Some(
-                    "start one with `covey dev` or `covey agent`, or give the socket of a running agent with --socket"
+                    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket"
                         .into(),
                 ),
                 ErrorKind::PermissionDenied => Some("only root may use it: try again with sudo".into()),

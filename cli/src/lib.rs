@@ -11,6 +11,8 @@ macro_rules! say {
 
 mod address;
 mod args;
+#[cfg(test)]
+mod book;
 mod cell_files;
 mod commands;
 mod compose_file;
@@ -42,6 +44,12 @@ use crate::{args::Cli, failure::Failure, output::Output};
 /// arguments.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
+    if let [_, verb, step @ ..] = args.as_slice()
+        && verb == commands::install::package::VERB
+    {
+        let result = commands::install::package::run(step);
+        return report(&mut Output::new(false), "run this step of the package", result, 1);
+    }
     match Cli::try_parse_from(&args) {
         Ok(cli) => {
             let mut out = Output::new(cli.global.json);

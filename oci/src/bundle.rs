@@ -311,6 +311,13 @@ impl Bundle {
     pub fn exit_record(&self) -> Result<Option<ExitRecord>, Error> {
         self.read_if_there("exit.json")
     }
+    /// Remove `exit.json`, if it exists: the run then counts as lost, as after a power failure.
+    pub fn remove_exit_record(&self) -> io::Result<()> {
+        match fs::remove_file(self.dir.join("exit.json")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
     /// Write `state.json`, as a hard link to the lock file, which exists and is empty. This saves an inode.
     pub fn write_state(&self, lock: &File, state: &State) -> Result<(), Error> {
         let path = self.dir.join("state.json");

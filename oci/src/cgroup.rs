@@ -16,6 +16,7 @@ mod memory_monitor;
 mod memory_protection;
 mod oom;
 mod other_nodes;
+mod parent;
 mod preemptible_limit;
 mod pressure_trigger;
 mod tree;

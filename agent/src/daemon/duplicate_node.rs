@@ -10,10 +10,11 @@ use std::{
 };
 
 use gossip::transport;
+use placement::ids::NodeId;
 
 use super::AgentError;
 use crate::{
-    config::Config,
+    config::{Config, SOCKET},
     dir::{self, DataDir},
     identity::Identity,
 };
@@ -61,6 +62,11 @@ impl EpochFile {
     pub(super) fn of(config: &Config, identity: &Identity) -> Option<EpochFile> {
         let run = config.socket.parent().unwrap_or(Path::new("."));
         (!config.dev).then(|| EpochFile(run.join(format!("{}.epoch", identity.node))))
+    }
+
+    /// Removes that of a node with the default socket, whose containers are gone.
+    pub(super) fn remove(node: NodeId) {
+        let _ = fs::remove_file(Path::new(SOCKET).with_file_name(format!("{node}.epoch")));
     }
 
     /// The last epoch that the machine has stored, or 0.

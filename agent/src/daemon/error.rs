@@ -64,6 +64,10 @@ pub enum AgentError {
     Signals(#[source] io::Error),
     #[error("{source}. Name another address or port (--listen IP:PORT), or end what uses it")]
     Listen { source: driver::StartError },
+    #[error(
+        "cannot listen on UDP {addr}: {source}. Name another address or port (--listen IP:PORT), or end what uses it"
+    )]
+    Port { addr: SocketAddr, source: io::Error },
     #[error("cannot keep a copy of the ledger: {0}")]
     Copy(#[from] ledger::CopyError),
     #[error("this node's certificate: {0}")]

@@ -15,6 +15,7 @@ use gossip::{
 use history::History;
 use host::clock;
 use ledger::{LedgerCopy, LedgerHandle, known_level};
+use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 use oci::cgroup::Tree;
 use placement::{
     ids::Activation,
@@ -92,7 +93,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let identity = enter(config, &dir).await?;
     duplicate_node::refuse(&dir, &identity).await?;
     let listener = server::listen(&config.socket).await?;
-    let (tree, problems) = Tree::open(&identity.node.to_string());
+    let (tree, problems) = Tree::open_below(&identity.node.to_string(), config.cgroup.as_deref());
     warnings.extend(problems.iter().map(|w| format!("{}: {} ({})", w.problem, w.effect, w.hint)));
     warnings.extend(measure::warnings());
     let (content, trouble) = content(config, &dir).await?;
@@ -190,7 +191,7 @@ fn clock_warning(last_ms: u64, now_ms: u64) -> Option<String> {
 
 /// The identity of this node: the one in the data directory, else one in the cell to join, else one in a new
 /// cell.
-async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, AgentError> {
+pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, AgentError> {
     let (name, cell) = (config.name.as_deref(), config.cell.as_deref());
     if config.join.is_empty() || Identity::read(dir)?.is_some() {
         return Ok(Identity::open(dir, name, cell)?);
@@ -243,8 +244,17 @@ fn reachable(listen: SocketAddr, others: &[SocketAddr]) -> SocketAddr {
         Some(socket.local_addr().ok()?.ip())
     };
     let anywhere: SocketAddr = ([192, 0, 2, 1], 9).into();
-    let ip = others.iter().chain([&anywhere]).find_map(way).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    SocketAddr::new(ip, listen.port())
+    let ip = others.iter().chain([&anywhere]).find_map(way);
+    SocketAddr::new(ip.unwrap_or_else(|| first_address().into()), listen.port())
+}
+
+/// For a machine without a default route: the address of its first interface that works, else that of the loopback.
+fn first_address() -> Ipv4Addr {
+    let works = |flags: InterfaceFlags| {
+        flags.contains(InterfaceFlags::IFF_RUNNING) && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
+    };
+    let mut all = getifaddrs().into_iter().flatten().filter(|interface| works(interface.flags));
+    all.find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip())).unwrap_or(Ipv4Addr::LOCALHOST)
 }
 
 /// Opens the content store, and creates `hello:1` from this binary if it does not exist.

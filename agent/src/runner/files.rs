@@ -77,6 +77,12 @@ impl TaskFiles {
         }
     }
 
+    /// Deletes the files of all runs of a node whose agent does not run.
+    pub(crate) fn remove_all(node: placement::ids::NodeId) -> std::io::Result<()> {
+        let root = Root::find(node);
+        root.runs().into_iter().try_for_each(|run| root.remove(run))
+    }
+
     /// The mounts of a run.
     pub(super) fn binds(&self, start: &StartRun) -> Result<Vec<Bind>, Failure> {
         let bind = |path: &String| {

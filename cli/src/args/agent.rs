@@ -12,14 +12,15 @@ use crate::{
 
 /// Run this node's agent in the foreground
 ///
+/// `covey init` and `covey join` run it as a service.
+///
 /// The agent needs root. It keeps the node's state in the data directory. With an empty directory it joins the cell named by
 /// --join and --token, or starts a new cell. With the directory of an existing node it ignores --join and --token, so that a
 /// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
 ///
-/// The configuration file (--config) is TOML. It has the keys data, socket, name, cell, listen, advertise, join, token, audit and
-/// subnet, and the tables label, capacity, device, estimate, private_network, http, registry and collect; the README describes them.
+/// The configuration file (--config) is TOML; docs/agent-file.md lists its keys, such as `trusted` and `[registry]`.
 /// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(
     after_help = "Examples:\n  covey agent --data /var/lib/covey                                     start a new cell\n  \
                         covey token > token                                                   create a join token there\n  \
@@ -73,6 +74,9 @@ pub(crate) struct Agent {
     /// Private key of that certificate, PEM
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     pub(crate) http_key: Option<PathBuf>,
+    /// Run containers below this delegated cgroup [default: the agent's own]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) cgroup: Option<PathBuf>,
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,

@@ -12,12 +12,12 @@ use placement::ledger::{Role, grants::RIGHTS};
 /// Prints only the token on stdout. The cell stores a hash of it, so the token cannot be shown again. Anybody who has the
 /// token can use it until it expires or is used up.
 ///
-/// A node joins with `covey agent --join … --token …`. A user logs in with `covey login`: a `user` may change its own jobs,
+/// A node joins with `covey join HOST --token …`. A user logs in with `covey login`: a `user` may change its own jobs,
 /// an `admin` everything.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey token > token                      then on the machine that joins:\n  covey agent --data \
-                  /var/lib/covey --join n1:7411 --token @token\n  covey token --role user --name ann       then as ann:\n  \
+    after_help = "Examples:\n  covey token > token                      then on the machine that joins:\n  \
+                  covey join n1 --token @token\n  covey token --role user --name ann       then as ann:\n  \
                   covey login --node n1:7411 --token TOKEN\n  covey token ls                           tokens that can still be used",
     args_conflicts_with_subcommands = true
 )]

@@ -29,6 +29,7 @@ Resources
   usage, top, advise         what tasks use; live; better limits
   snapshot, simulate         save the cell's state; try policies offline
 Nodes and the cell
+  init, join                 make this machine a node of a new or existing cell
   nodes, doctor, recover     list nodes; find problems; replace a lost majority
   token, agent               create a join token; run the agent of a node
   drain, undrain, leave      empty a node; use it again; take it away

@@ -15,7 +15,7 @@ use crate::{args, failure::Failure, token};
 
 /// Runs until SIGTERM or SIGINT.
 pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Failure> {
-    let config = config::config(args, socket, exe()?, token::from_env()).map_err(Box::new)?;
+    let config = configure(args, socket)?;
     log_to_stderr("info");
     if config.has_cell() && !config.join.is_empty() {
         let data = config.data.display();
@@ -29,6 +29,11 @@ pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Fa
             ready.socket.display()
         );
     })
+}
+
+/// The configuration that the options, the environment and the file give.
+pub(super) fn configure(args: args::Agent, socket: Option<PathBuf>) -> Result<Config, Failure> {
+    Ok(config::config(args, socket, exe()?, token::from_env()).map_err(Box::new)?)
 }
 
 /// Runs an agent until SIGTERM or SIGINT. `ready` is called once it answers requests.

@@ -23,15 +23,8 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
         return Err(Refusal::new("invalid", "a token for nodes has no name", Some(&hint)).into());
     }
-    let secret = session::random_bits()?;
-    // The hash does not depend on the cell's id, which is only known from the answer.
-    let hash = Token::hash(Token::new(CellId(String::new()), secret).secret());
-    let (role, uses, ttl_ms) = (args.role, args.uses(), args.ttl.millis());
-    let made =
-        session.ask(Call::Change(ChangeCall::Token { hash, role, name: args.name, uses, ttl_ms })).await?;
-    let made: documents::cell::Token = document::read(&made)?;
-    let cell = made.cell.clone().unwrap_or_else(|| CellId(String::new()));
-    let token = Token::new(cell, secret).to_string();
+    let (role, uses) = (args.role, args.uses());
+    let (token, made) = create(role, args.name, uses, args.ttl.millis(), session).await?;
     if !out.is_json() && stderr().is_terminal() {
         say!("{}", how(role, &made, &token));
     }
@@ -40,6 +33,23 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
         say!("  hint: if you did not mean that, end the token: `covey token ls`, `covey token rm ID`");
     }
     out.print(&json!(documents::cell::NewToken::new(token.clone(), made)), |_: &Value| token.clone())
+}
+
+/// Returns the text of a new token, and what the cell has stored about it.
+pub(super) async fn create(
+    role: Role,
+    name: Option<String>,
+    uses: u32,
+    ttl_ms: u64,
+    session: &Session,
+) -> Result<(String, documents::cell::Token), Failure> {
+    let secret = session::random_bits()?;
+    // The hash does not depend on the cell's id, which is only known from the answer.
+    let hash = Token::hash(Token::new(CellId(String::new()), secret).secret());
+    let made = session.ask(Call::Change(ChangeCall::Token { hash, role, name, uses, ttl_ms })).await?;
+    let made: documents::cell::Token = document::read(&made)?;
+    let cell = made.cell.clone().unwrap_or_else(|| CellId(String::new()));
+    Ok((Token::new(cell, secret).to_string(), made))
 }
 
 /// The command that uses the token.
@@ -51,7 +61,7 @@ fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
         (_, _) => format!("{} can log in as {role}", printable(made.name.as_deref().unwrap_or("?"))),
     };
     let command = match role {
-        Role::Node => format!("covey agent --data /var/lib/covey --join HOST:7411 --token {token}"),
+        Role::Node => format!("covey join HOST --token {token}"),
         Role::User | Role::Admin => format!("covey login --node HOST:7411 --token {token}"),
     };
     format!("covey: until {expires} {whom} with this command (HOST is any node of the cell)\n  {command}")

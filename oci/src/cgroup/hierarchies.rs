@@ -18,6 +18,12 @@ pub(super) struct HierarchyMount {
     pub(super) own: PathBuf,
 }
 
+/// The hierarchies of this process.
+pub(super) fn own_hierarchies() -> BTreeMap<String, HierarchyMount> {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    hierarchies(&read("/proc/self/mountinfo"), &read("/proc/self/cgroup"))
+}
+
 /// Hierarchies by v1 controller, or [`UNIFIED`]. A pure function of the two files, so that other hosts can be tested.
 pub(super) fn hierarchies(mountinfo: &str, proc_cgroup: &str) -> BTreeMap<String, HierarchyMount> {
     let mut found = BTreeMap::new();

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::hierarchies::own_hierarchies;
 use super::{Error, Tree, pids_in, remove_tree};
 use crate::pidfd::{self, Process};
 
@@ -61,6 +62,13 @@ fn find(dir: &Path, depth: usize, found: &mut BTreeMap<String, BTreeSet<PathBuf>
 }
 
 impl OtherNode {
+    /// The cgroups of the node with this id, in hex. For a process that is not its agent.
+    pub fn find(node: &str) -> Option<OtherNode> {
+        let mut found = BTreeMap::new();
+        own_hierarchies().values().for_each(|root| find(&root.mount, MAX_DEPTH, &mut found));
+        found.remove_entry(node).map(|(node, dirs)| OtherNode { node, dirs })
+    }
+
     /// The processes in the shims' cgroup. One of them is the agent's fork server.
     pub fn shims(&self) -> BTreeSet<i32> {
         self.dirs.iter().flat_map(|dir| pids_in(&dir.join("shims"))).collect()

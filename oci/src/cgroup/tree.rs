@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::block_io::BLKIO;
-use super::hierarchies::{HierarchyMount, hierarchies};
+use super::hierarchies::{HierarchyMount, own_hierarchies};
 use super::{
     Band, DEVICES, Device, Error, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, devices, group, join,
-    memory_protection, read_number, remove_tree, weights,
+    memory_protection, parent, read_number, remove_tree, weights,
 };
 
 /// The controllers that limits need, and the name of that limit for messages.
@@ -64,11 +64,15 @@ impl Tree {
     /// Create or find the tree below the cgroups of the calling process. A missing controller or permission is a
     /// warning, not an error: the other limits are enforced.
     pub fn open(node_id: &str) -> (Tree, Vec<Warning>) {
+        Tree::open_below(node_id, None)
+    }
+
+    /// The same below `parent`, a cgroup that was delegated to covey, such as `/system.slice/covey-tasks.service`.
+    pub fn open_below(node_id: &str, parent: Option<&Path>) -> (Tree, Vec<Warning>) {
         let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
-        let (mounts, own) = (read("/proc/self/mountinfo".into()), read("/proc/self/cgroup".into()));
-        let mut roots = hierarchies(&mounts, &own);
+        let mut roots = own_hierarchies();
         let name = format!("covey-{node_id}");
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(parent.and_then(|parent| parent::enter(&mut roots, parent)));
         let mut trees = BTreeMap::new();
         for (key, root) in &mut roots {
             // After a restart in place the agent is already in its own leaf.

@@ -1,0 +1,64 @@
+//! Man pages and shell completions, made from the definitions of the arguments.
+
+use std::{fs, io, path::Path};
+
+use clap::{Command, CommandFactory as _};
+use clap_complete::Shell;
+use clap_mangen::{
+    Man,
+    roff::{Roff, roman},
+};
+
+use crate::args::Cli;
+
+/// Writes `covey.bash`, `_covey` (zsh), `covey.fish`, and a page `covey-VERB.1` for each verb.
+pub(super) fn write(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    let covey = Cli::command().disable_help_subcommand(true);
+    for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+        clap_complete::generate_to(shell, &mut covey.clone(), "covey", dir)?;
+    }
+    let mut covey = covey;
+    covey.build();
+    write_pages(&covey, dir)
+}
+
+fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
+    let page = Man::new(command.clone().after_help(None::<&str>))
+        .source(concat!("covey ", env!("CARGO_PKG_VERSION")));
+    let mut text = Vec::new();
+    page.render(&mut text)?;
+    if let Some(examples) = command.get_after_help().map(ToString::to_string) {
+        // clap_mangen would join their lines into one paragraph.
+        let mut section = Roff::new();
+        section.control("SH", ["EXAMPLES"]).control("nf", []);
+        for line in examples.lines().filter(|line| *line != "Examples:") {
+            section.text([roman(line.trim_start_matches("Example:").trim_start())]);
+        }
+        section.control("fi", []).to_writer(&mut text)?;
+    }
+    fs::write(dir.join(page.get_filename()), text)?;
+    command.get_subcommands().filter(|verb| !verb.is_hide_set()).try_for_each(|verb| write_pages(verb, dir))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn each_verb_has_a_page_and_is_completed_in_each_shell() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path()).unwrap();
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+        let completions = ["covey.bash", "_covey", "covey.fish"].map(read);
+        for verb in Cli::command().get_subcommands().map(Command::get_name) {
+            assert!(read(&format!("covey-{verb}.1")).contains(".SH SYNOPSIS"), "{verb}");
+            assert!(completions.iter().all(|text| text.contains(verb)), "{verb}");
+        }
+        assert!(read("covey-join.1").contains("\ncovey join n1 \\-\\-token @token\n"));
+        assert!(
+            read("covey.1").contains("covey\\-init(1)") && read("covey-image-load.1").contains("EXAMPLES")
+        );
+    }
+}

@@ -1,0 +1,47 @@
+//! `covey package STEP`: what the scripts in `packaging` need of the binary. It is not for users, so neither help nor
+//! completions have it.
+
+use std::{ffi::OsString, path::Path};
+
+use ::agent::{
+    daemon::{AgentError, offline},
+    dir::DataDir,
+};
+use placement::ledger::Refusal;
+
+use super::{DATA, MARK, io_error, manuals, service::Service};
+use crate::failure::Failure;
+
+pub(crate) const VERB: &str = "package";
+
+pub(crate) fn run(step: &[OsString]) -> Result<(), Failure> {
+    match step {
+        [step, dir] if step == "manuals" => {
+            manuals::write(Path::new(dir)).map_err(|why| io_error("write manuals to", Path::new(dir), why))
+        }
+        [step] if step == "remove" => remove(),
+        _ => Err(Failure::Arguments("the steps are `manuals DIR` and `remove`".into())),
+    }
+}
+
+/// Ends the agent and its tasks, unless they were set up by hand. The data stays.
+fn remove() -> Result<(), Failure> {
+    let data = Path::new(DATA);
+    if !data.join(MARK).exists() {
+        return Ok(());
+    }
+    let service = Service::of_machine();
+    // If the agent still runs after this, it has the lock of the directory.
+    let _ = service.stop();
+    let dir = DataDir::open(data).map_err(|why| Box::new(AgentError::from(why)))?;
+    let ended = offline::end_tasks(&dir).map_err(|why| Refusal::new("io", why, None))?;
+    service.stop_tasks_unit();
+    say!(
+        "covey: ended the agent and {ended} container{}; {DATA} stays until `apt purge covey`",
+        if ended == 1 { "" } else { "s" }
+    );
+    if let Ok(Some(node)) = offline::node_in(data) {
+        say!("  hint: if this node does not return, run `covey node rm {}` on another one", node.name);
+    }
+    Ok(())
+}
