@@ -2,9 +2,10 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build test test-vm demo picture bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-vm build-arm test-arm demo book picture bench sim soak fuzz fresh long fmt lint
 
-TRIPLE     := x86_64-unknown-linux-gnu
+TRIPLE     := $(shell uname -m)-unknown-linux-gnu
+ARM        := aarch64-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 BUILT      := $(TARGET_DIR)/$(TRIPLE)/release
 COVEY      := $(CURDIR)/target/release/covey
@@ -24,9 +25,14 @@ endif
 help:
 	@printf '%s\n' \
 	  'make build                      build target/release/covey (agent and command line in one static binary) and covey-lab' \
+	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and a package of it in target/debian' \
+	  'make test-deb [AGAIN=1]         install, upgrade and remove the package in virtual machines; AGAIN: compare it with a second build' \
 	  'make test                       install missing packages and run all tests' \
 	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \
+	  'make build-arm                  build covey for arm64, in a Debian with the cross compiler' \
+	  'make test-arm                   boot an emulated arm64 machine, and run containers there' \
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
+	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make picture                    take the picture of the page for the README, in the cell of the demo (11 minutes)' \
 	  'make bench [NAME=] [COUNT=]     run benchmarks, compared with docker, crun and runc; NAME selects some of these:' \
 	  '                                $(BENCHES)' \
@@ -36,9 +42,9 @@ help:
 	  'make soak [MINUTES=120]         run updates, drains and batch jobs on five hosts, with a random fault each minute' \
 	  'make fresh [RUN=COMMAND]        run make build, test and demo (or COMMAND) in a minimal Debian with only the Rust toolchain;' \
 	  '                                KEEP=1 keeps the build results for the next run' \
-	  'make long                       run the tests that are too slow for make test: sim, test-vm and fresh (hours)'
+	  'make long                       run the tests that are too slow for make test: sim, test-vm, test-deb and fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer false-deaths recover secrets compose system submissions placer-kills reclaimed strict allocs schedule pipeline whatif history names domain updates soak render death-50 page-render agents swim placement
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict allocs schedule pipeline whatif history names domain updates soak render death-50 page-render agents swim placement install package
 
 build:
 	$(needs) build
@@ -50,6 +56,27 @@ build:
 	  rm -f $(dir $(COVEY))$$program; \
 	  cp $(BUILT)/$$program $(dir $(COVEY)); \
 	done
+
+# For another architecture, the native binary writes the man pages and completions.
+NATIVE := $(shell dpkg --print-architecture 2>/dev/null)
+ARCH  ?= $(NATIVE)
+deb:
+	$(needs) build
+	$(needs) deb
+ifeq ($(ARCH),$(NATIVE))
+	packaging/build $(ARCH)
+	packaging/pack $(ARCH) target/dist/covey-$(ARCH)
+else
+	$(MAKE) build
+	test-vms/scripts/cross packaging/build $(ARCH)
+	packaging/pack $(ARCH) target/dist/covey-$(ARCH) $(COVEY)
+endif
+
+test-deb: deb
+	$(needs) test
+	$(needs) fresh
+	cargo nextest run --release --locked --workspace --test package --profile long --run-ignored only
+	$(if $(AGAIN),packaging/reproduce $(ARCH))
 
 # Nothing follows the test runner's summary, which scripts read.
 test: build
@@ -63,20 +90,33 @@ test-vm: build
 	@COVEY=$(COVEY) COVEY_LAB_VM=1 cargo nextest run --release --locked --package test-vms --test scenarios \
 	  --profile long --test-threads 1 --no-fail-fast $(SCENARIO) virtual_machines
 
+# See docs/architectures.md.
+build-arm:
+	test-vms/scripts/cross cargo build --release --locked --target $(ARM) --package covey --bin covey
+
+test-arm: build-arm
+	test-vms/scripts/cross test-vms/arm/boot $(TARGET_DIR)/$(ARM)/release/covey
+
 demo: build
 	$(needs) demo
 	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes
+
+book:
+	@command -v mdbook >/dev/null || (cd / && cargo install mdbook --locked --root $(CACHE)/tools)
+	mdbook build
+	cp -R examples target/book
 
 picture: build
 	$(needs) demo
 	$(needs) picture
 	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes $(CACHE)/tools/python/bin/python -B test-vms/page/picture.py docs/page.png
 
-bench: build
+# BINARY=target/dist/covey-amd64 measures the binary of the package. `install` and `package` need the package.
+bench: build $(if $(filter install package,$(or $(NAME),package)),deb)
 	$(needs) bench
 	@cargo build --release --locked --quiet --package test-vms --package gossip --package oci --package placement --package agent-core --package agent --package history \
 	  --bin covey-bench --example planner --example large_cell --example many_agents --example figures --example cycles --example services --example history_week
-	@$(AS_ROOT) env COVEY=$(COVEY) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
+	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # The seeded simulations of `make test` with more seeds: a whole cell in virtual time, the ledger's voters, the node's core, and
 # node cores under changing placers. A failure prints its seed; SEED=N runs only that seed.
@@ -104,6 +144,7 @@ fresh:
 long:
 	$(MAKE) sim
 	ROUNDS=10 $(MAKE) test-vm
+	$(MAKE) test-deb AGAIN=1
 	$(MAKE) fresh
 
 SECONDS ?= 60

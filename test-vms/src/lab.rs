@@ -6,6 +6,7 @@
 //! removing a lab, even after a crash, means: kill the processes in its cgroups, then remove its cgroups and its files.
 
 mod agent;
+mod bare;
 mod config;
 mod cpu_priority;
 mod emulator;
@@ -26,6 +27,7 @@ use std::process::Command;
 use serde_json::Value;
 
 pub use config::{LabConfig, find_covey};
+pub use emulator::MODULES;
 pub use error::{Error, Result};
 pub use formation::{FormationTimes, voters_of};
 pub use state::{Cut, Host, Limits, State};

@@ -33,6 +33,8 @@ pub struct Vm {
     extra_disk: Option<PathBuf>,
     cpus: u32,
     modules: Vec<&'static str>,
+    debian: Option<PathBuf>,
+    kernel_args: &'static str,
 }
 
 /// The result of the script.
@@ -65,6 +67,8 @@ impl Vm {
             extra_disk: None,
             cpus: 2,
             modules: vec!["virtio_pci", "virtio_blk", "overlay"],
+            debian: None,
+            kernel_args: "",
         }
     }
 
@@ -77,6 +81,18 @@ impl Vm {
     /// Sets the script, which busybox's `sh` runs as root with cgroup v2 at `/sys/fs/cgroup`.
     pub fn script(mut self, script: &str) -> Self {
         script.clone_into(&mut self.script);
+        self
+    }
+
+    /// Boots a copy of the Debian in the directory `root` instead of busybox. Its systemd runs the script as a service.
+    pub fn debian(mut self, root: impl Into<PathBuf>) -> Self {
+        self.debian = Some(root.into());
+        self
+    }
+
+    /// Adds to the kernel's command line.
+    pub fn kernel_args(mut self, args: &'static str) -> Self {
+        self.kernel_args = args;
         self
     }
 
@@ -105,7 +121,14 @@ impl Vm {
             .map_err(Error::file("create a directory in", std::env::temp_dir()))?;
         let at = |name: &str| scratch.path().join(name);
         disk::initramfs(&assets, &self.modules, disk::INITRAMFS_INIT, &at("initramfs"))?;
-        disk::root_disk(&assets, &self.files, &self.script, self.disk_mib, &at("disk"))?;
+        disk::root_disk(
+            &assets,
+            self.debian.as_deref(),
+            &self.files,
+            &self.script,
+            self.disk_mib,
+            &at("disk"),
+        )?;
 
         let begun = Instant::now();
         let mut qemu = assets.qemu();
@@ -117,10 +140,11 @@ impl Vm {
             .arg(&assets.kernel)
             .arg("-initrd")
             .arg(at("initramfs"))
-            .args([
-                "-append",
-                "console=ttyS0 quiet panic=-1 tsc=reliable random.trust_cpu=on mitigations=off",
-            ])
+            .arg("-append")
+            .arg(format!(
+                "console=ttyS0 quiet panic=-1 tsc=reliable random.trust_cpu=on mitigations=off {}",
+                self.kernel_args
+            ))
             .arg("-drive")
             .arg(format!("file={},format=raw,if=virtio,cache=unsafe", at("disk").display()))
             .args(self.extra_disk.iter().flat_map(|image| {

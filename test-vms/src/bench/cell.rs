@@ -2,11 +2,14 @@
 
 pub(crate) mod allocs;
 pub(crate) mod batch;
+pub(crate) mod closed;
 pub(crate) mod compose;
 pub(crate) mod crash;
 pub(crate) mod false_deaths;
+pub(crate) mod install;
 pub(crate) mod kills;
 pub(crate) mod placer;
+pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
 pub(crate) mod secrets;

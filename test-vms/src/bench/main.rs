@@ -22,6 +22,7 @@ mod membership;
 mod memory;
 mod names;
 mod oom;
+mod package;
 mod page;
 mod page_render;
 mod paired_samples;
@@ -116,6 +117,8 @@ const BENCHES: &[Bench] = &[
         10,
         cell::compose::run,
     ),
+    ("closed", "a stranger asks for the ports of N tasks while they start", 20, cell::closed::run),
+    ("pull", "five nodes pull an image of N MiB from a registry at 100 Mbit/s", 1024, cell::pull::run),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),
     (
         "submissions",
@@ -172,6 +175,8 @@ const BENCHES: &[Bench] = &[
     ("placement", "speed and packing of the planner, on N generated cells and a public trace", 3, |count| {
         Ok(placement::run(count)?)
     }),
+    ("install", "five hosts with the package at hand, to a running service", 3, cell::install::run),
+    ("package", "sizes of the binary and the package of `make deb`", 1, |_| Ok(package::run()?)),
 ];
 
 fn main() -> ExitCode {

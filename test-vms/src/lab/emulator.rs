@@ -42,7 +42,7 @@ const LOG_LINES: usize = 30;
 
 /// Kernel modules for the root, the disk and the network, then those for containers, which a stock system would load on
 /// demand.
-const MODULES: [&str; 28] = [
+pub const MODULES: [&str; 28] = [
     "virtio_pci",
     "virtio_blk",
     "virtio_net",

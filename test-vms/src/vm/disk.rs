@@ -55,6 +55,18 @@ sync
 poweroff -f
 "#;
 
+/// What systemd runs in a Debian.
+const SERVICE: &str = r#"#!/bin/sh
+stty -F /dev/ttyS1 raw
+cd /root
+{
+  sh /script </dev/null 2>&1
+  echo "
+=== covey-vm script ended with $?"
+} | cat >/dev/ttyS1
+systemctl poweroff --force --force
+"#;
+
 /// Writes an initramfs with the script `init` and the `wanted` kernel modules, which are in `/modules` in loading
 /// order.
 pub(crate) fn initramfs(assets: &VmAssets, wanted: &[&str], init: &str, to: &Path) -> Result<()> {
@@ -93,9 +105,10 @@ pub(crate) fn initramfs(assets: &VmAssets, wanted: &[&str], init: &str, to: &Pat
     Err(Error::Failed { program: format!("{} cpio", program()), status: output.status, output: text })
 }
 
-/// Writes the root disk: busybox with links for all its commands, the test's files and its script.
+/// Writes the root disk: a copy of `debian`, or busybox with links for all its commands; the test's files and its script.
 pub(super) fn root_disk(
     assets: &VmAssets,
+    debian: Option<&Path>,
     files: &[(PathBuf, String)],
     script: &str,
     disk_mib: u32,
@@ -106,20 +119,10 @@ pub(super) fn root_disk(
     fs::set_permissions(tree.path(), Permissions::from_mode(0o755))
         .map_err(Error::file("change the mode of", tree.path()))?;
     let at = |name: &str| tree.path().join(name.trim_start_matches('/'));
-    for directory in
-        ["bin", "sbin", "usr/bin", "usr/sbin", "dev", "proc", "sys", "run", "tmp", "root", "etc", "var"]
-    {
-        fs::create_dir_all(at(directory)).map_err(Error::file("create", at(directory)))?;
+    match debian {
+        Some(root) => debian_root(root, tree.path())?,
+        None => busybox_root(assets, tree.path())?,
     }
-    copy(&assets.busybox, &at("bin/busybox"))?;
-    for name in output_of(Command::new(&assets.busybox).arg("--list"))?.lines() {
-        if name != "busybox" {
-            let link = at("bin").join(name);
-            symlink("busybox", &link).map_err(Error::file("create", &link))?;
-        }
-    }
-    executable(&at("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\n")?;
-    executable(&at("sbin/init"), ROOT_INIT)?;
     executable(&at("script"), script)?;
     for (outside, inside) in files {
         if let Some(parent) = at(inside).parent() {
@@ -133,6 +136,37 @@ pub(super) fn root_disk(
     mke2fs.env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
     mke2fs.args(["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-d"]).arg(tree.path()).arg(to);
     output_of(&mut mke2fs).map(drop)
+}
+
+fn busybox_root(assets: &VmAssets, tree: &Path) -> Result<()> {
+    let at = |name: &str| tree.join(name);
+    for directory in
+        ["bin", "sbin", "usr/bin", "usr/sbin", "dev", "proc", "sys", "run", "tmp", "root", "etc", "var"]
+    {
+        fs::create_dir_all(at(directory)).map_err(Error::file("create", at(directory)))?;
+    }
+    copy(&assets.busybox, &at("bin/busybox"))?;
+    for name in output_of(Command::new(&assets.busybox).arg("--list"))?.lines() {
+        if name != "busybox" {
+            let link = at("bin").join(name);
+            symlink("busybox", &link).map_err(Error::file("create", &link))?;
+        }
+    }
+    executable(&at("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\n")?;
+    executable(&at("sbin/init"), ROOT_INIT)
+}
+
+fn debian_root(root: &Path, tree: &Path) -> Result<()> {
+    output_of(Command::new("cp").args(["-a", "-T"]).arg(root).arg(tree))?;
+    let units = tree.join("etc/systemd/system");
+    executable(&tree.join("run-script"), SERVICE)?;
+    let (unit, link) = (units.join("script.service"), units.join("multi-user.target.wants/script.service"));
+    let write = || {
+        fs::write(&unit, "[Service]\nExecStart=/run-script\n")?;
+        fs::create_dir_all(units.join("multi-user.target.wants"))?;
+        symlink("../script.service", &link)
+    };
+    write().map_err(Error::file("write", &unit))
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

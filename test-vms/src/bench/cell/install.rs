@@ -1,0 +1,72 @@
+//! From five hosts with the package at hand to a service with a healthy task on each: the lines that a user pastes, and their
+//! time. The hosts have this machine's apt and package database, and no systemd.
+
+use std::fs;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread::scope;
+use std::time::{Duration, Instant};
+
+use test_vms::Error;
+use test_vms::lab::{Lab, Result};
+
+use super::{Cell, HOSTS, lab_config, scratch};
+use crate::package::{NATIVE, package};
+use crate::report::{Series, show, show_at_most};
+
+const MAX_LINES: f64 = 6.0;
+const MAX_TIME: Duration = Duration::from_secs(15);
+const FIRST_LINE: &str = "apt install ./covey.deb && covey init";
+/// Without the directory in which the lab has its own `covey`.
+const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
+pub(crate) fn run(count: usize) -> Result<bool> {
+    let mut series = Series::new("first line to service healthy".to_owned());
+    let mut lines = 0;
+    for _ in 0..count {
+        let lab = Lab::create(&lab_config()?)?;
+        let cell = Cell { hosts: lab.hosts()?, lab, files: scratch()? };
+        let (pasted, took) = install(&cell)?;
+        series.push(took);
+        lines = lines.max(pasted);
+    }
+    println!("  (k3s, by its documentation: 6 lines, and a token that is copied by hand)");
+    Ok(show(&[series], MAX_TIME) & show_at_most("lines pasted", f64::from(lines), MAX_LINES, "lines"))
+}
+
+fn install(cell: &Cell) -> Result<(u32, Duration)> {
+    let (dir, lines) = (cell.files.path(), AtomicU32::new(0));
+    fs::copy(package(NATIVE)?, dir.join("covey.deb")).map_err(Error::file("copy the package to", dir))?;
+    cell.hosts.iter().try_for_each(|host| cell.give_own_files(host))?;
+    let paste = |host: &str, line: &str| -> Result<String> {
+        lines.fetch_add(1, Ordering::Relaxed);
+        let mut shell = cell.exec(host, "/bin/sh")?;
+        shell
+            .args(["-c", &format!("cd \"$0\" && {line}")])
+            .arg(dir)
+            .env("PATH", PATH)
+            .env_remove("SUDO_USER");
+        let output = shell.output().map_err(Error::file("run", "/bin/sh"))?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(Error::Missing(format!("`{line}` has failed on {host}: {output:?}")).into()),
+        }
+    };
+
+    let begun = Instant::now();
+    let printed = paste("h1", FIRST_LINE)?;
+    let join = printed.lines().map(str::trim).find(|line| line.contains("&& covey join"));
+    let join = join.ok_or_else(|| Error::Missing(format!("`covey init` has printed no line: {printed}")))?;
+    scope(|threads| {
+        let paste = &paste;
+        let joins: Vec<_> =
+            cell.others("h1").into_iter().map(|host| threads.spawn(move || paste(host, join))).collect();
+        joins.into_iter().try_for_each(|joined| {
+            joined.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(drop)
+        })
+    })?;
+    let task =
+        r#"task = { image = "hello:1", ports = ["http"], health = { http = "/healthz", port = "http" } }"#;
+    let job = format!(r#"name = "web"\ncount = {HOSTS}\nmax_per = {{ node = 1 }}\n{task}\n"#);
+    paste("h1", &format!("printf '{job}' | covey run - --wait --timeout 60s"))?;
+    Ok((lines.load(Ordering::Relaxed), begun.elapsed()))
+}
