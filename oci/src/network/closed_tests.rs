@@ -78,11 +78,14 @@ fn ports_are_closed_for_ipv6_too() {
     let [mut here]: [Node; 1] = nodes();
     command("ip", "link add six type veth peer name far");
     command("ip", &format!("link set far netns {}", here.path.display()));
-    command("ip", "link set six up");
-    command("ip", "address add fd07::2/64 dev six nodad");
-    here.agent(|_| {
-        ["link set far up", "address add fd07::1/64 dev far nodad"].map(|args| command("ip", args))
-    });
+    let connect = |link: &str, address: &str| {
+        // The namespaces of containers, which the nodes are made of, begin without IPv6.
+        super::forwarding::set(&format!("net/ipv6/conf/{link}/disable_ipv6"), "0").unwrap();
+        command("ip", &format!("link set {link} up"));
+        command("ip", &format!("address add {address}/64 dev {link} nodad"));
+    };
+    connect("six", "fd07::2");
+    here.agent(|_| connect("far", "fd07::1"));
     let _server = here.agent(|_| TcpListener::bind("[::]:20001").unwrap());
     let ask = || TcpStream::connect("[fd07::1]:20001").map(drop).map_err(|error| error.kind());
     close(&here, &[20001], &[]);
