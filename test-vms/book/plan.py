@@ -49,6 +49,7 @@ REPLACE = [
     (r"^users\.md: covey login", "TOKEN", "$(covey token --role user --name ann --socket /run/covey/agent.sock)"),
     (r"^users\.md: covey quota set", "quota set", "quota set --force"),
     (r"^users\.md: .*--until", "2027", "2099"),
+    (r": covey exec -t .* -- sh$", "-- sh", "-- sh -c exit"),
     (r"^batch\.md: covey stop", ".17", ".1"),
 ]
 
