@@ -45,6 +45,8 @@ use crate::{
 
 /// A clock that was set back further is reported. Certificates tolerate an hour.
 const MAX_SETBACK_MS: u64 = 3_600_000;
+/// The names of the links to containers begin with this.
+const CONTAINER_LINKS: &str = "cv";
 /// The image that covey provides, made from its own binary.
 const HELLO: &str = "hello:1";
 const RESTORED: &str =
@@ -253,7 +255,10 @@ fn first_address() -> Ipv4Addr {
     let works = |flags: InterfaceFlags| {
         flags.contains(InterfaceFlags::IFF_RUNNING) && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
     };
-    let mut all = getifaddrs().into_iter().flatten().filter(|interface| works(interface.flags));
+    let mut all = getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter(|interface| works(interface.flags) && !interface.interface_name.starts_with(CONTAINER_LINKS));
     all.find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip())).unwrap_or(Ipv4Addr::LOCALHOST)
 }
 
