@@ -36,7 +36,7 @@ fn a_job_keeps_the_index_and_the_node_runs_its_own_manifest() {
     let layout = node.dir.path().join("layout");
     fs::create_dir_all(layout.join("blobs/sha256")).unwrap();
     let index =
-        json!({"schemaVersion": 2, "manifests": ["arm64", "amd64"].map(|name| variant(&layout, name))});
+        json!({"schemaVersion": 2, "manifests": (["arm64", "amd64"].map(|name| variant(&layout, name)))});
     let index = blob(&layout, "index.v1+json", index.to_string().as_bytes());
     fs::write(layout.join("index.json"), json!({"schemaVersion": 2, "manifests": [index]}).to_string())
         .unwrap();
