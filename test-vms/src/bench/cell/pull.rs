@@ -50,13 +50,14 @@ pub(crate) fn run(mib: usize) -> Result<bool> {
     Ok(met)
 }
 
-/// Pulls and unpacks the image on so many nodes of a new cell. Returns the time, and the bytes that the registry's host sent.
+/// Pulls and unpacks the image on all nodes of a new cell: `image pull` would also wait for copies on idle ones.
+/// Returns the time, and the bytes that the registry's host sent.
 fn pull(storage: &Path, size: u64, nodes: u32) -> Result<(Duration, u64)> {
     let (usual, files) = (lab_config()?, scratch()?);
     let agent_config = files.path().join("agent.toml");
     let text = format!("[registry]\ninsecure = [\"{REGISTRY}\"]\n");
     fs::write(&agent_config, text).map_err(Error::file("write", &agent_config))?;
-    let mut config = LabConfig { agent_config: Some(agent_config), ..usual };
+    let mut config = LabConfig { hosts: nodes, agent_config: Some(agent_config), ..usual };
     // The blobs and the unpacked layers, and room below the limit at which images are removed.
     config.limits.disk_bytes += 3 * size;
     let (cell, _) = Cell::create(config, files)?;
