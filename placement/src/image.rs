@@ -10,7 +10,7 @@ use alloc::{
 pub const ARCH: &str = "arch";
 
 /// The ledger level from which jobs keep more of an image than one digest.
-pub const VARIANTS_LEVEL: u32 = 6;
+pub const VARIANTS_LEVEL: u32 = 7;
 
 /// A processor architecture for which covey is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -70,7 +70,7 @@ pub struct CellFacts {
     /// If a recovery has made the authority of this node: the command that makes another node trust it.
     pub trust_command: Option<String>,
     pub domains: crate::domains::Domains,
-    /// The jobs whose ports are open only because they are older than ledger level 6.
+    /// The jobs whose ports are open only because they are older than ledger level 7.
     pub open_jobs: Vec<String>,
 }
 

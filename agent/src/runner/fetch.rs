@@ -40,7 +40,9 @@ impl Watched {
         let mut all = vec![self.have_image(&start.image, pinned, manifest, called_off).await?];
         // The files of a volume are the same on each architecture.
         for (name, digest) in Vec::from_iter(start.container.images()) {
-            all.push(self.have_image(name, Pinned(digest), digest.parse().map_err(lasting)?, called_off).await?);
+            all.push(
+                self.have_image(name, Pinned(digest), digest.parse().map_err(lasting)?, called_off).await?,
+            );
         }
         Ok(all)
     }

@@ -11,7 +11,7 @@ use tar::{Builder, EntryType, Header};
 use super::files::blob_name;
 use crate::content::documents::{CONFIG, LAYER_TAR, MANIFEST};
 use crate::digest::{Digest, Hasher};
-use crate::platform;
+use crate::processor::ARCHITECTURE;
 
 const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILES: usize = 100_000;
@@ -42,7 +42,7 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
     archive.write_all_at(first.as_bytes(), 0)?;
 
     let config = json!({
-        "architecture": platform::architecture(), "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},
+        "architecture": ARCHITECTURE, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},
     });
     let config = config.to_string();
     let describe = |kind, text: &str| json!({"mediaType": kind, "digest": Digest::of(text.as_bytes()), "size": text.len()});

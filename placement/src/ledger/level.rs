@@ -8,6 +8,7 @@
 //! [`Command::level`]. To change a rule: keep the old one for ledgers of a lower level (`if self.level >= N`). To add a field
 //! that all versions may ignore, nothing is needed.
 
+use alloc::{collections::BTreeMap, string::String};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ use super::{
     recovery::RECOVERY_LEVEL,
 };
 use crate::{
-    image::{VARIANTS_LEVEL, has_variants},
+    image::has_variants,
     job::{expand, timing},
 };
 
@@ -35,14 +36,16 @@ use crate::{
 ///
 /// 5: recoveries, strict singletons and `stop_after`.
 ///
-/// 6: secrets, the variants of images, closed ports, and more keys of jobs (see `has_level_6_keys`).
-pub const LEVEL: u32 = 6;
+/// 6: secrets, and more keys of jobs (see `has_level_6_keys`).
+///
+/// 7: the variants of images, and closed ports.
+pub const LEVEL: u32 = 7;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
 
 /// From this level on, the ports of a new job are closed unless it is `public`.
-pub(crate) const CLOSED_LEVEL: u32 = 6;
+pub(crate) const CLOSED_LEVEL: u32 = 7;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -64,15 +67,17 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Submit { document, images, .. } if needs_level_7(document, images) => 7,
+            Command::SubmitAll { jobs, .. }
+                if jobs.iter().any(|new| needs_level_7(&new.document, &new.images)) =>
+            {
+                7
+            }
             Command::Domain(..) => DOMAIN_LEVEL,
             Command::Set { domains, .. } if !domains.is_empty() => DOMAIN_LEVEL,
             Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
             Command::Submit { document, .. } if has_level_6_keys(document) => 6,
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_6_keys(&new.document)) => 6,
-            Command::Submit { images, .. } if has_variants(images) => VARIANTS_LEVEL,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_variants(&new.images)) => {
-                VARIANTS_LEVEL
-            }
             Command::Leases(_) => LEASE_LEVEL,
             Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
@@ -120,11 +125,15 @@ impl Command {
     }
 }
 
+/// Whether voters of level 6 could not use a job.
+fn needs_level_7(document: &Value, images: &BTreeMap<String, String>) -> bool {
+    document.get("public").is_some() || has_variants(images)
+}
+
 /// Whether a job has keys that voters of level 5 refuse.
 fn has_level_6_keys(document: &Value) -> bool {
     crate::job::document::has_stack_keys(document)
         || document.get("domain").is_some()
-        || document.get("public").is_some()
         || super::secrets::has_files(document)
 }
 

@@ -74,7 +74,7 @@ pub struct JobRecord {
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_address: Option<u16>,
-    /// It was created at level 6 or later, or has had the key `public` (PROTOCOL 220).
+    /// It was created at level 7 or later, or has had the key `public` (PROTOCOL 220).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub closed_by_default: bool,
     /// The job has ended, and only this is kept of it.

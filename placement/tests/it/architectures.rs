@@ -77,7 +77,7 @@ fn nodes_of_earlier_versions_find_their_manifest_in_an_offer() {
     world.entry(submission("web", BOTH, json!({})));
     let spec = world.plan().offers.remove(0).spec;
     assert_eq!((spec.digest.as_str(), spec.variants.as_deref()), (AMD, Some(BOTH)));
-    assert_eq!([AMD, BOTH].map(|image| submission("web", image, json!({})).level()), [1, 6]);
+    assert_eq!([AMD, BOTH].map(|image| submission("web", image, json!({})).level()), [1, 7]);
 }
 
 #[test]

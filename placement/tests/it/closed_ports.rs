@@ -20,13 +20,13 @@ fn submit(ledger: &mut Ledger, name: &str, public: Option<bool>) -> Option<(bool
 }
 
 #[test]
-fn a_job_from_before_level_6_stays_open_until_it_says_otherwise() {
+fn a_job_from_before_level_7_stays_open_until_it_says_otherwise() {
     let mut run = Run::default();
     run.line("found lab");
-    run.line("level 5");
+    run.line("level 6");
     assert_eq!(submit(&mut run.ledger.clone(), "old", Some(false)), None);
     assert_eq!(submit(&mut run.ledger, "old", None), Some((false, 1)));
-    run.ledger.apply(run.ledger.applied + 1, &Entry::new(None, 1_000, Command::RaiseLevel { level: 6 }));
+    run.ledger.apply(run.ledger.applied + 1, &Entry::new(None, 1_000, Command::RaiseLevel { level: 7 }));
     for (name, public, is_closed) in [
         ("old", None, false),
         ("new", None, true),
