@@ -21,6 +21,8 @@ const HEAPS: i32 = 2;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Growth in bytes after which all free memory is returned. That takes milliseconds.
 const MIN_GROWTH_BYTES: u64 = 4 << 20;
+/// A small heap is trimmed sooner, after growing by this part of it. Otherwise freed memory would look like a leak for an hour.
+const HEAP_GROWTH_DIVISOR: u64 = 32;
 
 /// Limits the number of heaps. It must be called early, since existing heaps remain.
 pub(crate) fn prepare() {
@@ -45,7 +47,7 @@ pub(crate) async fn keep() {
         } else {
             least.of_files = least.of_files.min(now.of_files);
         }
-        if now.own > least.own.saturating_add(MIN_GROWTH_BYTES) {
+        if now.own > least.own.saturating_add(MIN_GROWTH_BYTES.min(least.own / HEAP_GROWTH_DIVISOR)) {
             // SAFETY: returns free pages to the kernel. It needs only the allocator's own locks.
             let trimmed = spawn_blocking(|| unsafe { libc::malloc_trim(0) });
             if trimmed.await.is_err() {

@@ -22,7 +22,7 @@ const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
 /// After this many entries, or as many as it has jobs, the whole ledger is written again.
 const MAX_ENTRIES: u64 = 5_000;
 /// redb's default cache may grow to a gigabyte.
-const CACHE_BYTES: usize = 1 << 20;
+const CACHE_BYTES: usize = 256 << 10;
 
 /// Errors of the copy.
 #[derive(Debug, thiserror::Error)]

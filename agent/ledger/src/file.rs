@@ -48,7 +48,7 @@ const COMMITS: &str = "commits";
 const CURRENT: &str = "current";
 
 /// redb's page cache. Small, since the kernel caches the file too, and mostly the newest entry is read again.
-const CACHE_BYTES: usize = 4 << 20;
+const CACHE_BYTES: usize = 512 << 10;
 
 /// A disk hangs if a write takes this long. It is half of the time for which a change waits for a placer.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use redb::{Database, ReadableTable};
 use super::{EVENTS, HISTORY, META, OWNERS, QUARANTINE, StoredState, TASKS};
 
 /// redb's default cache may grow to a gigabyte.
-const CACHE_BYTES: usize = 2 << 20;
+const CACHE_BYTES: usize = 256 << 10;
 
 pub(super) fn open(path: &Path) -> Result<Database, redb::DatabaseError> {
     private_files::open_database(Database::builder().set_cache_size(CACHE_BYTES), path)
