@@ -275,6 +275,10 @@ impl Transport {
     async fn connection(&self, to: Peer) -> Result<Connection, ConnectError> {
         let attempt = self.shared.links.attempt(&to);
         let _turn = attempt.lock().await;
+        // Its connection may not be closed yet.
+        if to.known_id().is_some_and(|node| self.is_revoked(node)) {
+            return Err(ConnectError::Removed { to: to.to_string() });
+        }
         if let Some(connection) = self.shared.links.get(&to) {
             return Ok(connection);
         }
@@ -287,9 +291,6 @@ impl Transport {
     }
 
     async fn dial(&self, to: Peer) -> Result<(NodeId, Connection), ConnectError> {
-        if to.known_id().is_some_and(|node| self.is_revoked(node)) {
-            return Err(ConnectError::Removed { to: to.to_string() });
-        }
         let name = match to.known_id() {
             Some(node) => Subject::server_name(node, &self.cell()),
             None => tls::any_server_name(&self.cell()),
