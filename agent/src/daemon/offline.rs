@@ -26,10 +26,8 @@ pub fn node_in(data: &Path) -> Result<Option<Identity>, AgentError> {
 /// # Errors
 /// The port is in use, the cell refuses the node, or another agent has its key.
 pub async fn enter_cell(config: &Config, dir: &DataDir) -> Result<Identity, AgentError> {
-    if !config.has_cell() {
-        // Before the token is used: the cell would have a member that cannot start.
-        UdpSocket::bind(config.listen).map_err(|source| AgentError::Port { addr: config.listen, source })?;
-    }
+    // Before the token is used: the cell would have a member that cannot start.
+    UdpSocket::bind(config.listen).map_err(|source| AgentError::Port { addr: config.listen, source })?;
     let identity = open::enter(config, dir).await?;
     duplicate_node::refuse(dir, &identity).await?;
     Ok(identity)

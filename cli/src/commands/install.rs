@@ -10,6 +10,7 @@ mod service;
 
 use std::{
     env, fs,
+    net::SocketAddr,
     path::Path,
     time::{Duration, Instant},
 };
@@ -66,6 +67,11 @@ pub(super) async fn init(args: Init, out: &mut Output) -> Result<(), Failure> {
     let (token, made) = token::create(Role::Node, None, TOKEN_USES, TOKEN_TTL_MS, &session).await?;
     let addr = node.addr.clone().unwrap_or_default();
     let line = join_line(&addr, &token, env::var_os("SUDO_USER").is_some());
+    if addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback()) {
+        say!(
+            "covey: warning: no other machine can reach {addr}; repeat the command with --advertise IP:{PORT}"
+        );
+    }
     if out.is_json() {
         return out.print_json(&json!({
             "cell": identity.cell_name, "node": node.name, "addr": addr, "token": token, "expires": made.expires, "join": line,
@@ -73,7 +79,8 @@ pub(super) async fn init(args: Init, out: &mut Output) -> Result<(), Failure> {
     }
     out.print_text(&format!(
         "{}\n\nTo add a machine, copy the package to it and run this line there, within 24 hours:\n\n  {line}\n\n\
-         Nodes must reach each other by UDP. `covey nodes` lists them; `covey token` creates a new token.",
+         Nodes must reach each other on UDP port {PORT} (agents), and on TCP and UDP 20000 to 31999 (tasks).\n\
+         `covey nodes` lists them; `covey token` creates a new token.",
         greeting(&identity, &addr)
     ))
 }
@@ -119,7 +126,7 @@ async fn set_up(
     let found = offline::node_in(&config.data).map_err(Box::new)?;
     let (is_marked, runs) = (config.data.join(MARK).exists(), service::answers());
     if runs && (!is_marked || found.is_none()) {
-        let message = format_args!("an agent that was set up by hand answers on {SOCKET}");
+        let message = format_args!("`covey dev`, or an agent that was set up by hand, answers on {SOCKET}");
         return Err(conflict(message, service::TAKE_OVER));
     }
     found.iter().try_for_each(|node| check_same(node, &config, cell))?;
@@ -144,8 +151,16 @@ async fn set_up(
         service.start()?;
     }
     let session = Session::new(Endpoint::Socket(SOCKET.into()))?;
-    let node = wait_until_ready(&mut service, &session, &identity).await?;
-    Ok((identity, node, session))
+    let node =
+        wait_until_ready(&mut service, &session, &identity, machine.advertise.or(config.advertise)).await;
+    if node.is_err() && runs && file.is_some() && changed.is_some() && service.has_failed() {
+        config_file::restore()?;
+        service.start()?;
+        say!(
+            "covey: the agent does not start with these options, and runs with its earlier configuration again"
+        );
+    }
+    Ok((identity, node?, session))
 }
 
 /// Refuses options that do not describe the node which this machine is already.
@@ -171,19 +186,26 @@ async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
         let message = format_args!("containers of an agent that was set up by hand still run in {DATA}");
         return Err(conflict(message, service::TAKE_OVER));
     }
-    let text = "`covey init` or `covey join` has set up this directory. `apt purge covey` deletes it.\n";
-    fs::write(dir.join(MARK), text).map_err(|source| io_error("write", &dir.join(MARK), source))?;
-    offline::enter_cell(config, &dir).await.map_err(|why| match why {
+    let identity = offline::enter_cell(config, &dir).await.map_err(|why| match why {
         AgentError::DuplicateNode { addr, .. } => {
             let message =
                 format_args!("{DATA} is a copy of the data of the node at {addr}, as on a cloned disk");
-            conflict(message, "delete the copy here (rm -r /var/lib/covey), then run `covey join`").into()
+            conflict(message, "delete the copy here (rm -r /var/lib/covey /etc/covey), then run `covey join`")
         }
         why => Box::new(why).into(),
-    })
+    })?;
+    // Only now: after a refusal the directory may stay, or become, that of an agent which is set up by hand.
+    let text = "`covey init` or `covey join` has set up this directory. `apt purge covey` deletes it.\n";
+    fs::write(dir.join(MARK), text).map_err(|source| io_error("write", &dir.join(MARK), source))?;
+    Ok(identity)
 }
 
-async fn wait_until_ready(service: &mut Service, session: &Session, me: &Identity) -> Result<Node, Failure> {
+async fn wait_until_ready(
+    service: &mut Service,
+    session: &Session,
+    me: &Identity,
+    advertised: Option<SocketAddr>,
+) -> Result<Node, Failure> {
     let begun = Instant::now();
     let mut is_told = false;
     let why = loop {
@@ -205,7 +227,9 @@ async fn wait_until_ready(service: &mut Service, session: &Session, me: &Identit
             break "its agent does not start".to_owned();
         }
         if begun.elapsed() > READY_TIMEOUT {
-            break format!("no placer has heard from it within {} s", READY_TIMEOUT.as_secs());
+            let at =
+                advertised.map(|addr| format!(" at {addr} (`advertise` in {CONFIG})")).unwrap_or_default();
+            break format!("no placer has reached it{at} within {} s", READY_TIMEOUT.as_secs());
         }
         if begun.elapsed() > Duration::from_secs(3) && !std::mem::replace(&mut is_told, true) {
             say!("covey: waiting for the agent to start, and to reach the placer");

@@ -134,7 +134,7 @@ impl Ledger {
         match (new.role, new.name) {
             (Role::Node, None) => {}
             (Role::Node, Some(_)) => {
-                let hint = "leave out --name: a node brings its own (covey agent --name NAME)";
+                let hint = "leave out --name: a node brings its own when it joins";
                 return Err(Refusal::new("invalid", "a token for nodes has no name", Some(hint)));
             }
             (role, None) => {

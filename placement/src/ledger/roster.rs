@@ -64,7 +64,7 @@ impl Ledger {
         let NewNode { node, name, addr } = *new;
         if !name::is_node(name) {
             let message = format_args!("`{name}` cannot be the name of a node");
-            let hint = "a letter, then letters, digits or `-`, at most 63: covey agent --name NAME";
+            let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
             return Err(Refusal::new("invalid", message, Some(hint)));
         }
         if let Some(addr) = addr {
@@ -79,8 +79,7 @@ impl Ledger {
         let same = |member: &Member| member.name.eq_ignore_ascii_case(name);
         if let Some((other, member)) = self.roster.iter().find(|(id, member)| same(member) && **id != node) {
             let message = format_args!("the name `{}` belongs to the node {other}", member.name);
-            let hint =
-                "choose another name (covey agent --name NAME), or remove the old node with `covey node rm`";
+            let hint = "choose another name with --name, or remove the old node with `covey node rm`";
             return Err(Refusal::conflict(message, hint));
         }
         let old = self.roster.get(&node);

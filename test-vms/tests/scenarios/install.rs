@@ -32,6 +32,7 @@ fn one_line_a_machine_makes_a_cell_and_a_refused_one_starts_nothing() {
     refused("h3", &format!("{line} --name h2"), "the name `h2` belongs to");
     refused("h3", &format!("{line} --listen 192.0.2.1:7411"), "cannot listen on UDP");
     refused("h3", "covey nodes", "no agent is running");
+    lab.run_script("h3", "test ! -e /var/lib/covey/installed");
 
     // A disk that was cloned after `covey init`.
     let archive = tempfile::NamedTempFile::new_in("/tmp").unwrap();
@@ -51,6 +52,8 @@ fn one_line_a_machine_makes_a_cell_and_a_refused_one_starts_nothing() {
     let nodes = lab.nodes("h2").unwrap();
     assert!(nodes.len() == 2 && nodes.iter().any(|node| node["labels"]["rack"] == "r2"), "{nodes:?}");
     refused("h3", &with(&foreign), "of the cell `home` already");
+    refused("h3", "covey init --listen 192.0.2.1:7411", "with its earlier configuration");
+    lab.run_script("h3", "! grep listen /etc/covey/agent.toml && covey init");
 
     // What the package does before it is removed.
     lab.run("h3", &lab.web_job("web", 2));

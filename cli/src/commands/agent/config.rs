@@ -334,7 +334,18 @@ fn parse_hosts<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<HostPort>
 
 fn read(path: &PathBuf) -> Result<ConfigFile, ConfigError> {
     let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
-    toml::from_str(&text).map_err(|why| ConfigError::Syntax { path: path.clone(), why })
+    let file: ConfigFile =
+        toml::from_str(&text).map_err(|why| ConfigError::Syntax { path: path.clone(), why })?;
+    // These tables take any key.
+    let mut keys = file.label.keys().chain(file.registry.mirror.keys()).chain(file.device.keys());
+    match keys.find(|key| ["listen", "advertise", "trusted"].contains(&key.as_str())) {
+        Some(key) => {
+            let why =
+                format!("`{key}` has no effect in a table: move it above the first line with [brackets]");
+            Err(ConfigError::Value { path: path.clone(), why })
+        }
+        None => Ok(file),
+    }
 }
 
 #[cfg(test)]

@@ -44,7 +44,9 @@ pub(super) fn changed(old: Option<&str>, machine: &Machine) -> Result<Option<Str
             .ok_or_else(|| invalid("`label` must be a table".into()))?
             .insert(key.clone(), value.as_str().into());
     }
-    Ok((old.is_none() || table != before).then(|| format!("{HEADER}{table}")))
+    // Inline tables: a line that somebody appends would otherwise belong to the last table.
+    let lines: String = table.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+    Ok((old.is_none() || table != before).then(|| format!("{HEADER}{lines}")))
 }
 
 /// Replaces the file. The old one stays beside it, since its comments are not in `text`.
@@ -67,6 +69,12 @@ pub(super) fn write(text: &str) -> Result<(), Failure> {
     write().map_err(|why| io_error("write", path, why))
 }
 
+/// Undoes [`write`].
+pub(super) fn restore() -> Result<(), Failure> {
+    let path = Path::new(CONFIG);
+    fs::rename(path.with_extension("toml.old"), path).map_err(|why| io_error("restore", path, why))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -85,6 +93,7 @@ mod tests {
         let wanted = "audit = 'syslog'\nadvertise = '10.0.0.1:7411'\nlabel = { zone = 'a', rack = 'r1' }";
         assert_eq!(new.parse::<Table>().unwrap(), wanted.parse::<Table>().unwrap());
         assert_eq!(changed(Some(&new), &options).unwrap(), None);
+        assert!(format!("{new}trusted = []").parse::<Table>().unwrap().contains_key("trusted"));
 
         let why = changed(Some("data = \"/srv/covey\""), &options).unwrap_err().to_string();
         assert!(why.contains("remove the key `data`"), "{why}");

@@ -88,6 +88,8 @@ fn registries_and_image_collection_are_configured_in_the_file() {
     assert_eq!(mirrors["docker.io"], ["m".parse::<Mirror>().unwrap()]);
     let why = written("[registry]\nmirror = { \"docker.io\" = [\"ftp://m\"] }\n").unwrap_err();
     assert!(why.contains("not the address of a mirror"), "{why}");
+    let why = written("[registry.mirror]\ntrusted = [\"10.0.0.4\"]\n").unwrap_err();
+    assert!(why.contains("`trusted` has no effect in a table"), "{why}");
     let unused = Duration::from_secs(36 * 3600);
     assert_eq!(
         config.collect,
