@@ -251,6 +251,7 @@ pub fn job(row: &JobRow) -> JobSummary {
         state: row.state.into(),
         reason: row.reason.clone(),
         labels: row.labels.clone(),
+        public: row.public,
         excluded: row.excluded.clone(),
         created: rfc3339(row.created_ms),
         changed: rfc3339(row.changed_ms),

@@ -60,7 +60,7 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
         let row = [
             full_name(&job.owner, &job.name, None),
             state(job),
-            text(&job.kind),
+            kind(job),
             text(&job.band),
             job.priority.to_string(),
             job.count.to_string(),
@@ -82,6 +82,10 @@ fn state(job: &JobSummary) -> String {
         1 => format!("{}, 1 task stopped", text(&job.state)),
         some => format!("{}, {some} tasks stopped", text(&job.state)),
     }
+}
+
+fn kind(job: &JobSummary) -> String {
+    text(&job.kind) + if job.public { ", public" } else { "" }
 }
 
 /// The configuration that describes the job.
@@ -109,7 +113,7 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         full_name(&job.owner, &job.name, None),
         state(job),
         version(job.version),
-        text(&job.kind),
+        kind(job),
         text(&job.band),
         job.priority,
     );

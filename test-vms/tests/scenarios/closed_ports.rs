@@ -28,6 +28,7 @@ fn ports_answer_only_the_cell_unless_the_job_is_public() {
 
     cell.covey("h1", &["set", "own", "public=true"]).unwrap();
     wait("the public job answers a stranger", [false, true]);
+    assert!(cell.covey("h1", &["jobs"]).unwrap().contains("service, public"));
     cell.kill_agent("h1").unwrap();
     assert_eq!(seen_by("h2"), [false, true], "without the agent");
     cell.start_agent("h1").unwrap();

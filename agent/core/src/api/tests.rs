@@ -146,6 +146,7 @@ fn job_row(kind: Kind) -> JobRow {
     let [task, _] = task_rows();
     JobRow {
         labels: Default::default(),
+        public: false,
         excluded: Vec::new(),
         job: task.job,
         uid: task.key.uid,

@@ -39,6 +39,8 @@ pub struct JobRow {
     /// Why the state is not `running`.
     pub reason: Option<String>,
     pub labels: BTreeMap<String, String>,
+    /// The ports of its tasks answer clients outside the cell.
+    pub public: bool,
     /// Of a system job: why some nodes have no task.
     pub excluded: Vec<String>,
     pub created_ms: u64,
@@ -84,6 +86,7 @@ impl Active {
             state,
             reason,
             labels: job.map(|j| j.labels.clone()).unwrap_or_default(),
+            public: job.is_some_and(|job| job.public == Some(true)) && !wanted.record.is_ended(),
             excluded: self.excluded(wanted),
             created_ms: wanted.record.created_ms,
             changed_ms: wanted.record.changed_ms,

@@ -38,6 +38,9 @@ pub struct JobSummary {
     pub reason: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// The ports of its tasks answer clients outside the cell.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub public: bool,
     /// Of a system job: why some nodes have no task. Sentences.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
