@@ -186,6 +186,7 @@ impl<'a> Service<'a> {
             "scale" => self.set(&["count"], node.whole()?, at),
             "cpus" | "mem_limit" | "pids_limit" => self.limit(key, node)?,
             "gpus" => self.gpus(node)?,
+            "platform" => self.platform(node)?,
             _ => project.notes.extend(unsupported::judge(key, node)?),
         }
         Ok(())

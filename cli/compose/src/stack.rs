@@ -39,12 +39,6 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> std::result::Re
     if !errors.is_empty() {
         return Err(sorted(errors));
     }
-    // Docker opens only what is published, so people rely on it.
-    if let Some(job) = finished.iter_mut().find(|job| job.document["task"].get("ports").is_some()) {
-        let text = "every port of a task, published or not, also answers at a high port of its node";
-        job.remarks
-            .push(job.place.says(text).hint("a firewall must close 20000 to 31999 to all but the nodes"));
-    }
     let notes = sorted(project.notes.into_iter().chain(project.variables.warnings).collect());
     Ok(Stack { name: project.name, jobs: finished, secrets: project.secrets, notes })
 }

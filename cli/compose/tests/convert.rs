@@ -67,6 +67,7 @@ fn keys_become_those_of_a_job() {
     let cases = [
         (r#"command: sh -c 'echo $$A "b"'"#, "/task/args", json!(["sh", "-c", "echo $$A \"b\""])),
         ("ports: [80]", "/public", json!(true)),
+        ("platform: linux/arm64/v8", "/require", json!(["arch=arm64"])),
         ("entrypoint: [/e], command: [x]", "/task/command", json!(["/e"])),
         ("entrypoint: '', command: [x, 1]", "/task/command", json!(["x", "1"])),
         ("environment: [A=b=c, SET, UNSET]", "/task/env", json!({"A": "b=c", "SET": "1"})),

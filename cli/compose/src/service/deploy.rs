@@ -111,6 +111,13 @@ impl Service<'_> {
         missing.into_iter().for_each(|(key, value)| self.set(&["task", key], value, at));
     }
 
+    /// `linux/arm64/v8` keeps the tasks on nodes of that architecture: covey emulates no other one.
+    pub(super) fn platform(&mut self, node: &Node) -> Result {
+        let architecture = node.text()?.split('/').find(|part| !["", "linux"].contains(part));
+        architecture.into_iter().for_each(|name| self.push(&["require"], format!("arch={name}"), &node.at));
+        Ok(())
+    }
+
     fn placement(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         project.name_others("placement", node, &["constraints", "preferences", "max_replicas_per_node"])?;
         for item in node.items_of("constraints")? {

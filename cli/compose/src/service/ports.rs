@@ -204,6 +204,9 @@ impl Service<'_> {
         };
         if self.unnumbered == self.ports {
             self.set(&["public"], true, at);
+            project
+                .notes
+                .push(at.says(format!("`{}` is public: everybody can connect to its ports", self.name)));
         } else {
             let note =
                 at.says(format!("{port} answers only the cell, like the other ports of `{}`", self.name));

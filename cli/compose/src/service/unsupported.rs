@@ -6,14 +6,13 @@ use crate::{
 };
 
 /// Keys without which a container still does its work, and what covey does instead.
-const NO_EFFECT: [(&str, &str); 12] = [
+const NO_EFFECT: [(&str, &str); 11] = [
     ("dns dns_search dns_opt", "names outside the cell are answered by the node's resolver"),
     ("cap_drop", "a task has Docker's usual capabilities, in a user namespace"),
     ("security_opt", "every task has no-new-privileges and covey's seccomp filter"),
     ("ulimits", "a task may open as many files as its node allows"),
     ("tty stdin_open attach", "`covey exec -t` opens a terminal"),
     ("pull_policy pull_refresh_after", "an image is pulled if no node has it, or by `covey image pull`"),
-    ("platform", "a task runs the image for its node"),
     ("group_add", "`user: USER:GROUP` sets one group"),
     ("external_links", "other jobs are reached by their names"),
     (
