@@ -121,6 +121,7 @@ impl Images {
                 self.0.journal.node("image_resolved", text);
                 Ok(image)
             }
+            Err(error) if error.code() == "invalid" => Err(Refusal::new("invalid", error, None)),
             Err(error) => {
                 let code = match error.code() {
                     "unreachable" => "not_found",

@@ -29,6 +29,10 @@ pub(super) async fn label(
 ) -> Result<Value, ForwardError> {
     let id = find(&services.cell.ledger.state(), node)?;
     check_labels(&labels)?;
+    if labels.get(placement::image::ARCH).is_some_and(Option::is_some) {
+        let message = "the label `arch` cannot be set: it decides which images the node can run";
+        return Err(invalid(message.to_owned()).into());
+    }
     let (by, remark) = (&stamp.principal.0, remark(services, stamp));
     let shown: Vec<String> = labels
         .iter()

@@ -141,10 +141,11 @@ async fn every_error_says_what_failed_and_why() {
         let refusal = pull(&nodes[0], &name).await.map(|_| ()).unwrap_err();
         assert_eq!(refusal.code, code, "{refusal}");
         assert!(refusal.message.contains(wanted), "{refusal}");
-        // For a job, the error also says what the other nodes answered.
+        // For a job, the error also says what the other nodes answered, unless the registry has an image.
         let refusal = nodes[0].images.resolve(&name).await.unwrap_err();
         let begin = format!("no node has an image named {name}: this node has none; ");
-        assert!(refusal.message.starts_with(&begin) && refusal.message.contains(wanted), "{refusal}");
+        assert_eq!(refusal.message.starts_with(&begin), code != "invalid", "{refusal}");
+        assert!(refusal.message.contains(wanted), "{refusal}");
     }
     let gone = pull(&nodes[0], "127.0.0.1:1/web:1").await.map(|_| ()).unwrap_err();
     let begin = "registry 127.0.0.1:1 cannot be reached (plain HTTP): ";
