@@ -1,27 +1,27 @@
 """run.py [PAGE…]: checks the book, and runs its commands on the lab $LAB of three hosts. The nodes n1, n2 … of the book are its h1, h2 …
 
-Each command must succeed. It is repeated for a while if it does not, since the book does not wait between two commands.
+Some pages get a lab of their own. Each command must succeed. It is repeated for a while if it does not, since the book does not wait between two commands.
 """
 
-import hashlib
-import io
-import json
+import contextlib
 import os
 import re
 import shutil
 import signal
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 from pathlib import Path
 
+import images
 import pages
 import plan
 
 TIMEOUT_S = float(os.environ.get("TIMEOUT_S", 90))
 POLL_INTERVAL_S = 0.1
+# The script that gives a host its own /etc, /usr and /var.
+OWN_FILES = re.search(r'SCRIPT: &str = r#"(.*?)"#', (pages.ROOT / "test-vms/src/lab/bare.rs").read_text(), re.S)[1]
 used = set()
 
 
@@ -31,49 +31,44 @@ def matching(patterns, line):
     return found
 
 
-def tar(members):
-    """`members`: by name, the content of a file or the target of a link."""
-    whole = io.BytesIO()
-    with tarfile.open(fileobj=whole, mode="w") as archive:
-        for name, content in members.items():
-            info = tarfile.TarInfo(name)
-            info.mode = 0o755
-            if isinstance(content, str):
-                info.type, info.linkname, content = tarfile.SYMTYPE, content, b""
-            info.size = len(content)
-            archive.addfile(info, io.BytesIO(content))
-    return whole.getvalue()
+@contextlib.contextmanager
+def lab_of(page):
+    """Yields the name of the page's lab."""
+    if page.name not in plan.OWN_LAB:
+        yield os.environ["LAB"]
+        return
+    # If this process is killed, the next run of the scenario removes a lab of this name.
+    name = f"book-{os.getpid()}"
 
+    def lab(*args):
+        subprocess.run([os.environ["COVEY_LAB"], "--name", name, *args], check=True, stdout=subprocess.DEVNULL)
 
-def busybox_image():
-    """As `docker save` writes it."""
-    programs = {f"bin/{name}": "busybox" for name in ("sh", "echo", "date", "httpd")}
-    layer = tar({"bin/busybox": Path(shutil.which("busybox")).read_bytes(), "var/log/app.log": b"", **programs})
-    config = {
-        "architecture": {"aarch64": "arm64"}.get(os.uname().machine, "amd64"),
-        "os": "linux",
-        "config": {"Env": ["PATH=/bin"], "Cmd": ["echo"]},
-        "rootfs": {"type": "layers", "diff_ids": ["sha256:" + hashlib.sha256(layer).hexdigest()]},
-    }
-    manifest = [{"Config": "config.json", "RepoTags": ["app:1"], "Layers": ["layer.tar"]}]
-    return tar({"manifest.json": json.dumps(manifest).encode(), "config.json": json.dumps(config).encode(), "layer.tar": layer})
+    hosts, is_bare = plan.OWN_LAB[page.name]
+    try:
+        lab("up", "--hosts", str(hosts), *["--bare"] * is_bare)
+        for host in (f"h{number + 1}" for number in range(hosts) if is_bare):
+            lab("exec", host, "--", "sh", "-ec", OWN_FILES, "sh", f"/var/lib/covey-lab/{name}/{host}/data")
+        yield name
+    finally:
+        lab("down")
 
 
 class Shell:
     """Runs commands in a directory with the files of one page."""
 
-    def __init__(self, directory, files, variables):
-        self.directory, self.variables, self.running = directory, variables, []
+    def __init__(self, lab, directory, files, variables):
+        self.lab, self.directory, self.variables, self.running = lab, directory, variables, []
         for name, text in (plan.FILES | files).items():
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             (directory / name).write_text(text)
-        (directory / "app.tar").symlink_to(directory.parent / "app.tar")
+        for shared in (directory.parent / "shared").iterdir():
+            (directory / shared.name).symlink_to(shared)
 
     def start(self, prompt, command):
         command = re.sub(r"\bn(\d)\b", r"h\1", command)
-        lab = [os.environ["COVEY_LAB"], "--name", os.environ["LAB"]]
+        lab = [os.environ["COVEY_LAB"], "--name", self.lab]
         # The user of `me$` logs in on h2.
-        variables = self.variables | {"XDG_CONFIG_HOME": self.directory / ("me" if prompt == "me" else "root")}
+        variables = self.variables | {"no_proxy": "*", "XDG_CONFIG_HOME": self.directory / ("me" if prompt == "me" else "root")}
         script = "".join(f"export {name}={value}; " for name, value in variables.items()) + f"cd {self.directory}; {command}"
         if command.startswith("lab "):
             args = ["bash", "-c", f'lab() {{ {" ".join(lab)} "$@"; }}; {script}']
@@ -123,35 +118,55 @@ RESET = """for job in $(covey jobs --json | jq -r '.items[] | select(.name | con
 covey stop $job && covey rm $job || exit 1; done"""
 
 
+def run_commands(page, commands, shell):
+    is_shared = page.name not in plan.OWN_LAB
+    if is_shared and not re.search(plan.WITHOUT_WEB, page.name):
+        shell.run("", "covey run web.toml --wait")
+    for prompt, command, line in commands:
+        for pattern in matching(plan.BEFORE, line):
+            for step in plan.BEFORE[pattern]:
+                shell.run(*step)
+        for pattern, old, new in plan.REPLACE:
+            command = command.replace(old, new) if matching([pattern], line) else command
+        for pattern in matching(plan.PROMPTS, line):
+            prompt = plan.PROMPTS[pattern]
+        print(line, flush=True)
+        (shell.run_on if re.search(plan.RUN_ON, line) else shell.run)(prompt, command)
+    for command in plan.AFTER.get(page.name, []):
+        shell.run("", command)
+    shell.end()
+    if is_shared:
+        shell.variables = {}
+        shell.run("", RESET)
+
+
 def run_page(page, scratch):
     """Returns the numbers of its commands that were run, and that were not."""
     commands = [(prompt, command, f"{page.name}: {command}") for prompt, command in pages.commands(page)]
     wanted = [command for command in commands if not matching(plan.NOT_RUN, command[2])]
     if not wanted:
         return 0, len(commands)
+    is_bare = plan.OWN_LAB.get(page.name, (0, False))[1]
+    if not is_bare and any(re.search(r"covey (init|join|agent)\b", command) for _, command, _ in wanted):
+        sys.exit(f"{page.name} would change the files of this machine: it needs bare hosts in OWN_LAB of plan.py")
     begun = time.monotonic()
-    shell = Shell(scratch / page.stem, pages.files(page), plan.VARIABLES.get(page.name, {}))
-    if not re.search(plan.WITHOUT_WEB, page.name):
-        shell.run("", "covey run web.toml --wait")
-    for prompt, command, line in wanted:
-        for pattern in matching(plan.BEFORE, line):
-            for step in plan.BEFORE[pattern]:
-                shell.run(*step)
-        for pattern, old, new in plan.REPLACE:
-            command = command.replace(old, new) if matching([pattern], line) else command
-        print(line, flush=True)
-        (shell.run_on if re.search(plan.RUN_ON, line) else shell.run)(prompt, command)
-    shell.end()
-    shell.variables = {}
-    for command in [*plan.AFTER.get(page.name, []), RESET]:
-        shell.run("", command)
+    with lab_of(page) as lab:
+        run_commands(page, wanted, Shell(lab, scratch / page.stem, pages.files(page), plan.VARIABLES.get(page.name, {})))
     print(f"{page.name} took {time.monotonic() - begun:.1f} s", flush=True)
     return len(wanted), len(commands) - len(wanted)
 
 
+def make_shared_files(shared):
+    shared.mkdir()
+    (shared / "app.tar").write_bytes(images.saved("app:1", images.busybox_layer()))
+    (shared / "curl.tar").write_bytes(images.saved("curl:1", images.curl_layer()))
+    images.publish(shared / "registry", "library/nginx", "1.27", images.busybox_layer())
+    subprocess.run(plan.CERTIFICATE, shell=True, cwd=shared, check=True, capture_output=True)
+
+
 def main(scratch):
-    (scratch / "app.tar").write_bytes(busybox_image())
-    shell = Shell(scratch / "first", {}, {})
+    make_shared_files(scratch / "shared")
+    shell = Shell(os.environ["LAB"], scratch / "first", {}, {})
     if wrong := [*pages.broken_links(), *pages.bad_toml(shell.directory)]:
         sys.exit("\n".join(wrong))
     for image in plan.IMAGES:
@@ -159,7 +174,7 @@ def main(scratch):
     chosen = [page for page in pages.in_order() if page.name in sys.argv[1:] or not sys.argv[1:]]
     counts = [run_page(page, scratch) for page in sorted(chosen, key=lambda page: page.name == plan.LAST)]
     print("{} commands were run, and {} were not".format(*map(sum, zip(*counts))))
-    unused = {*plan.NOT_RUN, *plan.BEFORE, *(pattern for pattern, _, _ in plan.REPLACE)} - used
+    unused = {*plan.NOT_RUN, *plan.BEFORE, *plan.PROMPTS, *(pattern for pattern, _, _ in plan.REPLACE)} - used
     if unused and not sys.argv[1:]:
         sys.exit(f"these patterns of plan.py match no command: {unused}")
 
