@@ -107,7 +107,10 @@ exit 0
 #[test]
 fn bands_and_a_limited_container_on_pure_cgroup_v2() {
     let script = [BEGIN, BANDS, LIMITED].concat();
-    let vm = Vm::new().file(binary::covey().unwrap(), "/usr/bin/covey").module("bfq").script(&script);
+    // A task with ports does not start unless they can be closed.
+    let vm =
+        ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
+    let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").module("bfq").script(&script);
     let output = vm.run(TIMEOUT).unwrap();
     println!("{}\n(took {:?})", output.text, output.took);
     assert_eq!(output.status, 0, "{}\n{}", output.text, output.console);

@@ -58,7 +58,10 @@ fn the_file_system_enforces_the_limit_of_a_writable_layer() {
     let mut mke2fs = Command::new("mke2fs");
     mke2fs.args(["-q", "-t", "ext4", "-O", "quota,project", "-E", "quotatype=prjquota"]);
     assert!(mke2fs.arg(&image).arg("512M").status().unwrap().success());
-    let vm = Vm::new().file(binary::covey().unwrap(), "/usr/bin/covey").disk(&image).module("quota_v2");
+    // A task with ports does not start unless they can be closed.
+    let vm =
+        ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
+    let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").disk(&image).module("quota_v2");
     let output = vm.script(SCRIPT).run(TIMEOUT).unwrap();
     println!("{}\n(took {:?})", output.text, output.took);
     assert_eq!(output.status, 0, "{}\n{}", output.text, output.console);
