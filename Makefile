@@ -2,10 +2,9 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-vm build-arm test-arm demo book picture bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-vm test-arm demo book picture bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
-ARM        := aarch64-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 BUILT      := $(TARGET_DIR)/$(TRIPLE)/release
 COVEY      := $(CURDIR)/target/release/covey
@@ -29,8 +28,7 @@ help:
 	  'make test-deb [AGAIN=1]         install, upgrade and remove the package in virtual machines; AGAIN: compare it with a second build' \
 	  'make test                       install missing packages and run all tests' \
 	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \
-	  'make build-arm                  build covey for arm64, in a Debian with the cross compiler' \
-	  'make test-arm                   boot an emulated arm64 machine, and run containers there' \
+	  'make test-arm                   build the package for arm64, and run containers with its binary on an emulated machine' \
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make picture                    take the picture of the page for the README, in the cell of the demo (11 minutes)' \
@@ -81,7 +79,7 @@ test-deb: deb
 # Nothing follows the test runner's summary, which scripts read.
 test: build
 	$(needs) test
-	@COVEY=$(COVEY) cargo nextest run --release --locked --workspace
+	@COVEY=$(COVEY) RUSTC_WRAPPER=$(CURDIR)/test-vms/scripts/rustc-wrapper cargo nextest run --release --locked --workspace
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
@@ -91,11 +89,9 @@ test-vm: build
 	  --profile long --test-threads 1 --no-fail-fast $(SCENARIO) virtual_machines
 
 # See docs/architectures.md.
-build-arm:
-	test-vms/scripts/cross cargo build --release --locked --target $(ARM) --package covey --bin covey
-
-test-arm: build-arm
-	test-vms/scripts/cross test-vms/arm/boot $(TARGET_DIR)/$(ARM)/release/covey
+test-arm:
+	$(MAKE) deb ARCH=arm64
+	test-vms/scripts/cross test-vms/arm/boot target/dist/covey-arm64
 
 demo: build
 	$(needs) demo
