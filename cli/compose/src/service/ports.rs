@@ -75,7 +75,7 @@ impl Service<'_> {
             Some((text, _)) => return Err(at.says(format!("`{text}` is not an address"))),
         };
         let Some(outside) = outside.filter(|text| !["", "0"].contains(text)) else {
-            let note = at.says(format!("{} gets a free port on the task's node only", inside.start()));
+            let note = at.says(format!("{} gets a free port on the task's node", inside.start()));
             project.notes.push(note.hint(format!("`covey endpoints {}` shows it", self.job.name)));
             self.unnumbered.extend(inside.filter(|_| address.is_none()));
             return Ok(());
