@@ -7,7 +7,7 @@ use std::{fmt::Display, sync::Arc};
 
 use age::x25519::{Identity, Recipient};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bech32::{ToBase32 as _, Variant};
+use bech32::{Bech32, Hrp};
 use host::clock;
 use placement::{
     ids::{NodeId, TaskKey},
@@ -140,7 +140,8 @@ fn derive(authority: &AuthorityKey) -> Result<Identity, Refusal> {
     let key = key.map_err(|_| failed("the key of the cell's authority is damaged"))?;
     // HKDF-Extract (RFC 5869).
     let bytes = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY_PURPOSE), key.secret_pkcs8_der());
-    let text = bech32::encode("age-secret-key-", bytes.to_base32(), Variant::Bech32).map_err(failed)?;
+    let text = bech32::encode_upper::<Bech32>(Hrp::parse_unchecked("AGE-SECRET-KEY-"), bytes.as_ref())
+        .map_err(failed)?;
     text.parse().map_err(failed)
 }
 
