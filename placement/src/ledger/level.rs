@@ -39,7 +39,9 @@ use crate::{
 /// 6: secrets, and more keys of jobs (see `has_level_6_keys`).
 ///
 /// 7: the variants of images, and closed ports.
-pub const LEVEL: u32 = 7;
+///
+/// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots and backups.
+pub const LEVEL: u32 = 8;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
