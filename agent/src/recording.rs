@@ -17,7 +17,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use crate::{cell::Cell, journal::Journal, machine, node_handle::NodeHandle};
+use crate::{cell::Cell, journal::Journal, machine, node_description::Describer, node_handle::NodeHandle};
 
 /// Tasks are measured no more often.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,13 +42,15 @@ pub(crate) fn spare_bytes(dir: &Path) -> SpareBytes {
 }
 
 /// Records usage until the node's loop ends.
-pub(crate) async fn sample(node: NodeHandle, history: History) {
-    let mut sampler = Sampler::default();
+pub(crate) async fn sample(node: NodeHandle, journal: Journal, cell: Cell) {
+    let (history, mut sampler) = (journal.history().clone(), Sampler::default());
+    let mut describer = Describer::new(journal, cell);
     loop {
         tick(SAMPLE_INTERVAL).await;
         let Some(tasks) = node.read(NodeCore::measured_tasks).await else { return };
         if let Some(slot) = sampler.add(clock::now().wall_ms, tasks) {
             history.add_slot(slot);
+            describer.check(&node).await;
         }
     }
 }

@@ -89,6 +89,9 @@ pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> 
             | Call::Events(_)
             | Call::Series(_)
             | Call::UsageSince(_)
+            | Call::Sql(_)
+            | Call::Export(_)
+            | Call::SqlCatalog
             | Call::Logs { .. }
             | Call::ImageLs
             | Call::Doctor

@@ -37,6 +37,7 @@ mod route;
 mod secret;
 pub(crate) mod self_check;
 pub(crate) mod snapshot;
+mod sql;
 mod stop_here;
 mod survey;
 mod usage;
@@ -109,6 +110,7 @@ pub(crate) struct Services {
     /// None: this node has no HTTPS port.
     pub(crate) https: Option<crate::https::Site>,
     pub(crate) queries: past::Queries,
+    pub(crate) statements: sql::Turns,
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
     pub(crate) recovery: recover::State,

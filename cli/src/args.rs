@@ -15,6 +15,7 @@ pub(crate) mod secret;
 mod select;
 pub(crate) mod simulate;
 pub(crate) mod snapshot;
+pub(crate) mod sql;
 pub(crate) mod stack;
 mod ui;
 pub(crate) mod update;
@@ -230,6 +231,8 @@ pub(crate) enum Verb {
     #[command(subcommand, after_help = "Example: covey snapshot save cell.json")]
     Snapshot(snapshot::Snapshot),
     Events(Events),
+    Sql(sql::Sql),
+    Export(sql::Export),
     /// List nodes with their state, role and resources
     ///
     /// AVAILABLE is what further batch and free tasks may request: the capacity minus PEAK, minus the memory that the node keeps

@@ -13,6 +13,7 @@ mod doctor;
 mod drain;
 mod endpoints;
 mod events;
+mod export;
 mod grant;
 mod image;
 pub(crate) mod install;
@@ -28,6 +29,7 @@ mod set;
 mod show;
 pub(crate) mod simulate;
 mod snapshot;
+mod sql;
 mod stack;
 mod task;
 mod token;
@@ -138,6 +140,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Cp(args) => attach::cp(args, session, out).await,
         Verb::PortForward(args) => attach::port_forward(args, session, out).await,
         Verb::Events(args) => events::events(args, session, out).await,
+        Verb::Sql(args) => sql::sql(args, session, out).await,
+        Verb::Export(args) => export::export(args, session, out).await,
         Verb::Endpoints(args) => endpoints::endpoints(args, session, out).await,
         Verb::Image(args) => image::image(args, session, out).await,
         Verb::Volume(args) => volume::volume(args, session, out).await,
@@ -232,6 +236,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Whatif { .. } => "show what would happen".into(),
         Verb::Why { target: Some(target), .. } => format!("show why {target} does not run"),
         Verb::Events(_) => "list events".into(),
+        Verb::Sql(_) => "run the statement".into(),
+        Verb::Export(_) => "export the history".into(),
         Verb::Endpoints(_) => "list endpoints".into(),
         Verb::Nodes(_) => "list nodes".into(),
         Verb::Label(args) => format!("label node {}", args.name),

@@ -19,6 +19,7 @@ mod problems;
 mod recovery;
 mod schedule;
 mod secret;
+mod sql;
 mod table;
 mod task;
 mod top;
@@ -57,6 +58,7 @@ pub(crate) use self::{
     problems::problems,
     recovery::{recovered, resolved},
     secret::{secret_changed, secrets},
+    sql::{sql_answer, sql_catalog},
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,

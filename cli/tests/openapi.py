@@ -113,6 +113,9 @@ def reads():
     for by in ["band", "owner", "job", "node", "task"]:
         call("GET", "/usage", query={"by": by})
         call("GET", "/usage/past", query={"by": by, "since_ms": 0})
+    assert call("POST", "/sql", {"sql": "select kind, 0.5, null from events"})["items"]
+    call("POST", "/sql", {"sql": "delete from events"}, status=400)
+    assert [part["rows"] for _, part in events("/export", "sql=select 1")] == [[[1]], []]
     call("POST", "/whatif/add", {"count": 2})
     call("POST", "/whatif/run", {"documents": [HUGE]})
     call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
@@ -208,7 +211,7 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|snapshot|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|watch|session|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()

@@ -95,6 +95,8 @@ VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 BEFORE = {
     r"^quick-start\.md: covey run web.toml --wait": [("", "covey nodes")],
     r"^batch\.md: covey job": [("", "covey run backup.toml && covey trigger backup --wait")],
+    r"^sql\.md: covey export trace": [("", "covey sql --json 'select 1 from usage limit 1' | jq -e '.items[0]'")],
+    r"^sql\.md: covey export cell": [("", "covey export cell --at 15s -o then --json | jq -e '.tasks > 0'")],
     r"^singletons\.md: covey stop --here": [("", "covey run web.toml --set count=3 --set 'require=[\"node=n1\"]' --wait")],
     r"^volumes\.md: covey volume ls": [("", "covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
     r"^volumes\.md: covey volume rm db/0/data": [("", "covey stop db/0")],

@@ -13,7 +13,7 @@ from harness import TIMEOUT_MS, Lab, change_summaries, chromium, expect, new_con
 
 HOSTILE = """<img src=x onerror="document.title='owned'">"""
 LAB = Lab(os.environ["LAB"])
-VIEWS = ["cell", "jobs", "job/root/talker", "task/root/talker/0", "nodes", "node/h1", "events", "usage", "updates"]
+VIEWS = ["cell", "jobs", "job/root/talker", "task/root/talker/0", "nodes", "node/h1", "events", "usage", "sql", "updates"]
 
 # Writes terminal codes and markup, then numbered lines. It exits with 3 once the file /end exists.
 TALK = r"""
@@ -119,7 +119,7 @@ class Step1Reading(PageTest):
         rename = Path(__file__).with_name("rename.js").read_text()
         self.context.add_init_script(f"({rename})('talker', {json.dumps(HOSTILE)})")
         page = self.open()
-        for view in [view for view in VIEWS if view not in ("nodes", "updates")]:
+        for view in [view for view in VIEWS if view not in ("nodes", "sql", "updates")]:
             go(page, view.replace("talker", quote(HOSTILE)))
             expect(page.locator("main").get_by_text(HOSTILE).filter(visible=True).first).to_be_visible()
             self.assertEqual(page.locator("img, [onerror]").count(), 0, view)
@@ -194,6 +194,33 @@ class Step1Reading(PageTest):
         expect(page.locator(".spark circle")).to_have_count(1)
         press(page, "Abort…")
         expect(page.locator("dialog")).to_contain_text("1 task would restart.")
+
+    def test_sql_runs_examples_and_typed_statements(self):
+        page = self.open("h2", "--read-only")
+        page.keyboard.type("gs")
+        box, result = page.get_by_role("textbox", name="Statement"), region(page, "Result")
+        page.get_by_role("link", name="Who preempts whom").click()
+        expect(box).to_have_value(re.compile("kind = 'preempted'"))
+        expect(result.locator("th")).to_have_text(["caused_by", "victim", "times"])
+        box.fill("")
+        # Among these are keys of the page.
+        box.press_sequentially("select job / 2 from nothing")
+        page.get_by_role("link", name="events", exact=True).click()
+        expect(region(page, "Tables")).to_contain_text("caused_by")
+        press(page, "Run")
+        expect(result.get_by_role("alert")).to_contain_text("o such table: nothing")
+        quoted = HOSTILE.replace("'", "''")
+        statement = f"select distinct job, '{quoted}' as text from events where kind = 'submitted' order by job"
+        box.fill(statement)
+        box.press("Control+Enter")
+        expect(result.locator("td")).to_have_text([cell for job in ("picky", "talker", "web") for cell in (job, HOSTILE)])
+        self.assertEqual(page.locator("img, [onerror]").count(), 0)
+        self.assertEqual(shlex.split(result.locator("code").inner_text()), ["covey", "sql", statement])
+        page.set_viewport_size({"width": 390, "height": 844})
+        self.expect_equal(page, lambda: page.evaluate("document.body.scrollWidth"), lambda: 390)
+        page.reload()
+        expect(box).to_have_value(statement)
+        expect(result).to_contain_text("3 rows")
 
     def test_notes_of_doctor_are_no_problems(self):
         change_summaries(self.context, """cell => cell.notes = [

@@ -14,6 +14,7 @@ pub mod lab;
 pub mod node;
 pub mod packages;
 pub mod servers;
+pub mod sql;
 pub mod steady_load;
 pub mod vm;
 

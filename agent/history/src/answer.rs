@@ -52,8 +52,7 @@ pub(crate) fn mean(sum: &Measured, count: u64) -> Measured {
     Measured { slots: sum.slots, cpu, memory }
 }
 
-pub(crate) fn add_total(totals: &mut BTreeMap<String, PastUsageItem>, name: String, more: &PastUsageItem) {
-    let sum = totals.entry(name).or_default();
+pub(crate) fn add_item(sum: &mut PastUsageItem, more: &PastUsageItem) {
     sum.task_seconds = sum.task_seconds.saturating_add(more.task_seconds);
     sum.peak_cpu_milli = sum.peak_cpu_milli.max(more.peak_cpu_milli);
     sum.peak_memory_bytes = sum.peak_memory_bytes.max(more.peak_memory_bytes);
@@ -64,6 +63,10 @@ pub(crate) fn add_total(totals: &mut BTreeMap<String, PastUsageItem>, name: Stri
         sum.reservation += more.reservation;
         sum.limit += more.limit;
     }
+}
+
+pub(crate) fn add_total(totals: &mut BTreeMap<String, PastUsageItem>, name: String, more: &PastUsageItem) {
+    add_item(totals.entry(name).or_default(), more);
     // All nodes drop the last names, so the sums of the others are complete.
     if totals.len() > MAX_TOTALS + 1 {
         totals.pop_last();
@@ -71,12 +74,12 @@ pub(crate) fn add_total(totals: &mut BTreeMap<String, PastUsageItem>, name: Stri
 }
 
 /// Adds the answer of other files. Afterwards `copies` lists the copies of files that neither has read: by file, and the most
-/// complete first.
+/// complete first. For `Query::Files` it lists all copies.
 pub fn merge(all: &mut Answer, more: Answer, query: &Query) {
     all.nodes.extend(more.nodes);
     all.files.extend(more.files);
     all.copies.extend(more.copies);
-    all.copies.retain(|copy| !all.files.contains(&copy.file));
+    all.copies.retain(|copy| *query == Query::Files || !all.files.contains(&copy.file));
     all.copies.sort_by(|a, b| b.cmp(a));
     match query {
         Query::Events { call, .. } => {
@@ -101,6 +104,7 @@ pub fn merge(all: &mut Answer, more: Answer, query: &Query) {
         Query::Totals(_) => {
             more.totals.into_iter().for_each(|(name, more)| add_total(&mut all.totals, name, &more))
         }
+        Query::Files => {}
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Bounds {
 
 /// The history files on a node. All methods block on the disk.
 pub struct Directory {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     me: NodeId,
     name: String,
     spare: SpareBytes,
@@ -124,7 +124,7 @@ impl Directory {
     }
 
     /// Uses a file, and deletes it if that shows it to be damaged.
-    fn with<T>(&mut self, id: FileId, work: impl FnOnce(&mut File) -> Result<T>) -> Result<T> {
+    pub(crate) fn with<T>(&mut self, id: FileId, work: impl FnOnce(&mut File) -> Result<T>) -> Result<T> {
         let file = self.files.get_mut(&id).ok_or(Error::Refused("the file was deleted"))?;
         work(file).inspect_err(|error| self.failed(id, error))
     }
@@ -262,7 +262,7 @@ impl Directory {
         let node = match query {
             Query::Events { call, .. } => call.node.as_ref(),
             Query::Series { call, .. } => call.node.as_ref(),
-            Query::Totals(_) => None,
+            Query::Totals(_) | Query::Files => None,
         };
         let selected = self.files.iter().filter(|(_, file)| node.is_none_or(|node| *node == file.node));
         let mut all = Answer { nodes: [self.me].into(), ..Answer::default() };

@@ -168,8 +168,14 @@ impl File {
                 answer.steps = usage::series(db, call, *start_s, *end_s)?
             }
             Query::Totals(call) => answer.totals = usage::totals(db, node, call)?,
+            Query::Files => {}
         }
         Ok(answer)
+    }
+
+    /// For reading.
+    pub(crate) fn db(&self) -> &Connection {
+        &self.db
     }
 
     /// The latest time of an event, in milliseconds since 1970.

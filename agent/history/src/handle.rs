@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use wire::{
     EventRecord,
     history::{Answer, Batch, FileId, Position, Query},
+    sql::{DailySum, Page, PageRequest},
 };
 
 use crate::{
@@ -128,6 +129,61 @@ impl History {
             directory.read(&query, copy)
         };
         self.call(true, read).await.unwrap_or_default()
+    }
+
+    /// Like `call`, in the turn of a query.
+    async fn query<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Directory) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let turn = self.queries.clone().acquire_owned().await;
+        let work = move |directory: &mut Directory| {
+            let _turn = turn;
+            work(directory)
+        };
+        self.call(false, work).await.unwrap_or(Err(Error::Refused("the agent is ending")))
+    }
+
+    /// The next rows of a scan. Before the first page of daily sums, those are brought up to date.
+    ///
+    /// # Errors
+    /// The request is not valid, this node does not have the file, or cannot read it.
+    pub async fn page(&self, request: PageRequest) -> Result<Page> {
+        if request.file.is_none() && request.from.is_none() {
+            self.sum_days().await;
+        }
+        self.query(move |directory| directory.page(&request)).await
+    }
+
+    /// Adds all new minutes to the daily sums. Other work goes on between the days.
+    pub async fn sum_days(&self) {
+        while let Ok(true) = self.query(|directory| Ok(directory.sum_next_day())).await {}
+    }
+
+    /// Deletes daily sums that are older than a year.
+    pub async fn expire_days(&self, now_s: u64) {
+        self.call(false, move |directory| directory.expire_days(now_s)).await;
+    }
+
+    /// The nodes of which this node has daily sums.
+    pub async fn summed_nodes(&self) -> Vec<NodeId> {
+        self.call(false, Directory::summed_nodes).await.unwrap_or_default()
+    }
+
+    /// One message of the daily sums of a node, after the first `skipped`.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub async fn sums_of(&self, node: NodeId, skipped: usize) -> Result<Vec<DailySum>> {
+        self.query(move |directory| directory.sums_of(node, skipped)).await
+    }
+
+    /// Adds daily sums that another node has sent.
+    ///
+    /// # Errors
+    /// They are not valid, there are too many, or the disk does not take them.
+    pub async fn store_sums(&self, sums: Vec<DailySum>) -> Result<()> {
+        self.query(move |directory| directory.store_sums(&sums)).await
     }
 
     /// Changes when this node has written rows of its own.

@@ -3,10 +3,12 @@
 //!
 //! - `file` is one database; `events` and `usage` write and read its tables
 //! - `directory` has all files of a node, and decides what is deleted
+//! - `days` has the daily sums of a year; `scan` reads the rows that a statement of `covey sql` needs
 //! - `handle` runs the directory in a thread, so that nothing waits for the disk
 //! - `sampler` turns measurements into rows; `answer` merges the answers of many nodes
 
 pub mod answer;
+mod days;
 mod directory;
 mod error;
 mod events;
@@ -14,11 +16,13 @@ mod file;
 mod handle;
 mod number;
 pub mod sampler;
+mod scan;
 #[cfg(test)]
 mod tests;
 mod usage;
 
 pub use self::{
+    days::MAX_BATCH_SUMS,
     directory::{Directory, SpareBytes},
     error::Error,
     events::{bounded, selects},

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod queries;
+mod sql;
 mod trouble;
 
 use std::{

@@ -237,27 +237,42 @@ pub(crate) fn totals(
     node: &str,
     call: &UsageSinceCall,
 ) -> Result<BTreeMap<String, PastUsageItem>> {
+    let mut totals = BTreeMap::new();
+    by_subject(
+        db,
+        call.since_ms / 60_000 * 60..u64::MAX,
+        |Subject { owner, job, index, band, in_alloc }, item| {
+            let name = match call.by {
+                UsageBy::Band | UsageBy::Owner | UsageBy::Node if in_alloc => return,
+                UsageBy::Band => band.to_string(),
+                UsageBy::Owner => owner,
+                UsageBy::Job => format!("{owner}/{}", base_name(&job)),
+                UsageBy::Node => node.to_owned(),
+                UsageBy::Task => format!("{owner}/{job}/{index}"),
+            };
+            add_total(&mut totals, name, &item);
+        },
+    )?;
+    Ok(totals)
+}
+
+/// Calls `each` with what each task has used in a period, in seconds since 1970.
+pub(crate) fn by_subject(
+    db: &Connection,
+    period: std::ops::Range<u64>,
+    mut each: impl FnMut(Subject, PastUsageItem),
+) -> Result<()> {
     // GROUP BY would sort all rows in memory.
     let mut sums = BTreeMap::<i64, (Measured, u64)>::new();
-    let mut select = db.prepare("SELECT * FROM task_minutes WHERE time_s >= ?")?;
-    let mut rows = select.query([int(call.since_ms / 60_000 * 60)])?;
+    let mut select = db.prepare("SELECT * FROM task_minutes WHERE time_s >= ? AND time_s < ?")?;
+    let mut rows = select.query([int(period.start), int(period.end)])?;
     while let Some(row) = rows.next()? {
         let ((sum, slots), row) = (sums.entry(row.get(1)?).or_default(), measured(row)?);
         add(sum, &row, row.slots.count_ones().into(), Peaks::Highest);
         *slots += u64::from(row.slots.count_ones());
     }
     let mut find = db.prepare("SELECT * FROM subjects WHERE id = ?")?;
-    let mut totals = BTreeMap::new();
     for (id, (sum, slots)) in sums {
-        let Subject { owner, job, index, band, in_alloc } = find.query_row([id], |row| subject(row, 1))?;
-        let name = match call.by {
-            UsageBy::Band | UsageBy::Owner | UsageBy::Node if in_alloc => continue,
-            UsageBy::Band => band.to_string(),
-            UsageBy::Owner => owner,
-            UsageBy::Job => format!("{owner}/{}", base_name(&job)),
-            UsageBy::Node => node.to_owned(),
-            UsageBy::Task => format!("{owner}/{job}/{index}"),
-        };
         let amounts = |sum: Figures, unit: u32| {
             let hours = |sum: u64| sum as f64 * SLOT_S as f64 / 3600.0 / f64::from(unit);
             Amounts { usage: hours(sum.usage), reservation: hours(sum.reservation), limit: hours(sum.limit) }
@@ -270,7 +285,7 @@ pub(crate) fn totals(
             peak_cpu_milli: sum.cpu.peak,
             peak_memory_bytes: sum.memory.peak,
         };
-        add_total(&mut totals, name, &item);
+        each(find.query_row([id], |row| subject(row, 1))?, item);
     }
-    Ok(totals)
+    Ok(())
 }

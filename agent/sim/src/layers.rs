@@ -3,12 +3,13 @@
 use std::{env, process::Command};
 
 /// A crate, and the crates that must not be anywhere below it.
-const FORBIDDEN: [(&str, &[&str]); 11] = [
+const FORBIDDEN: [(&str, &[&str]); 12] = [
     ("placement", &["wire", "tokio", "nix", "libc", "tracing"]),
     ("wire", &["gossip", "tokio", "nix", "ring", "tracing"]),
     ("estimate", &["agent-core", "gossip", "tokio", "nix", "oci", "tracing"]),
     ("agent-core", &["gossip", "host", "ledger", "tokio", "nix", "oci", "tracing"]),
     ("ledger", &["agent-core", "gossip", "oci"]),
+    ("query", &["gossip", "history", "oci", "tokio"]),
     ("names", &["placement", "wire", "gossip", "oci", "tokio", "tracing"]),
     ("oci", &["placement", "wire", "gossip", "tokio"]),
     ("web", &["gossip", "oci", "agent-core", "ledger"]),

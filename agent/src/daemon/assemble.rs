@@ -124,6 +124,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         https,
         intake: Intake::default(),
         queries: Default::default(),
+        statements: Default::default(),
         computations: Default::default(),
         survey: Default::default(),
         recovery: Default::default(),

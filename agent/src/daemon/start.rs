@@ -78,7 +78,8 @@ impl Agent {
         let (node, store, journal) = (node.clone(), store.clone(), journal.clone());
         supervisor.spawn("estimates", measure::learned::keep(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
-        supervisor.spawn("usage samples", recording::sample(node.clone(), journal.history().clone()));
+        supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
+        supervisor.spawn("daily sums", crate::daily_sums::keep(journal.history().clone(), cell.clone()));
         supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
         supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));

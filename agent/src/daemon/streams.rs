@@ -135,6 +135,13 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
             let answer = crate::secrets::answer(parts, (from, task), name, (&recipient, have)).await;
             tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
         }
+        PeerRequest::StoreDailySums(sums) => {
+            tell(
+                stream,
+                crate::daily_sums::store(services.journal.history(), &services.cell, from, sums).await,
+            )
+            .await
+        }
         PeerRequest::StoreHistory(batch) => {
             tell(stream, recording::store(services.journal.history(), &services.cell, from, *batch).await)
                 .await

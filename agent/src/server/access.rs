@@ -68,7 +68,8 @@ impl<'a> Access<'a> {
         }
         let mut applied = cell.ledger.applied_index();
         // Events are filtered by the rights that the reader had at first.
-        let readable = || (self.action.verb == Verb::Events).then(|| cell.state().readable_owners(principal));
+        let has_events = matches!(self.action.verb, Verb::Events | Verb::Sql | Verb::Export);
+        let readable = || has_events.then(|| cell.state().readable_owners(principal));
         let at_first = readable();
         loop {
             if let Err(refusal) = self.check_now() {

@@ -153,6 +153,7 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
                 Err(refusal) => PeerResponse::Refused(refusal),
             })
         }
+        PeerRequest::ReadPage(request) => Some(super::sql::answer_page(services, (**request).clone()).await),
         PeerRequest::ReadHistory { query, others, copy } => Some(PeerResponse::HistoryRead(Box::new(
             past::answer_query(services, query, others, *copy).await,
         ))),

@@ -43,6 +43,9 @@ pub(super) async fn route(
         }
         Call::Series(call) => out.item(past::series(services, &stamp, call).await?).await,
         Call::UsageSince(call) => out.item(past::usage_since(services, &stamp, call).await?).await,
+        Call::Sql(call) => super::sql::sql(services, &stamp.principal, call, out).await,
+        Call::Export(call) => super::sql::export(services, &stamp.principal, call, out).await,
+        Call::SqlCatalog => out.item(json!(query::catalog())).await,
         Call::Audit { filter, follow } => audit::show(services, filter, follow, out).await,
         Call::Endpoints { job, follow } => {
             let job = job.map(|job| change::key(&stamp, &job));

@@ -53,7 +53,7 @@ export function listenToKeys() {
   applySettings();
   addEventListener('keydown', event => {
     const isSearch = (event.ctrlKey || event.metaKey) && event.key === 'k';
-    const isForBrowser = event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input');
+    const isForBrowser = event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input, textarea');
     if (isDialogOpen() || (isForBrowser && !isSearch)) return;
     const pressed = isSearch ? '/' : prefix + event.key;
     prefix = pressed === 'g' ? 'g ' : '';

@@ -15,6 +15,7 @@ import { jobView } from './views/job.js';
 import { jobsView } from './views/jobs.js';
 import { nodeView } from './views/node.js';
 import { nodesView } from './views/nodes.js';
+import { sqlView } from './views/sql.js';
 import { taskView } from './views/task.js';
 import { updatesView } from './views/updates.js';
 import { usageView } from './views/usage.js';
@@ -33,6 +34,7 @@ const VIEWS = new Map([
   ['node/*', nodeView],
   ['events', eventsView],
   ['usage', usageView],
+  ['sql', sqlView],
   ['updates', updatesView],
 ]);
 

@@ -20,7 +20,7 @@ See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
   ui, endpoints              the cell in a browser; where ready tasks listen
   why, whatif                what is wrong, and why; what a change would do
-  logs, events               output of tasks; what has happened
+  logs, events, sql, export  output of tasks; what has happened; its history
 Work in a task
   exec, cp, port-forward     run a command, copy files, reach its ports
 Images and data

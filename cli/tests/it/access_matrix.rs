@@ -76,6 +76,9 @@ const CALLS: &str = r#"
 {"usage": {"by": "band"}}
 {"usage_since": {"by": "band", "since_ms": 0}}
 {"series": {JOB}}
+{"sql": {"sql": "select count(*) from events"}}
+{"export": {"sql": "select 1"}}
+"sql_catalog"
 "top"
 "doctor"
 {"new_http_key": {"for_page": true, "read_only": false, "ttl_ms": 1}}

@@ -24,6 +24,7 @@ mod problems;
 mod schedule;
 mod secrets;
 mod selectors;
+mod sql;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;

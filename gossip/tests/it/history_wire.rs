@@ -5,6 +5,7 @@ use wire::{
     Call, EventRecord, EventsCall,
     history::{Answer, Batch, FileId, KeptCopy, Measured, Minute, Position, Query, Subject},
     peer_request::{PeerRequest, PeerResponse},
+    sql::{Condition, DailySum, Page, PageRequest, Scan, SqlCall},
 };
 
 use crate::golden::{frozen, lines};
@@ -39,4 +40,33 @@ fn the_wire_is_as_it_was() {
     let responses = vec![PeerResponse::HistoryStored(position), PeerResponse::HistoryRead(Box::new(answer))];
     let calls = vec![Call::Series(Default::default()), Call::UsageSince(Default::default())];
     frozen("history", &[lines(requests), lines(responses), lines(calls)].concat());
+}
+
+#[test]
+fn the_messages_of_sql_do_not_change() {
+    let file = FileId { node: NodeId(7), number: 3 };
+    let conditions =
+        vec![("job".into(), Condition::OneOf(vec!["web".into()])), ("seq".into(), Condition::Between(-1, 9))];
+    let scan = Scan { table: "events".into(), columns: vec!["kind".into()], conditions };
+    let page = PageRequest { scan, owners: Some(["ann".into()].into()), file: Some(file), from: Some(4) };
+    let (node, owner, (cpu_core_hours, memory_gib_hours)) = ("n1".into(), "ann".into(), Default::default());
+    let sum = DailySum {
+        file,
+        node,
+        time_s: 0,
+        owner,
+        band: Band::Free,
+        task_seconds: 9,
+        cpu_core_hours,
+        memory_gib_hours,
+    };
+    let requests = vec![
+        PeerRequest::ReadHistory { query: Box::new(Query::Files), others: Vec::new(), copy: None },
+        PeerRequest::ReadPage(Box::new(page)),
+        PeerRequest::StoreDailySums(vec![sum]),
+    ];
+    let page = Page { texts: vec!["exited".into()], cells: "AgA=".into(), next: Some(5) };
+    let call = |timeout_ms| SqlCall { sql: "select 1".into(), timeout_ms };
+    let calls = vec![Call::Sql(call(Some(9))), Call::Export(call(None)), Call::SqlCatalog];
+    frozen("sql", &[lines(requests), lines(vec![PeerResponse::Page(page)]), lines(calls)].concat());
 }

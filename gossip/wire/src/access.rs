@@ -70,6 +70,8 @@ verbs! {
     Events: "events", Login, IfDenied;
     Endpoints: "endpoints", Login, IfDenied;
     Usage: "usage", Login, IfDenied;
+    Sql: "sql", Login, IfDenied;
+    Export: "export", Login, IfDenied;
     Top: "top", Login, IfDenied;
     Advise: "advise", Login, IfDenied;
     Doctor: "doctor", Login, IfDenied;

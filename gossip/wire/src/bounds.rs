@@ -20,6 +20,7 @@ use super::{
     audit::AuditFilter,
     recovery::RecoverCall,
     series::{SeriesCall, UsageSinceCall},
+    sql::{MAX_SQL_BYTES, SqlCall},
 };
 
 /// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
@@ -104,6 +105,7 @@ impl Call {
             Call::Attach(call) => call.check(),
             Call::Usage { by: _ }
             | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
+            | Call::SqlCatalog
             | Call::Top
             | Call::ImageLs
             | Call::SecretLs
@@ -121,6 +123,9 @@ impl Call {
                 each(user, |user| text("user", user, MAX_NAME))
             }
             Call::Events(call) => call.check(),
+            Call::Sql(SqlCall { sql, timeout_ms: _ }) | Call::Export(SqlCall { sql, timeout_ms: _ }) => {
+                text("sql", sql, MAX_SQL_BYTES)
+            }
             Call::Series(SeriesCall { job, node, span: _, band: _, index: _ }) => {
                 each(job, JobName::check)?;
                 each(node, |node| text("node", node, MAX_NAME))

@@ -54,6 +54,12 @@ pub enum Call {
     Series(crate::series::SeriesCall),
     /// What tasks have used since a time: a `series::PastUsage`.
     UsageSince(crate::series::UsageSinceCall),
+    /// A statement over the history: `Progress` frames, then a `sql::SqlAnswer`.
+    Sql(crate::sql::SqlCall),
+    /// The same with any number of rows: `Item`s with `sql::ExportPart`s.
+    Export(crate::sql::SqlCall),
+    /// The tables and examples of `Sql`: a `sql::SqlCatalog`.
+    SqlCatalog,
     /// The audit log, oldest first: a `List<audit::AuditEntry>`. With `follow` each entry is an `Item`, without end.
     Audit {
         filter: AuditFilter,

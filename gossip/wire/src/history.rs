@@ -91,6 +91,8 @@ pub enum Query {
         end_s: u64,
     },
     Totals(UsageSinceCall),
+    /// Reads nothing. The answer lists all files, and all copies.
+    Files,
 }
 
 /// The answer of some files to a query.

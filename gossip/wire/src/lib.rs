@@ -26,6 +26,7 @@ pub mod series;
 pub mod service;
 mod session;
 pub mod snapshot;
+pub mod sql;
 pub mod summary;
 pub mod usage;
 mod whatif;

@@ -22,6 +22,7 @@ use super::{
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
     recovery::{RecoveryRequest, Standing},
+    sql::{DailySum, Page, PageRequest},
     usage::EndedRuns,
 };
 use crate::{AuthorityKey, PublicKey};
@@ -135,6 +136,10 @@ pub enum PeerRequest {
     },
     /// Add these rows to the copy of the sender's history. Answered by `HistoryStored`.
     StoreHistory(Box<Batch>),
+    /// Add these to the node's daily sums. Answered by `Done`.
+    StoreDailySums(Vec<DailySum>),
+    /// Rows of the history for a statement. Answered by `Page`.
+    ReadPage(Box<PageRequest>),
     /// Answer from the node's own history and from that of `others`, or from one copy. Answered by `HistoryRead`.
     ReadHistory {
         query: Box<Query>,
@@ -232,6 +237,7 @@ pub enum PeerResponse {
     /// How much of the file it has.
     HistoryStored(Position),
     HistoryRead(Box<Answer>),
+    Page(Page),
     /// The request failed or was refused.
     Refused(Refusal),
 }

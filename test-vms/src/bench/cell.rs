@@ -13,6 +13,7 @@ pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
 pub(crate) mod secrets;
+pub(crate) mod sql;
 pub(crate) mod strict;
 pub(crate) mod submissions;
 pub(crate) mod submit;

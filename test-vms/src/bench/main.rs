@@ -148,6 +148,7 @@ const BENCHES: &[Bench] = &[
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
     ("strict", "N random faults on the hosts of strict singletons", 100, cell::strict::run),
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
+    ("sql", "ten questions over N rows on five nodes, two of them dead", 1_000_000, cell::sql::run),
     ("allocs", "an alloc with two tasks, moved N times by drains", 50, cell::allocs::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("domain", "requests over HTTPS during N updates of a job and a power loss", 100, domain::run),

@@ -36,6 +36,7 @@ mod recovery;
 mod remote_access;
 mod secrets;
 mod split;
+mod sql;
 mod strict;
 mod system_job;
 mod updates;

@@ -195,11 +195,27 @@ impl NodeCore {
         self.record(copy, TaskEvent { kind, text, duration_ms: ms, ..TaskEvent::default() });
     }
 
-    pub(crate) fn record(&mut self, copy: CopyId, event: TaskEvent) {
+    pub(crate) fn record(&mut self, copy: CopyId, mut event: TaskEvent) {
         let Some(task) = self.tasks.get(&copy) else { return };
+        event.detail.extend(described(event.kind, &task.record.spec));
         let about =
             TaskRef { job: task.record.spec.job.clone(), index: copy.key.index, generation: copy.generation };
         self.out.push(Action::RecordEvent(TaskEvent { task: Some(about), ..event }));
+    }
+}
+
+/// What an event says about its task, so that the history can be grouped by it when the job is long gone.
+fn described(kind: &str, spec: &placement::task::TaskSpec) -> Vec<(&'static str, serde_json::Value)> {
+    use serde_json::json;
+    let usual = || vec![("band", json!(spec.band)), ("image", json!(spec.image))];
+    match kind {
+        "accepted" => {
+            [usual(), vec![("priority", json!(spec.priority)), ("limit", json!(spec.limit))]].concat()
+        }
+        "started" | "start_failed" | "exited" | "restarting" | "evicted" | "preempted" | "oom_kill" => {
+            usual()
+        }
+        _ => Vec::new(),
     }
 }
 

@@ -192,12 +192,8 @@ impl NodeCore {
             _ => exit.to_string(),
         };
         self.history.record_exit(run, &job.base(), RunExit { band, cause, notified }, &limit, now.wall_ms);
-        let detail = vec![
-            ("cause", json!(cause)),
-            ("code", json!(exit.code)),
-            ("signal", json!(exit.signal)),
-            ("band", json!(band)),
-        ];
+        let detail =
+            vec![("cause", json!(cause)), ("code", json!(exit.code)), ("signal", json!(exit.signal))];
         self.record(copy, TaskEvent { kind: "exited", text: how.clone(), detail, ..TaskEvent::default() });
         if ended.log_bytes_lost > 0 {
             let lost = ended.log_bytes_lost;

@@ -7,6 +7,7 @@ export const PAGES = [
   ['nodes', 'Nodes', 'n'],
   ['events', 'Events', 'e'],
   ['usage', 'Usage', 'u'],
+  ['sql', 'SQL', 's'],
   ['updates', 'Updates', 'p'],
 ];
 

@@ -81,7 +81,8 @@ export function frame({ view, args }, { data: cell, error }, body) {
 /** A tab in the background shows the number of problems, and the worst of them as a colour. */
 export function labelTab({ view, args }, { data: cell, error }) {
   const { count, tone } = problemsOf(cell);
-  const title = `${count > 0 ? `(${count}) ` : ''}${args.join('/') || capital(view)} · ${cell?.cell ?? 'covey'}`;
+  const name = PAGES.find(([page]) => page === view)?.[1] ?? capital(view);
+  const title = `${count > 0 ? `(${count}) ` : ''}${args.join('/') || name} · ${cell?.cell ?? 'covey'}`;
   const picture = '<svg xmlns="http://www.w3.org/2000/svg" viewBox="-8 -8 16 16">'
     + `<circle r="7" fill="${ICON_COLOURS[cell && !error ? tone : 'lost']}"/></svg>`;
   const address = `data:image/svg+xml,${encodeURIComponent(picture)}`;

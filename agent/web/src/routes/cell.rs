@@ -24,6 +24,7 @@ use wire::{
     recovery::RecoverCall,
     series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
     snapshot::SnapshotPart,
+    sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
     usage::UsageBy,
 };
 
@@ -47,6 +48,19 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/usage/past", "Shows the usage since a time, from the history",
             (by: UsageBy = UsageBy::Band, since_ms: u64) -> PastUsage,
             |_| Call::UsageSince(UsageSinceCall { by, since_ms })),
+        route!(POST "/v1/sql", "Runs a statement that reads the history", (
+            /// One `select`, in the dialect of SQLite.
+            sql: String,
+            /// The default is 10 s, the maximum 10 minutes.
+            timeout_ms: Option<u64>,
+        ) -> SqlAnswer, |_| Call::Sql(SqlCall { sql, timeout_ms }))
+        .for_page(),
+        route!(GET "/v1/sql/tables", "Lists the tables of the history, and examples", () -> SqlCatalog,
+            |_| Call::SqlCatalog),
+        route!(GET "/v1/export", "Sends all rows of a statement in parts", (sql: String) -> ExportPart,
+            |_| Call::Export(SqlCall { sql, timeout_ms: None }))
+        .streams()
+        .not_for_page(),
         route!(GET "/v1/series", "Shows the usage of the cell, a band, a node, a job or a task over time", (
             span: Span = Span::Hour,
             band: Option<Band>, node: Option<String>, job: Option<JobText>, index: Option<u32>,

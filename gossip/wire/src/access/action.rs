@@ -28,6 +28,8 @@ impl Action {
             Call::Change(call) => by.change(call),
             Call::Attach(call) => by.attach(call),
             Call::Usage { .. } | Call::Series(_) | Call::UsageSince(_) => by.asks(Verb::Usage),
+            Call::Sql(_) | Call::SqlCatalog => by.asks(Verb::Sql),
+            Call::Export(_) => by.asks(Verb::Export),
             Call::Top => by.asks(Verb::Top),
             Call::Advise { .. } => by.asks(Verb::Advise),
             Call::Events { .. } => by.asks(Verb::Events),

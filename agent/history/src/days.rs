@@ -1,0 +1,222 @@
+//! The daily sums, in `days.db`. A node computes them from all its files, also from copies, and other nodes send it older ones. So
+//! several nodes have each sum, perhaps in several versions. The file is open only while it is used.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use host::private_files;
+use placement::{ids::NodeId, job::Band};
+use rusqlite::{Connection, OptionalExtension, Row, params};
+use wire::{
+    history::FileId,
+    series::{Amounts, PastUsageItem},
+    sql::DailySum,
+};
+
+use crate::{
+    directory::Directory,
+    error::{Error, Result},
+    file::{self, File},
+    number::{int, uint},
+    usage,
+};
+
+const DAY_S: u64 = 86_400;
+/// How many days are kept before the present one.
+const RETENTION_DAYS: u64 = 366;
+/// The most sums in one message.
+pub const MAX_BATCH_SUMS: usize = 2_000;
+/// With so many sums, about 60 MiB, a node takes none from others.
+const MAX_SUMS: u64 = 500_000;
+/// Bytes of the name of an owner or a node.
+const MAX_NAME_BYTES: usize = 63;
+
+const SCHEMA: &str = "
+    PRAGMA temp_store = MEMORY; PRAGMA cache_size = 48;
+    CREATE TABLE IF NOT EXISTS summed (file TEXT PRIMARY KEY, last_minute INTEGER);
+    CREATE TABLE IF NOT EXISTS days (time_s INTEGER, id INTEGER, origin INTEGER, file INTEGER, node TEXT, owner TEXT,
+        band TEXT, seconds INTEGER, cpu_hours REAL, cpu_reserved_hours REAL, cpu_limit_hours REAL, memory_gib_hours REAL,
+        memory_reserved_gib_hours REAL, memory_limit_gib_hours REAL, PRIMARY KEY (time_s, id)) WITHOUT ROWID;";
+
+impl Directory {
+    fn days_path(&self) -> PathBuf {
+        self.path.join("days.db")
+    }
+
+    /// Uses the sums in one transaction. A damaged file is deleted: the last week is summed again, and others have the rest.
+    pub(crate) fn with_days<T>(&mut self, work: impl FnOnce(&Connection, &Self) -> Result<T>) -> Result<T> {
+        let path = self.days_path();
+        let attempt = || -> Result<T> {
+            private_files::create_directory(&self.path)?;
+            drop(private_files::open_file(&path)?);
+            let mut db = Connection::open(&path)?;
+            db.execute_batch(SCHEMA)?;
+            let transaction = db.transaction()?;
+            let result = work(&transaction, self)?;
+            transaction.commit()?;
+            Ok(result)
+        };
+        let result = attempt();
+        match &result {
+            Ok(_) | Err(Error::Refused(_)) => {}
+            Err(error) if error.is_damage() => {
+                file::remove(&path);
+                let text = format!("{} was damaged and is deleted: {error}", path.display());
+                self.warnings.insert(text + "; other nodes have the daily sums too");
+            }
+            Err(error) => {
+                let text = format!("cannot use the daily sums in {}: {error}", path.display());
+                self.warnings.insert(text + "; days that are not summed within a week are lost");
+            }
+        }
+        result
+    }
+
+    /// Sums one day of one file that has new minutes. Returns whether there was one.
+    pub fn sum_next_day(&mut self) -> bool {
+        let sum = |db: &Connection, directory: &Directory| -> Result<bool> {
+            for (id, file) in &directory.files {
+                let (name, sql) =
+                    (format!("{}-{}", id.node, id.number), "SELECT last_minute FROM summed WHERE file = ?");
+                let summed = db.query_row(sql, [&name], |row| uint(row, 0)).optional()?.unwrap_or(0);
+                // The writes and queries of a damaged history file report it.
+                let Ok(Some((sums, last))) = next_day(*id, file, summed) else { continue };
+                insert(db, &sums)?;
+                db.execute("REPLACE INTO summed VALUES (?, ?)", params![name, int(last)])?;
+                return Ok(true);
+            }
+            Ok(false)
+        };
+        self.with_days(sum).unwrap_or(false)
+    }
+
+    /// Deletes the sums that are older than a year, both by the clock and by the number of later days.
+    pub fn expire_days(&mut self, now_s: u64) {
+        let _ = self.with_days(|db, directory| {
+            let oldest =
+                format!("SELECT DISTINCT time_s FROM days ORDER BY 1 DESC LIMIT 1 OFFSET {RETENTION_DAYS}");
+            let by_clock = int(now_s.saturating_sub((RETENTION_DAYS + 1) * DAY_S));
+            db.execute(&format!("DELETE FROM days WHERE time_s < min(?, ({oldest}))"), [by_clock])?;
+            let files: Vec<_> =
+                directory.files.keys().map(|id| format!("{}-{}", id.node, id.number)).collect();
+            let files = serde_json::json!(files).to_string();
+            Ok(db.execute("DELETE FROM summed WHERE file NOT IN (SELECT value FROM json_each(?))", [files])?)
+        });
+    }
+
+    /// The nodes of which there are sums.
+    pub fn summed_nodes(&mut self) -> Vec<NodeId> {
+        let list = |db: &Connection, _: &Directory| -> Result<Vec<NodeId>> {
+            let mut select = db.prepare("SELECT DISTINCT origin FROM days")?;
+            let nodes = select.query_map([], |row| Ok(NodeId(row.get::<_, i64>(0)?.cast_unsigned())))?;
+            Ok(nodes.collect::<rusqlite::Result<_>>()?)
+        };
+        self.with_days(list).unwrap_or_default()
+    }
+
+    /// One message of the sums of a node, after the first `skipped`.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn sums_of(&mut self, node: NodeId, skipped: usize) -> Result<Vec<DailySum>> {
+        self.with_days(|db, _| {
+            let sql = "SELECT * FROM days WHERE origin = ? ORDER BY time_s, id LIMIT ? OFFSET ?";
+            let mut select = db.prepare(sql)?;
+            let sums =
+                select.query_map([node.0.cast_signed(), MAX_BATCH_SUMS as i64, skipped as i64], decode)?;
+            Ok(sums.collect::<rusqlite::Result<_>>()?)
+        })
+    }
+
+    /// Adds the sums that another node has sent.
+    ///
+    /// # Errors
+    /// They are not valid, there are too many, or the disk does not take them.
+    pub fn store_sums(&mut self, sums: &[DailySum]) -> Result<()> {
+        let is_valid = |sum: &DailySum| {
+            sum.owner.len().max(sum.node.len()) <= MAX_NAME_BYTES && sum.time_s.is_multiple_of(DAY_S)
+        };
+        if sums.len() > MAX_BATCH_SUMS || !sums.iter().all(is_valid) {
+            return Err(Error::Refused("the sums are too many or not valid"));
+        }
+        self.with_days(|db, _| match db.query_row("SELECT count(*) FROM days", [], |row| uint(row, 0))? {
+            MAX_SUMS.. => Err(Error::Refused("it has as many daily sums as it may")),
+            _ => insert(db, sums),
+        })
+    }
+}
+
+/// The sums of the day of the first minute after the number `summed`, and the number up to which all minutes are summed then.
+fn next_day(id: FileId, file: &File, summed: u64) -> Result<Option<(Vec<DailySum>, u64)>> {
+    let first = "SELECT time_s FROM minutes WHERE seq > ? ORDER BY seq LIMIT 1";
+    let first = file.db().query_row(first, [int(summed)], |row| uint(row, 0)).optional()?;
+    let Some(time_s) = first.map(|minute| minute / DAY_S * DAY_S) else { return Ok(None) };
+    let last = "SELECT coalesce(
+        (SELECT seq - 1 FROM minutes WHERE seq > ? AND +time_s NOT BETWEEN ? AND ? ORDER BY seq LIMIT 1),
+        (SELECT max(seq) FROM minutes))";
+    let last =
+        file.db().query_row(last, [summed, time_s, time_s + DAY_S - 1].map(int), |row| uint(row, 0))?;
+    let mut totals = BTreeMap::<(String, Band), PastUsageItem>::new();
+    usage::by_subject(file.db(), time_s..time_s + DAY_S, |subject, item| {
+        if !subject.in_alloc {
+            crate::answer::add_item(totals.entry((subject.owner, subject.band)).or_default(), &item);
+        }
+    })?;
+    let sums = totals.into_iter().map(|((owner, band), total)| {
+        let PastUsageItem { task_seconds, cpu_core_hours, memory_gib_hours, .. } = total;
+        let node = file.node.clone();
+        DailySum { file: id, node, time_s, owner, band, task_seconds, cpu_core_hours, memory_gib_hours }
+    });
+    Ok(Some((sums.collect(), last)))
+}
+
+/// What all versions of a sum have in common: the hash FNV-1a of its key.
+fn id(sum: &DailySum) -> i64 {
+    let key = format!("{}-{} {} {} {}", sum.file.node, sum.file.number, sum.time_s, sum.band, sum.owner);
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    key.bytes().fold(0xcbf2_9ce4_8422_2325, step).cast_signed()
+}
+
+/// An older version does not replace a newer one. So a day whose minutes have begun to expire keeps its sum.
+fn insert(db: &Connection, sums: &[DailySum]) -> Result<()> {
+    let mut insert = db.prepare(
+        "REPLACE INTO days SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14
+        WHERE NOT EXISTS (SELECT 1 FROM days WHERE time_s = ?1 AND id = ?2 AND seconds >= ?8)",
+    )?;
+    for sum in sums {
+        let (cpu, memory) = (sum.cpu_core_hours, sum.memory_gib_hours);
+        insert.execute(params![
+            int(sum.time_s),
+            id(sum),
+            sum.file.node.0.cast_signed(),
+            sum.file.number.cast_signed(),
+            sum.node,
+            sum.owner,
+            sum.band.as_str(),
+            int(sum.task_seconds),
+            cpu.usage,
+            cpu.reservation,
+            cpu.limit,
+            memory.usage,
+            memory.reservation,
+            memory.limit,
+        ])?;
+    }
+    Ok(())
+}
+
+fn decode(row: &Row<'_>) -> rusqlite::Result<DailySum> {
+    let bits = |column: usize| row.get::<_, i64>(column).map(i64::cast_unsigned);
+    let amounts = |first: usize| -> rusqlite::Result<Amounts> {
+        Ok(Amounts { usage: row.get(first)?, reservation: row.get(first + 1)?, limit: row.get(first + 2)? })
+    };
+    Ok(DailySum {
+        time_s: uint(row, 0)?,
+        file: FileId { node: NodeId(bits(2)?), number: bits(3)? },
+        node: row.get(4)?,
+        owner: row.get(5)?,
+        band: row.get::<_, String>(6)?.parse().unwrap_or(Band::Free),
+        task_seconds: uint(row, 7)?,
+        cpu_core_hours: amounts(8)?,
+        memory_gib_hours: amounts(11)?,
+    })
+}

@@ -1,0 +1,100 @@
+//! The process of one statement. It may do nothing but compute: it is not root, opens no files, and has little memory and time.
+//! It gets only the rows that its user may see.
+
+use std::{
+    fs,
+    io::{self, BufRead, Write},
+    process::{self, ExitCode},
+    sync::Arc,
+};
+
+use nix::{
+    sys::{
+        prctl,
+        resource::{Resource, setrlimit},
+    },
+    unistd::{Gid, Uid, alarm, setgid, setgroups, setuid},
+};
+use placement::ledger::Refusal;
+use serde::de::DeserializeOwned;
+
+use crate::{
+    engine,
+    message::{Agent, FromChild, NextPage, Start},
+};
+
+/// The hidden verb that starts it.
+pub const SUBCOMMAND: &str = "evaluate-sql";
+/// The user and the group `nobody`.
+const NOBODY: u32 = 65_534;
+/// The agent gets the CPU first.
+const NICENESS: i32 = 10;
+
+/// Runs before any thread exists.
+pub fn main() -> ExitCode {
+    let (start, agent): (Start, Arc<dyn Agent>) = (receive(), Arc::new(Parent));
+    match confine(&start) {
+        Ok(()) => engine::run(&start, &agent),
+        Err(error) => {
+            let message = format!("cannot limit the process of the statement: {error}");
+            agent.send(FromChild::Failed(Refusal::new("failed", message, Some("ask another node: --node"))));
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+fn confine(start: &Start) -> io::Result<()> {
+    // If the machine runs out of memory, the kernel kills this process first.
+    fs::write("/proc/self/oom_score_adj", "1000")?;
+    // SAFETY: nothing here has an open descriptor above 2, and `nice` has no preconditions.
+    let closed = unsafe {
+        libc::nice(NICENESS);
+        libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0)
+    };
+    if closed != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if Uid::effective().is_root() {
+        setgroups(&[])?;
+        setgid(Gid::from_raw(NOBODY))?;
+        setuid(Uid::from_raw(NOBODY))?;
+    }
+    prctl::set_no_new_privs()?;
+    for (resource, most) in [
+        (Resource::RLIMIT_DATA, start.memory_bytes),
+        (Resource::RLIMIT_NOFILE, 0),
+        (Resource::RLIMIT_NPROC, 0),
+        (Resource::RLIMIT_FSIZE, 0),
+        (Resource::RLIMIT_CORE, 0),
+    ] {
+        setrlimit(resource, most, most)?;
+    }
+    // The agent ends the process sooner, unless it was killed itself.
+    alarm::set(start.seconds.max(1));
+    Ok(())
+}
+
+/// Reads a message of the agent. Ends the process if the agent has gone.
+fn receive<T: DeserializeOwned>() -> T {
+    let mut line = String::new();
+    let read = io::stdin().lock().read_line(&mut line).ok();
+    read.and_then(|_| serde_json::from_str(&line).ok()).unwrap_or_else(|| process::exit(1))
+}
+
+/// The agent, at the other end of standard input and output.
+struct Parent;
+
+impl Agent for Parent {
+    fn send(&self, message: FromChild) {
+        let mut line = serde_json::to_vec(&message).unwrap_or_default();
+        line.push(b'\n');
+        if io::stdout().lock().write_all(&line).is_err() {
+            process::exit(1);
+        }
+    }
+
+    fn next_page(&self, scan: u32) -> NextPage {
+        self.send(FromChild::Next(scan));
+        receive()
+    }
+}

@@ -1,0 +1,170 @@
+//! The file formats of `covey export`. Pure: rows in, bytes out.
+
+use std::{io, str::FromStr};
+
+use apache_avro::{Codec, DeflateSettings, Schema, Writer, types::Value as AvroValue};
+use serde_json::{Value, json};
+
+use crate::{
+    engine::unique,
+    tables::{Kind, Table},
+};
+
+/// A file format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    /// With a header. Null is an empty field, and an empty text is `""`.
+    Csv,
+    /// An object for each row.
+    JsonLines,
+    /// An object container file, which has its schema.
+    Avro,
+}
+
+impl FromStr for Format {
+    type Err = &'static str;
+    fn from_str(text: &str) -> Result<Format, Self::Err> {
+        match text {
+            "csv" => Ok(Format::Csv),
+            "jsonl" => Ok(Format::JsonLines),
+            "avro" => Ok(Format::Avro),
+            _ => Err("must be csv, jsonl or avro"),
+        }
+    }
+}
+
+/// Turns rows into the bytes of a file.
+pub struct Encoder(Inner);
+
+enum Inner {
+    Csv,
+    /// The names of the columns, as JSON.
+    JsonLines(Vec<String>),
+    Avro(Box<Avro>),
+}
+
+impl Encoder {
+    /// Returns the encoder and the beginning of the file. `table`: the one that the columns are of, if any.
+    ///
+    /// # Errors
+    /// Avro does not accept the schema.
+    pub fn new(format: Format, columns: &[String], table: Option<&Table>) -> io::Result<(Encoder, Vec<u8>)> {
+        let names: Vec<Value> = columns.iter().map(|name| json!(name)).collect();
+        Ok(match format {
+            Format::Csv => (Encoder(Inner::Csv), csv_line(&names).into_bytes()),
+            Format::JsonLines => {
+                (Encoder(Inner::JsonLines(names.iter().map(Value::to_string).collect())), Vec::new())
+            }
+            Format::Avro => {
+                let (avro, header) = Avro::new(columns, table).map_err(io::Error::other)?;
+                (Encoder(Inner::Avro(Box::new(avro))), header)
+            }
+        })
+    }
+
+    /// The bytes of some rows. The file is complete after each call.
+    ///
+    /// # Errors
+    /// For Avro, a value has another type than its column.
+    pub fn rows(&self, rows: &[Vec<Value>]) -> io::Result<Vec<u8>> {
+        match &self.0 {
+            Inner::Csv => Ok(rows.iter().map(|row| csv_line(row)).collect::<String>().into_bytes()),
+            Inner::JsonLines(names) => {
+                let line = |row: &Vec<Value>| {
+                    let fields = names.iter().zip(row).map(|(name, value)| format!("{name}:{value}"));
+                    format!("{{{}}}\n", fields.collect::<Vec<_>>().join(","))
+                };
+                Ok(rows.iter().map(line).collect::<String>().into_bytes())
+            }
+            Inner::Avro(avro) => avro.blocks(rows),
+        }
+    }
+}
+
+/// A line of CSV, with quotes as in RFC 4180.
+pub fn csv_line(values: &[Value]) -> String {
+    let field = |value: &Value| match value {
+        Value::Null => String::new(),
+        Value::String(text) if text.is_empty() || text.contains([',', '"', '\n', '\r']) => {
+            format!("\"{}\"", text.replace('"', "\"\""))
+        }
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    values.iter().map(field).collect::<Vec<_>>().join(",") + "\n"
+}
+
+struct Avro {
+    schema: Schema,
+    /// The name of each field, and the types of its union after null.
+    fields: Vec<(String, Vec<Kind>)>,
+    /// It ends the header and each block.
+    marker: [u8; 16],
+}
+
+fn codec() -> Codec {
+    Codec::Deflate(DeflateSettings::default())
+}
+
+impl Avro {
+    /// A column of a table has its type and description. An expression may have another type in each row.
+    fn new(columns: &[String], table: Option<&Table>) -> Result<(Avro, Vec<u8>), apache_avro::Error> {
+        let (mut fields, mut described) = (Vec::new(), Vec::new());
+        for (column, name) in columns.iter().zip(unique(columns.iter().map(|name| avro_name(name)))) {
+            let known = table.and_then(|table| table.columns.iter().find(|known| known.name == column));
+            let kinds = known.map_or(vec![Kind::Integer, Kind::Real, Kind::Text], |known| vec![known.kind]);
+            let types = kinds.iter().map(|kind| match kind {
+                Kind::Integer => "long",
+                Kind::Real => "double",
+                Kind::Text => "string",
+            });
+            let types: Vec<&str> = ["null"].into_iter().chain(types).collect();
+            let doc = known.map_or(column.as_str(), |known| known.about);
+            described.push(json!({"name": name, "type": types, "default": null, "doc": doc}));
+            fields.push((name, kinds));
+        }
+        let (name, doc) = table.map_or(("row", "a row of a statement"), |table| (table.name, table.about));
+        let record =
+            json!({"type": "record", "namespace": "covey", "name": name, "doc": doc, "fields": described});
+        let schema = Schema::parse_str(&record.to_string())?;
+        let header = Writer::with_codec(&schema, Vec::new(), codec())?.into_inner()?;
+        let marker = header.last_chunk().copied().unwrap_or_default();
+        Ok((Avro { schema, fields, marker }, header))
+    }
+
+    fn blocks(&self, rows: &[Vec<Value>]) -> io::Result<Vec<u8>> {
+        let writer = Writer::append_to_with_codec(&self.schema, Vec::new(), codec(), self.marker);
+        let mut writer = writer.map_err(io::Error::other)?;
+        for row in rows {
+            let fields =
+                self.fields.iter().zip(row).map(|((name, kinds), value)| match union(kinds, value) {
+                    Some(value) => Ok((name.clone(), value)),
+                    None => Err(io::Error::other(format!("the column {name} has a value of another type"))),
+                });
+            let record = AvroValue::Record(fields.collect::<io::Result<_>>()?);
+            writer.unvalidated_append_value_ref(&record).map_err(io::Error::other)?;
+        }
+        writer.into_inner().map_err(io::Error::other)
+    }
+}
+
+/// The value as the first of the kinds that can hold it.
+fn union(kinds: &[Kind], value: &Value) -> Option<AvroValue> {
+    if value.is_null() {
+        return Some(AvroValue::Union(0, Box::new(AvroValue::Null)));
+    }
+    kinds.iter().zip(1..).find_map(|(kind, branch)| {
+        let value = match kind {
+            Kind::Integer => AvroValue::Long(value.as_i64()?),
+            Kind::Real => AvroValue::Double(value.as_f64()?),
+            Kind::Text => AvroValue::String(value.as_str()?.to_owned()),
+        };
+        Some(AvroValue::Union(branch, Box::new(value)))
+    })
+}
+
+/// Avro allows letters, digits and `_`, and no digit at the beginning.
+fn avro_name(column: &str) -> String {
+    let name = column.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    if name.starts_with(|c: char| !c.is_ascii_digit()) { name } else { format!("_{name}") }
+}

@@ -1,0 +1,200 @@
+//! The tables that statements can read. `history::scan` says where their values are stored.
+
+use wire::sql::{Condition, Scan};
+
+use self::Kind::{Integer, Real, Text};
+
+/// The most conditions of a scan, and the most texts in one. SQLite checks all others itself.
+pub(crate) const MAX_CONDITIONS: usize = 16;
+pub(crate) const MAX_TEXTS: usize = 100;
+/// The longest text in a condition, in bytes.
+pub(crate) const MAX_TEXT_BYTES: usize = 600;
+
+/// The type of a column. Each may also be null.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Integer,
+    /// Never negative, so that its bits have its order.
+    Real,
+    Text,
+}
+
+impl Kind {
+    /// As in SQL.
+    pub fn name(self) -> &'static str {
+        match self {
+            Integer => "integer",
+            Real => "real",
+            Text => "text",
+        }
+    }
+}
+
+/// A column of a table.
+#[derive(Debug)]
+pub struct Column {
+    pub name: &'static str,
+    pub kind: Kind,
+    pub about: &'static str,
+}
+
+/// A table over the whole cell.
+#[derive(Debug)]
+pub struct Table {
+    pub name: &'static str,
+    pub about: &'static str,
+    pub columns: &'static [Column],
+    /// None: one holder sends the rows of each history file. Otherwise all nodes send all rows that they have, and of equal ones
+    /// that with the highest value in this column counts.
+    pub newest_by: Option<&'static str>,
+    /// Its usual size, from which SQLite chooses the order of a join.
+    pub(crate) usual_rows: f64,
+}
+
+impl Table {
+    /// The table of this name.
+    pub fn named(name: &str) -> Option<&'static Table> {
+        TABLES.iter().find(|table| table.name == name)
+    }
+
+    /// The table of a scan. None: the scan names what does not exist, or is too large.
+    pub fn of(scan: &Scan) -> Option<&'static Table> {
+        let table = Table::named(&scan.table)?;
+        let fits = |(name, condition): &(String, Condition)| match (table.kind(name), condition) {
+            (Some(Integer), Condition::Between(..)) => true,
+            (Some(Text), Condition::OneOf(texts)) => {
+                texts.len() <= MAX_TEXTS && texts.iter().all(|text| text.len() <= MAX_TEXT_BYTES)
+            }
+            _ => false,
+        };
+        let is_valid = scan.columns.len() <= table.columns.len()
+            && scan.columns.iter().all(|name| table.kind(name).is_some())
+            && scan.conditions.len() <= MAX_CONDITIONS
+            && scan.conditions.iter().all(fits);
+        is_valid.then_some(table)
+    }
+
+    /// The types of the values in a row of a page: the row's id, then these columns.
+    pub fn kinds(&self, columns: &[String]) -> Vec<Kind> {
+        [Integer].into_iter().chain(columns.iter().filter_map(|name| self.kind(name))).collect()
+    }
+
+    fn kind(&self, name: &str) -> Option<Kind> {
+        self.columns.iter().find(|column| column.name == name).map(|column| column.kind)
+    }
+}
+
+const fn column(name: &'static str, kind: Kind, about: &'static str) -> Column {
+    Column { name, kind, about }
+}
+
+const MINUTE: Column = column("time_s", Integer, "the start of the minute, in seconds since 1970");
+const NODE: Column = column("node", Text, "the node that measured it");
+const OWNER: Column = column("owner", Text, "the owner of the job");
+const JOB: Column = column("job", Text, "the job; a run of a schedule is NAME.NUMBER");
+const INDEX: Column = column("task_index", Integer, "the index of the task");
+const BAND: Column = column("band", Text, "free, batch, production or monitoring");
+const SECONDS: Column = column("seconds", Integer, "the measured part of the minute: 10 to 60");
+const SLOTS: Column = column("slots", Integer, "a bit for each measured 10 s, the lowest first");
+const CPU: Column = column("cpu_milli", Integer, "mean usage, in thousandths of a core");
+const CPU_PEAK: Column = column("cpu_peak_milli", Integer, "the highest measurement");
+const CPU_RESERVED: Column = column("cpu_reserved_milli", Integer, "mean reservation");
+const CPU_LIMIT: Column = column("cpu_limit_milli", Integer, "mean limit");
+const MEMORY: Column = column("memory_bytes", Integer, "mean usage");
+const MEMORY_PEAK: Column = column("memory_peak_bytes", Integer, "the highest measurement");
+const MEMORY_RESERVED: Column = column("memory_reserved_bytes", Integer, "mean reservation");
+const MEMORY_LIMIT: Column = column("memory_limit_bytes", Integer, "mean limit");
+
+/// All tables. Columns may be added, never changed.
+pub static TABLES: [Table; 4] = [
+    Table {
+        name: "events",
+        about: "what happened to jobs, tasks and nodes in the last week",
+        columns: &[
+            column("time_s", Integer, "when it happened, in seconds since 1970"),
+            column("time_ms", Integer, "the same in milliseconds"),
+            column("node", Text, "the node that wrote it"),
+            column("seq", Integer, "its number on that node"),
+            column("kind", Text, "submitted, accepted, exited, restarting, evicted, preempted, …"),
+            OWNER,
+            JOB,
+            INDEX,
+            column("generation", Text, "the generation of the task, as JSON"),
+            column("about", Text, "the node that it is about"),
+            column("caused_by", Text, "a user; for preempted, a job"),
+            column("band", Text, "of a submission, and of a task that is accepted, starts or ends"),
+            column("image", Text, "for the same events: the image, as the job names it"),
+            column("cause", Text, "of exited: exited, stopped, unhealthy, oom.limit, reclaimed, …"),
+            column("text", Text, "the event as a sentence"),
+            column("detail", Text, "further values, as JSON: detail ->> 'code'"),
+        ],
+        newest_by: None,
+        usual_rows: 1e5,
+    },
+    Table {
+        name: "usage",
+        about: "what each task used in each minute of the last week",
+        columns: &[
+            MINUTE,
+            NODE,
+            OWNER,
+            JOB,
+            INDEX,
+            BAND,
+            column("in_alloc", Integer, "1: the row of its alloc includes it, so leave it out of sums"),
+            SECONDS,
+            SLOTS,
+            CPU,
+            CPU_PEAK,
+            CPU_RESERVED,
+            CPU_LIMIT,
+            MEMORY,
+            MEMORY_PEAK,
+            MEMORY_RESERVED,
+            MEMORY_LIMIT,
+        ],
+        newest_by: None,
+        usual_rows: 1e7,
+    },
+    Table {
+        name: "band_usage",
+        about: "the same for all tasks of a band on a node, also if there were none",
+        columns: &[
+            MINUTE,
+            NODE,
+            BAND,
+            SECONDS,
+            SLOTS,
+            CPU,
+            CPU_PEAK,
+            CPU_RESERVED,
+            CPU_LIMIT,
+            MEMORY,
+            MEMORY_PEAK,
+            MEMORY_RESERVED,
+            MEMORY_LIMIT,
+        ],
+        newest_by: None,
+        usual_rows: 1e6,
+    },
+    Table {
+        name: "daily",
+        about: "sums by day, node, owner and band, for a year",
+        columns: &[
+            column("time_s", Integer, "the start of the day (UTC), in seconds since 1970"),
+            column("day", Text, "the same as a date: 2026-05-04"),
+            NODE,
+            OWNER,
+            BAND,
+            column("task_hours", Real, "how long the tasks ran together"),
+            column("cpu_hours", Real, "usage, in core-hours"),
+            column("cpu_reserved_hours", Real, "reservations, in core-hours"),
+            column("cpu_limit_hours", Real, "limits, in core-hours"),
+            column("memory_gib_hours", Real, "usage, in GiB-hours"),
+            column("memory_reserved_gib_hours", Real, "reservations, in GiB-hours"),
+            column("memory_limit_gib_hours", Real, "limits, in GiB-hours"),
+        ],
+        newest_by: Some("task_hours"),
+        usual_rows: 1e4,
+    },
+];

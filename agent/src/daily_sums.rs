@@ -1,0 +1,91 @@
+//! Keeps the daily sums of the history for a year, also those of nodes that are gone. The sums of a node belong on the first three
+//! live nodes from its id on. Each node that has them sends them there.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use history::{History, MAX_BATCH_SUMS};
+use host::clock;
+use placement::{ids::NodeId, ledger::Refusal};
+use tokio::time::{Instant, sleep};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    sql::DailySum,
+};
+
+use crate::{cell::Cell, recording::successors};
+
+/// The nodes that have the sums of a node, including itself while it is alive.
+const HOLDERS: usize = 3;
+const SUM_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Holders compute new sums from their copies of the history. All are sent again, for those that have missed some days.
+const SEND_INTERVAL: Duration = Duration::from_secs(86_400);
+const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// After a change of the members, by which time the roster and the other nodes know it too.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// Never ends.
+pub(crate) async fn keep(history: History, cell: Cell) {
+    let mut members = cell.peers.watch();
+    let (mut summed_at, mut sent, mut sent_since) = (None::<Instant>, BTreeSet::new(), Instant::now());
+    loop {
+        sleep(SETTLE_TIME).await;
+        members.mark_unchanged();
+        if summed_at.is_none_or(|at| at.elapsed() >= SUM_INTERVAL) {
+            summed_at = Some(Instant::now());
+            history.sum_days().await;
+            history.expire_days(clock::now().wall_ms / 1000).await;
+        }
+        if sent_since.elapsed() >= SEND_INTERVAL {
+            (sent, sent_since) = (BTreeSet::new(), Instant::now());
+        }
+        let mut pause = SUM_INTERVAL;
+        for origin in history.summed_nodes().await {
+            let count = match origin == cell.me() {
+                true => HOLDERS - 1,
+                false if cell.peers.is_alive(origin) => 0,
+                false => HOLDERS,
+            };
+            for to in successors(&cell, origin, count) {
+                if to == cell.me() || sent.contains(&(origin, to)) || send(&history, &cell, origin, to).await
+                {
+                    sent.insert((origin, to));
+                } else {
+                    pause = RETRY_INTERVAL;
+                }
+            }
+        }
+        tokio::select! {
+            Ok(()) = members.changed() => {}
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+/// Returns whether `to` has all sums of `origin` now.
+async fn send(history: &History, cell: &Cell, origin: NodeId, to: NodeId) -> bool {
+    let mut skipped = 0;
+    while let Ok(sums) = history.sums_of(origin, skipped).await {
+        let count = sums.len();
+        if let Err(error) = cell.peers.ask(to, &PeerRequest::StoreDailySums(sums)).await {
+            tracing::debug!("daily sums were not copied: {error}");
+            return false;
+        }
+        if count < MAX_BATCH_SUMS {
+            return true;
+        }
+        skipped += count;
+    }
+    false
+}
+
+/// Stores sums that the node `from` has sent. It cannot change those of another node that is alive.
+pub(crate) async fn store(history: &History, cell: &Cell, from: NodeId, sums: Vec<DailySum>) -> PeerResponse {
+    let may_send = |sum: &DailySum| sum.file.node == from || !cell.peers.is_alive(sum.file.node);
+    let stored = match sums.iter().all(may_send) {
+        true => history.store_sums(sums).await,
+        false => Err(history::Error::Refused("a node that is alive sends its sums itself")),
+    };
+    let refusal =
+        |error: history::Error| Refusal::new("invalid", format!("cannot store daily sums: {error}"), None);
+    stored.map_or_else(|error| PeerResponse::Refused(refusal(error)), |()| PeerResponse::Done)
+}

@@ -1,0 +1,58 @@
+//! The event `node_described`: the capacity and the labels of this node, so that the history tells what the cell was at any moment.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use agent_core::node::NodeCore;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use wire::EventRecord;
+
+use crate::{
+    cell::Cell,
+    journal::{Journal, of_node},
+    node_handle::NodeHandle,
+};
+
+/// It is repeated before the last one expires.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(86_400);
+/// The history drops a longer detail, so labels are left out until it fits.
+const MAX_DETAIL_BYTES: usize = 1_000;
+
+/// Writes the event.
+pub(crate) struct Describer {
+    journal: Journal,
+    cell: Cell,
+    last: Option<(BTreeMap<String, Value>, Instant)>,
+}
+
+impl Describer {
+    pub(crate) fn new(journal: Journal, cell: Cell) -> Describer {
+        Describer { journal, cell, last: None }
+    }
+
+    /// Writes it if the node has changed, or the last one is old.
+    pub(crate) async fn check(&mut self, node: &NodeHandle) {
+        let read = |core: &NodeCore| {
+            let info = core.node_info();
+            (info.name.clone(), info.capacity.clone(), info.labels.clone())
+        };
+        let Some((name, capacity, mut labels)) = node.read(read).await else { return };
+        labels.extend(
+            self.cell.state().roster.get(&self.cell.me()).into_iter().flat_map(|me| me.labels.clone()),
+        );
+        let detail = loop {
+            let detail = BTreeMap::from([
+                ("capacity".to_owned(), json!(capacity)),
+                ("labels".to_owned(), json!(labels)),
+            ]);
+            if json!(detail).to_string().len() <= MAX_DETAIL_BYTES || labels.pop_first().is_none() {
+                break detail;
+            }
+        };
+        if self.last.as_ref().is_none_or(|(last, at)| *last != detail || at.elapsed() >= REPEAT_INTERVAL) {
+            self.last = Some((detail.clone(), Instant::now()));
+            let text = "its capacity and labels are recorded".to_owned();
+            self.journal.add(EventRecord { detail, ..of_node("node_described", &name, text) });
+        }
+    }
+}

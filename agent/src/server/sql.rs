@@ -1,0 +1,180 @@
+//! `covey sql` and `covey export`. A statement runs in a process of its own (`process`). That asks for the rows that it needs, and
+//! this node fetches them from the cell (`sources`), with the rights of the user.
+
+mod process;
+mod sources;
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use host::clock;
+use placement::{
+    ids::Principal,
+    ledger::{ROOT, Refusal},
+};
+use query::message::{LESS_HINT, Start};
+use serde_json::{Value, json};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use wire::{
+    Reply,
+    documents::Coverage,
+    sql::{ExportPart, SqlAnswer, SqlCall},
+};
+
+pub(super) use self::sources::answer_page;
+use self::{process::Statement, sources::Sources};
+use super::{Out, Services, Stopped, request_limits::PerPrincipal};
+
+/// Statements of users that run on a node at a time. Root has a turn of his own.
+const MAX_STATEMENTS: usize = 2;
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default for `covey sql`, and the maximum, which is the default for `covey export`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TIMEOUT: Duration = Duration::from_secs(600);
+/// A client takes a node that is silent for long to have failed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// A statement may have this part of the machine's memory, within these bounds.
+const MEMORY_DIVISOR: u64 = 8;
+const MIN_MEMORY_BYTES: u64 = 64 << 20;
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
+/// Of the answer of `covey sql`. The bytes are those of its JSON, and more for each value, which takes more in memory.
+const MAX_ROWS: usize = 10_000;
+const MAX_ANSWER_BYTES: usize = 6 << 20;
+const VALUE_BYTES: usize = 24;
+
+/// Limits the statements of a node. A user has one at a time.
+pub(crate) struct Turns {
+    all: Arc<Semaphore>,
+    each: PerPrincipal<1>,
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns { all: Arc::new(Semaphore::new(MAX_STATEMENTS)), each: PerPrincipal::default() }
+    }
+}
+
+impl Turns {
+    async fn take(&self, user: &Principal) -> Result<Vec<OwnedSemaphorePermit>, Refusal> {
+        let turn = async {
+            let mut turn = vec![self.each.of(user).acquire_owned().await.ok()?];
+            if user.0 != ROOT {
+                turn.push(self.all.clone().acquire_owned().await.ok()?);
+            }
+            Some(turn)
+        };
+        timeout(TURN_TIMEOUT, turn).await.ok().flatten().ok_or_else(|| {
+            let message =
+                format!("this node runs a statement of yours already, or {MAX_STATEMENTS} of other users");
+            Refusal::new("busy", message, Some("try again when they have ended, or ask another node: --node"))
+        })
+    }
+}
+
+fn limit(call: &SqlCall, default: Duration) -> Result<Duration, Refusal> {
+    let limit = call.timeout_ms.map_or(default, Duration::from_millis);
+    if limit > MAX_TIMEOUT {
+        return Err(super::invalid(format!("a statement may run for at most {} s", MAX_TIMEOUT.as_secs())));
+    }
+    Ok(limit)
+}
+
+fn out_of_time(limit: Duration) -> Refusal {
+    let message = format!("the statement has not ended within {} s", limit.as_secs_f32());
+    let longer = if limit < MAX_TIMEOUT { "; or give a longer --timeout" } else { "" };
+    Refusal::new("timeout", message, Some(&format!("{LESS_HINT}{longer}")))
+}
+
+fn start<'a>(
+    services: &'a Services,
+    user: &Principal,
+    sql: String,
+    limit: Duration,
+) -> impl Future<Output = Result<Statement<'a>, Refusal>> + use<'a> {
+    let machine_bytes = services.containers.tree.capacity().memory_bytes;
+    let memory_bytes = (machine_bytes / MEMORY_DIVISOR).clamp(MIN_MEMORY_BYTES, MAX_MEMORY_BYTES);
+    let start = Start { sql, user: user.0.clone(), memory_bytes, seconds: limit.as_secs() as u32 + 5 };
+    Statement::start(start, Sources::new(services, services.cell.state().readable_owners(user)))
+}
+
+/// Answers with a `SqlAnswer`.
+pub(super) async fn sql(
+    services: &Services,
+    user: &Principal,
+    call: SqlCall,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let limit = limit(&call, DEFAULT_TIMEOUT)?;
+    let mut answer = pin!(async {
+        let _turn = services.statements.take(user).await?;
+        let work = async { collect(start(services, user, call.sql, limit).await?).await };
+        timeout(limit, work).await.unwrap_or_else(|_| Err(out_of_time(limit)))
+    });
+    let answer = loop {
+        tokio::select! {
+            answer = &mut answer => break answer?,
+            () = sleep(PROGRESS_INTERVAL) => {}
+        }
+        out.send(&Reply::Progress { what: "runs the statement".into(), done: 0, total: 0 }).await?;
+    };
+    out.item(json!(answer)).await
+}
+
+async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
+    let (as_of, columns) = (clock::rfc3339(clock::now().wall_ms), statement.columns.clone());
+    let name_bytes = json!(columns).to_string().len() + columns.len() * VALUE_BYTES;
+    let (mut items, mut bytes, mut truncated) = (Vec::new(), 0, false);
+    while !truncated && let Some(rows) = statement.rows().await? {
+        for row in rows {
+            bytes += name_bytes + serde_json::to_vec(&row).map_or(0, |json| json.len());
+            truncated = items.len() == MAX_ROWS || bytes > MAX_ANSWER_BYTES;
+            if truncated {
+                break;
+            }
+            items.push(columns.iter().cloned().zip(row).collect());
+        }
+    }
+    Ok(SqlAnswer { as_of, coverage: Coverage::without(statement.missing()), columns, items, truncated })
+}
+
+/// Answers with `ExportPart`s. The statement waits for a client that reads slowly, within its time.
+pub(super) async fn export(
+    services: &Services,
+    user: &Principal,
+    call: SqlCall,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let limit = limit(&call, MAX_TIMEOUT)?;
+    let _turn = services.statements.take(user).await?;
+    let send = async {
+        let (mut statement, mut offset) = (start(services, user, call.sql, limit).await?, 0);
+        loop {
+            let rows: Option<Vec<Vec<Value>>> = statement.rows().await?;
+            let (is_last, rows) = (rows.is_none(), rows.unwrap_or_default());
+            let (columns, missing, count) = (statement.columns.clone(), statement.missing(), rows.len());
+            out.item(json!(ExportPart { offset, columns, rows, missing })).await?;
+            if is_last {
+                return Ok::<(), Stopped>(());
+            }
+            offset += count as u64;
+        }
+    };
+    timeout_at(Instant::now() + limit, send).await.unwrap_or_else(|_| Err(out_of_time(limit).into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_user_has_one_turn_and_users_cannot_take_that_of_root() {
+        let turns = Turns::default();
+        let taken =
+            ["eve", "eve", "ann", "bob", ROOT].map(|user| turns.take(&Principal(user.into())).now_or_never());
+        assert_eq!(taken.each_ref().map(Option::is_some), [true, false, true, false, true]);
+    }
+}

@@ -1,0 +1,141 @@
+//! The agent's side of the process that runs a statement (`query::child`). The process is not trusted: it runs a user's program.
+
+use std::{collections::BTreeMap, os::unix::process::ExitStatusExt, process::Stdio};
+
+use placement::ledger::Refusal;
+use query::{
+    child::SUBCOMMAND,
+    message::{FromChild, LESS_HINT, NextPage, Start, out_of_memory},
+};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    process::{Child, ChildStdin, ChildStdout, Command},
+};
+
+use super::sources::{OpenScan, Sources};
+
+/// The longest message of the process.
+const MAX_LINE_BYTES: u64 = 4 << 20;
+/// The most tables that a statement reads at a time. Each has some pages in the agent's memory.
+const MAX_OPEN_SCANS: usize = 12;
+
+/// A running statement. Dropping it kills its process.
+pub(super) struct Statement<'a> {
+    pub(super) columns: Vec<String>,
+    child: Child,
+    to: ChildStdin,
+    from: BufReader<ChildStdout>,
+    memory_bytes: u64,
+    sources: Sources<'a>,
+    scans: BTreeMap<u32, OpenScan>,
+}
+
+fn failed(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new(
+        "failed",
+        format_args!("the process of the statement {why}"),
+        Some("try again, or ask another node: --node"),
+    )
+}
+
+impl<'a> Statement<'a> {
+    /// Returns when SQLite has accepted the statement.
+    pub(super) async fn start(start: Start, sources: Sources<'a>) -> Result<Statement<'a>, Refusal> {
+        // The file at the binary's path may be another version by now.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("covey").arg(SUBCOMMAND).env_clear().current_dir("/").kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().map_err(|error| failed(format_args!("cannot start: {error}")))?;
+        let (to, from) = child.stdin.take().zip(child.stdout.take()).ok_or_else(|| failed("has no pipes"))?;
+        let (from, memory_bytes, scans) = (BufReader::new(from), start.memory_bytes, BTreeMap::new());
+        let mut statement = Statement { columns: Vec::new(), child, to, from, memory_bytes, sources, scans };
+        statement.send(&start).await?;
+        let FromChild::Columns(columns) = statement.serve().await? else {
+            return Err(failed("names no columns"));
+        };
+        statement.columns = columns;
+        Ok(statement)
+    }
+
+    /// The next rows of the result. None after the last.
+    pub(super) async fn rows(&mut self) -> Result<Option<Vec<Vec<Value>>>, Refusal> {
+        match self.serve().await? {
+            FromChild::Rows(rows) => Ok(Some(rows)),
+            FromChild::Done => Ok(None),
+            _ => Err(failed("sends something else than rows")),
+        }
+    }
+
+    /// The names of the nodes that have not answered so far.
+    pub(super) fn missing(&self) -> Vec<String> {
+        self.sources.missing()
+    }
+
+    /// Gives the process the pages that it asks for, until it sends a part of the result.
+    async fn serve(&mut self) -> Result<FromChild, Refusal> {
+        loop {
+            match self.receive().await? {
+                FromChild::Open(..) if self.scans.len() == MAX_OPEN_SCANS => {
+                    let message = format!("the statement reads more than {MAX_OPEN_SCANS} tables at a time");
+                    return Err(Refusal::new("too_large", message, Some("join fewer tables")));
+                }
+                FromChild::Open(number, scan) => {
+                    let scan =
+                        self.sources.open(scan).await.ok_or_else(|| failed("asks for an unknown table"))?;
+                    self.scans.insert(number, scan);
+                }
+                FromChild::Next(number) => {
+                    let scan = self.scans.get_mut(&number).ok_or_else(|| failed("reads a closed table"))?;
+                    let page: NextPage = scan.next().await;
+                    self.send(&page).await?;
+                }
+                FromChild::Close(number) => drop(self.scans.remove(&number)),
+                FromChild::Failed(Refusal { code, message, hint }) => {
+                    return Err(Refusal::new(&code, message, hint.as_deref()));
+                }
+                part => return Ok(part),
+            }
+        }
+    }
+
+    async fn send(&mut self, message: &(impl Serialize + Sync)) -> Result<(), Refusal> {
+        let mut line =
+            serde_json::to_vec(message).map_err(|error| failed(format_args!("gets no message: {error}")))?;
+        line.push(b'\n');
+        if self.to.write_all(&line).await.is_err() {
+            return Err(self.ended().await);
+        }
+        Ok(())
+    }
+
+    async fn receive(&mut self) -> Result<FromChild, Refusal> {
+        let mut line = Vec::new();
+        // An error is treated like the end.
+        let _ = (&mut self.from).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await;
+        if line.ends_with(b"\n") {
+            serde_json::from_slice(&line)
+                .map_err(|error| failed(format_args!("sends an invalid message: {error}")))
+        } else if line.len() as u64 == MAX_LINE_BYTES {
+            let message = format!("a row of the result has more than {} MiB", MAX_LINE_BYTES >> 20);
+            Err(Refusal::new("too_large", message, Some("select fewer or shorter values")))
+        } else {
+            Err(self.ended().await)
+        }
+    }
+
+    /// Why the process has ended without a last message.
+    async fn ended(&mut self) -> Refusal {
+        match self.child.wait().await {
+            // That is how Rust ends a process in which an allocation fails.
+            Ok(status) if status.signal() == Some(libc::SIGABRT) => out_of_memory(self.memory_bytes),
+            Ok(status) if status.signal() == Some(libc::SIGKILL) => {
+                let message = "the process of the statement was killed; the node may be short of memory";
+                Refusal::new("failed", message, Some(LESS_HINT))
+            }
+            Ok(status) => failed(format_args!("has ended: {status}")),
+            Err(error) => failed(format_args!("is lost: {error}")),
+        }
+    }
+}
