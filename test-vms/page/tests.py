@@ -204,11 +204,11 @@ class Step1Reading(PageTest):
         expect(result.locator("th")).to_have_text(["caused_by", "victim", "times"])
         box.fill("")
         # Among these are keys of the page.
-        box.press_sequentially("select job / 2 from nothing")
+        box.press_sequentially("select job / 2 from nope")
         page.get_by_role("link", name="events", exact=True).click()
         expect(region(page, "Tables")).to_contain_text("caused_by")
         press(page, "Run")
-        expect(result.get_by_role("alert")).to_contain_text("o such table: nothing")
+        expect(result.get_by_role("alert")).to_contain_text("o such table: nope")
         quoted = HOSTILE.replace("'", "''")
         statement = f"select distinct job, '{quoted}' as text from events where kind = 'submitted' order by job"
         box.fill(statement)

@@ -53,19 +53,20 @@ def history(host):
 
 
 def on_host(host, pattern, statement):
-    """Reads a history file of a host."""
-    program = "import glob, json, sqlite3, sys; print(json.dumps(sqlite3.connect(glob.glob(sys.argv[1])[0]).execute(sys.argv[2]).fetchall()))"
-    return json.loads(lab("exec", host, "--", sys.executable, "-c", program, f"{os.environ['DATA_' + host]}/history/{pattern}", statement))
+    """The rows from a history file of a host; none if it does not exist yet."""
+    program = """import glob, json, os, sqlite3, sys
+files = filter(os.path.getsize, glob.glob(sys.argv[1]))
+print(json.dumps([row for file in files for row in sqlite3.connect(file).execute(sys.argv[2])]))"""
+    path = f"{os.environ['DATA_' + host]}/history/{pattern}"
+    return json.loads(lab("exec", host, "--", sys.executable, "-c", program, path, statement))
 
 
 def install(ring, minutes, events, scratch):
     """Each node gets an older history file, and its two keepers get copies. One copy of the second node's lacks most events."""
     hosts = [host for _, host in ring]
-    described = "select distinct node from events where kind = 'node_described'"
-    wait("all nodes have described themselves", lambda: len(sql(hosts[0], described)[0]) == len(hosts))
     for place, (node, host) in enumerate(ring):
         keeper = hosts[(place + 2) % len(hosts)]
-        wait(f"{keeper} has that of {host}", lambda: on_host(keeper, f"{node}-*.db", described.replace("distinct node", "1")))
+        wait(f"{keeper} has the capacity of {host}", lambda: on_host(keeper, f"{node}-*.db", "select 1 from events where kind = 'node_described'"))
     schema = ";".join(row[0] for row in on_host(hosts[0], f"{ring[0][0]}-*.db", "select sql from sqlite_master where sql is not null"))
     for host in hosts:
         lab("kill", host)
@@ -146,5 +147,6 @@ def main(rows, with_exports, scratch):
     assert data.is_equal(found, expected["charges"]) and missing == sorted(hosts[:4]), (found, missing)
 
 
-with tempfile.TemporaryDirectory() as directory:
-    main(int(sys.argv[1]), "--exports" in sys.argv, Path(directory))
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as directory:
+        main(int(sys.argv[1]), "--exports" in sys.argv, Path(directory))

@@ -1,9 +1,11 @@
 //! Reads the rows of the tables of `covey sql`, a page at a time. No text of a user's statement gets here: only names of known
 //! columns, and values as parameters.
 
+use std::collections::{BTreeMap, btree_map::Entry};
+
 use query::{page::PageWriter, tables::Table};
 use rusqlite::{
-    Connection, OptionalExtension, params_from_iter,
+    Connection, OptionalExtension, Row, params_from_iter,
     types::{Value, ValueRef},
 };
 use serde_json::json;
@@ -21,27 +23,30 @@ const PAGE_BYTES: usize = 256 << 10;
 const MAX_PAGE_BYTES: usize = 2 << 20;
 
 /// Where the rows of a table are stored.
+#[derive(Clone, Copy)]
 struct Source {
     table: &'static str,
-    join: &'static str,
     /// The order of pages. It is the same in a file and its copies.
     key: &'static str,
     /// Tells a row from the others of its file.
     id: &'static str,
+    /// The names of tasks are in the table `subjects`.
+    has_subjects: bool,
+}
+
+impl Source {
+    fn is_of_subject(&self, column: &str) -> bool {
+        self.has_subjects && matches!(column, "owner" | "job" | "task_index" | "band" | "in_alloc")
+    }
 }
 
 fn source(table: &Table) -> Source {
-    let minutes = |table| Source {
-        table,
-        join: "LEFT JOIN subjects ON id = subject",
-        key: "time_s",
-        id: "((time_s / 60) << 22) | (subject & 0x3fffff)",
-    };
+    let id = "((time_s / 60) << 22) | (subject & 0x3fffff)";
     match table.name {
-        "events" => Source { table: "events", join: "", key: "seq", id: "seq" },
-        "usage" => minutes("task_minutes"),
-        "band_usage" => minutes("band_minutes"),
-        _ => Source { table: "days", join: "", key: "time_s", id: "id" },
+        "events" => Source { table: "events", key: "seq", id: "seq", has_subjects: false },
+        "usage" => Source { table: "task_minutes", key: "time_s", id, has_subjects: true },
+        "band_usage" => Source { table: "band_minutes", key: "time_s", id, has_subjects: true },
+        _ => Source { table: "days", key: "time_s", id: "id", has_subjects: false },
     }
 }
 
@@ -90,26 +95,33 @@ impl Directory {
     }
 }
 
-fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Result<Page> {
-    let (Source { table: stored, join, key, id }, scan) = (source(table), &request.scan);
+/// The conditions of a request in SQL, with their parameters from `?4` on, and the keys that are left to read.
+fn filter(table: &Table, source: &Source, request: &PageRequest) -> (String, Vec<Value>, [i64; 2]) {
     let (mut from, mut to) = (request.from.unwrap_or(i64::MIN), i64::MAX);
-    // `+` keeps SQLite from using another index than that of the key.
     let (mut filter, mut values) = (String::new(), Vec::<Value>::new());
-    for (column, condition) in &scan.conditions {
+    for (column, condition) in &request.scan.conditions {
         let (value, next) = (expression(table, column), values.len() + 4);
-        match *condition {
-            Condition::Between(min, max) if value == key => (from, to) = (from.max(min), to.min(max)),
+        let test = match *condition {
+            Condition::Between(min, max) if value == source.key => {
+                (from, to) = (from.max(min), to.min(max));
+                continue;
+            }
             Condition::Between(min, max) => {
-                filter += &format!(" AND +({value}) BETWEEN ?{next} AND ?{}", next + 1);
                 values.extend([min, max].map(Value::Integer));
+                format!("BETWEEN ?{next} AND ?{}", next + 1)
             }
             Condition::OneOf(ref texts) => {
+                values.extend(texts.iter().cloned().map(Value::Text));
                 let numbers: Vec<String> =
                     (next..next + texts.len()).map(|number| format!("?{number}")).collect();
-                filter += &format!(" AND +({value}) IN ({})", numbers.join(", "));
-                values.extend(texts.iter().cloned().map(Value::Text));
+                format!("IN ({})", numbers.join(", "))
             }
-        }
+        };
+        // `+` keeps SQLite from using another index than that of the key.
+        filter += &match source.is_of_subject(column) {
+            true => format!(" AND +subject IN (SELECT id FROM subjects WHERE {value} {test})"),
+            false => format!(" AND +({value}) {test}"),
+        };
     }
     // All users see all usage.
     if let Some(owners) = request.owners.as_ref().filter(|_| table.name == "events") {
@@ -117,29 +129,76 @@ fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Re
             &format!(" AND (owner IS NULL OR owner IN (SELECT value FROM json_each(?{})))", values.len() + 4);
         values.push(Value::Text(json!(owners).to_string()));
     }
+    (filter, values, [from, to])
+}
+
+fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Result<Page> {
+    let (source, columns) = (source(table), &request.scan.columns);
+    let (Source { table: stored, key, id, .. }, (filter, values, [from, to])) =
+        (source, filter(table, &source, request));
     let end = format!(
         "SELECT {key} FROM {stored} WHERE {key} BETWEEN ? AND ? ORDER BY {key} LIMIT 1 OFFSET {PAGE_ROWS}"
     );
     let end: Option<i64> = db.query_row(&end, [from, to], |row| row.get(0)).optional()?;
-    let columns: String =
-        scan.columns.iter().map(|column| format!("{}, ", expression(table, column))).collect();
+    // Each with its place in a row of the page.
+    let placed = columns.iter().map(String::as_str).zip(1usize..);
+    let (of_subject, of_row): (Vec<_>, Vec<_>) = placed.partition(|(column, _)| source.is_of_subject(column));
+    let list = |columns: &[(&str, usize)]| -> String {
+        columns.iter().map(|(column, _)| format!(", {}", expression(table, column))).collect()
+    };
+    // Looking up each subject once takes half the time of a join.
+    let find = (!of_subject.is_empty())
+        .then(|| format!("SELECT id{} FROM subjects WHERE id = ?", list(&of_subject)));
+    let mut find = find.map(|sql| db.prepare(&sql)).transpose()?;
     let mut select = db.prepare(&format!(
-        "SELECT {id}, {columns}{key} FROM {stored} {join} WHERE {key} BETWEEN ?2 AND ?3{filter} ORDER BY {key}"
+        "SELECT {id}, {key}, {}{} FROM {stored} WHERE {key} BETWEEN ?2 AND ?3{filter} ORDER BY {key}",
+        if find.is_some() { "subject" } else { "0" },
+        list(&of_row)
     ))?;
     let first = [Value::Text(node.into()), Value::Integer(from), Value::Integer(end.unwrap_or(to))];
     let mut rows = select.query(params_from_iter(first.into_iter().chain(values)))?;
-    let (mut page, mut last) = (PageWriter::new(&table.kinds(&scan.columns)), None);
+    let (mut page, mut last_key) = (PageWriter::new(&table.kinds(columns)), None);
+    let mut subjects = BTreeMap::<i64, Vec<i64>>::new();
     while let Some(row) = rows.next()? {
         if page.bytes() > PAGE_BYTES {
-            let key: i64 = row.get(scan.columns.len() + 1)?;
-            if *last.get_or_insert(key) != key {
+            let key: i64 = row.get(1)?;
+            if *last_key.get_or_insert(key) != key {
                 return Ok(page.finish(Some(key)));
             }
             if page.bytes() > MAX_PAGE_BYTES {
                 return Err(Error::Refused("it has too many rows for one time"));
             }
         }
-        page.push(|place| row.get_ref(place).unwrap_or(ValueRef::Null));
+        let cells = match subjects.entry(row.get(2)?) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let mut cells = vec![page.cell(0, ValueRef::Null); columns.len() + 1];
+                let found = find.as_mut().map(|find| {
+                    find.query_row([new.key()], |subject| {
+                        fill(&mut cells, &mut page, subject, 1, &of_subject)
+                    })
+                });
+                found.map(OptionalExtension::optional).transpose()?;
+                new.insert(cells)
+            }
+        };
+        cells[0] = row.get(0)?;
+        fill(cells, &mut page, row, 3, &of_row)?;
+        page.push(cells);
     }
     Ok(page.finish(end.and_then(|end| end.checked_add(1))))
+}
+
+/// Sets the cells of some columns, whose values follow each other in `row` from `first` on.
+fn fill(
+    cells: &mut [i64],
+    page: &mut PageWriter,
+    row: &Row<'_>,
+    first: usize,
+    columns: &[(&str, usize)],
+) -> rusqlite::Result<()> {
+    for (&(_, place), at) in columns.iter().zip(first..) {
+        cells[place] = page.cell(place, row.get_ref(at)?);
+    }
+    Ok(())
 }

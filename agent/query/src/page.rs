@@ -28,20 +28,29 @@ impl PageWriter {
         PageWriter { columns, cells: Vec::new(), texts: HashMap::new(), text_bytes: 0 }
     }
 
-    /// Adds a row. `value` returns that of a column, by its place. One of the wrong type counts as null.
-    pub fn push<'a>(&mut self, mut value: impl FnMut(usize) -> ValueRef<'a>) {
-        for (place, (kind, above)) in self.columns.iter_mut().enumerate() {
-            let cell = match (*kind, value(place)) {
-                (Kind::Integer, ValueRef::Integer(number)) => number,
-                (Kind::Real, ValueRef::Real(number)) if number >= 0.0 => number.abs().to_bits().cast_signed(),
-                (Kind::Text, ValueRef::Text(text)) => self.texts.get(text).copied().unwrap_or_else(|| {
+    /// The cell of a value in the column at a place. It is valid for this page. A value of the wrong type counts as null.
+    #[inline]
+    pub fn cell(&mut self, place: usize, value: ValueRef<'_>) -> i64 {
+        match (self.columns.get(place), value) {
+            (Some((Kind::Integer, _)), ValueRef::Integer(number)) => number,
+            (Some((Kind::Real, _)), ValueRef::Real(number)) if number >= 0.0 => {
+                number.abs().to_bits().cast_signed()
+            }
+            (Some((Kind::Text, _)), ValueRef::Text(text)) => {
+                self.texts.get(text).copied().unwrap_or_else(|| {
                     let number = self.texts.len() as i64;
                     self.texts.insert(text.to_vec(), number);
                     self.text_bytes += text.len();
                     number
-                }),
-                _ => NULL,
-            };
+                })
+            }
+            _ => NULL,
+        }
+    }
+
+    /// Adds a row, with a cell for each column.
+    pub fn push(&mut self, row: &[i64]) {
+        for ((_, above), &cell) in self.columns.iter_mut().zip(row) {
             let difference = cell.wrapping_sub(std::mem::replace(above, cell));
             // The sign goes to the lowest bit, so that small differences have few bits.
             let mut rest = ((difference << 1) ^ (difference >> 63)).cast_unsigned();

@@ -101,6 +101,13 @@ impl Rows {
         }
     }
 
+    /// Brings rows into the processor's cache. Reading many at once takes little longer than reading one.
+    pub(crate) fn prefetch(&self, rows: &[u32]) {
+        let last = self.kinds.len().saturating_sub(1);
+        let ends = rows.iter().map(|row| self.cell(*row as usize, 0) ^ self.cell(*row as usize, last));
+        std::hint::black_box(ends.fold(0, |all, ends| all ^ ends));
+    }
+
     /// The cell of a text in joined rows. None: no row has it.
     pub(crate) fn cell_of(&self, text: &str) -> Option<i64> {
         self.texts.binary_search_by(|other| other.as_str().cmp(text)).ok().map(|rank| rank as i64)

@@ -44,6 +44,12 @@ fn value(table: &Table, row: u64, column: usize) -> Sql {
     }
 }
 
+fn push(page: &mut PageWriter, values: &[Sql]) {
+    let cells: Vec<i64> =
+        values.iter().enumerate().map(|(place, value)| page.cell(place, value.into())).collect();
+    page.push(&cells);
+}
+
 /// Three files have the rows. Of `daily`, a fourth has older versions of all.
 fn pages(scan: &Scan) -> Vec<(u16, Page)> {
     let table = Table::of(scan).unwrap();
@@ -68,7 +74,7 @@ fn pages(scan: &Scan) -> Vec<(u16, Page)> {
                     value => value,
                 });
                 let values: Vec<Sql> = [id].into_iter().chain(values).collect();
-                page.push(|place| (&values[place]).into());
+                push(&mut page, &values);
             }
             pages.push((file as u16, page.finish(None)));
         }
@@ -227,7 +233,7 @@ fn a_page_keeps_its_values_and_a_damaged_one_is_refused() {
     let mut writer = PageWriter::new(&kinds);
     for number in numbers {
         let values = [Sql::Integer(number), Sql::Text((number % 2 == 0).to_string())];
-        writer.push(|place| (&values[place]).into());
+        push(&mut writer, &values);
     }
     let page = writer.finish(None);
     let cells = page::cells(&page, &kinds).unwrap();

@@ -33,6 +33,9 @@ use crate::{
     tables::{Kind, MAX_CONDITIONS, MAX_TEXT_BYTES, MAX_TEXTS, TABLES, Table},
 };
 
+/// Sorted rows lie far apart in memory, so the next ones are read together.
+const PREFETCHED_ROWS: usize = 64;
+
 /// Adds all tables to a connection.
 pub(crate) fn register(db: &Connection, agent: &Arc<dyn Agent>) -> Result<()> {
     const MODULE: Module<VirtualTable> = Module::eponymous_only_module();
@@ -373,6 +376,10 @@ unsafe impl VTabCursor for Cursor<'_> {
 
     fn next(&mut self) -> Result<()> {
         self.left.start += 1;
+        if let Some(order) = self.order.as_ref().filter(|_| self.left.start.is_multiple_of(PREFETCHED_ROWS)) {
+            let left = order.get(self.left.clone()).unwrap_or_default();
+            self.rows.prefetch(&left[..left.len().min(PREFETCHED_ROWS)]);
+        }
         self.fill()
     }
 

@@ -33,9 +33,9 @@ fn bad_statements_end_with_a_reason_and_leave_the_agent_working() {
     }
     let join = |times: usize| format!("select count(*) from {}", vec!["events"; times].join(", "));
     for (sql, timeout, code, part) in [
-        ("drop table events".into(), "1m", "invalid", "events"),
+        ("drop table events".into(), "1m", "invalid", "more than read"),
         ("attach '/etc/passwd' as a".into(), "1m", "invalid", "more than read"),
-        ("select nothing from usage".into(), "1m", "invalid", "no such column: nothing"),
+        ("select nope from usage".into(), "1m", "invalid", "no such column: nope"),
         ("select 1".into(), "11m", "invalid", "600 s"),
         (format!("{ENDLESS} select count(*) from n"), "300ms", "timeout", "0.3 s"),
         (join(10), "500ms", "timeout", "0.5 s"),
