@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{User, cell, done, until},
-    cell::text,
     support::{self, node::Node},
 };
 
@@ -66,7 +65,7 @@ fn bad_statements_end_with_a_reason_and_leave_the_agent_working() {
     until("it ends with its client", || statements(node.agent.id()).is_empty());
 
     let long = "select 7 as n, printf('%.200c', 'x') as text, null as \"-\", char(27) as code";
-    let shown = text(&node.covey(&["sql", "--timeout", "1m", long]));
+    let shown = done(support::command(node.dir.path(), &["sql", "--timeout", "1m", long]));
     assert!(
         shown.lines().all(|line| line.chars().count() <= 100) && shown.contains("x…  -  \u{fffd}"),
         "{shown}"
