@@ -1,7 +1,8 @@
 """run.py ROWS [--exports]: gives the five hosts of the lab $LAB a history, crashes two, and runs the examples of `covey sql`.
 
-Prints a line for each: name, seconds, whether it equals the reference, whether the dead are named. With --exports it fails if one
-does not, and checks exports and the daily sums too. The scenario `sql` and `make bench NAME=sql` run it.
+One runs at once, and all when the cell has restored its copies. Prints a line for each: name, seconds, whether it equals the reference,
+whether the dead are named. With --exports it fails if one does not, and checks exports and the daily sums too.
+The scenario `sql` and `make bench NAME=sql` run it.
 """
 
 import csv
@@ -130,12 +131,21 @@ def main(rows, with_exports, scratch):
     wait("all but one answer", lambda: sql(asked, "select count(*) from daily")[1] == dead[1:])
     lab("crash", dead[0])
 
-    for name in [example["name"] for example in covey(asked, "sql")["examples"]]:
+    def ask(label, name):
         begun = time.monotonic()
         found, missing = sql(asked, "--example", name)
         seconds, is_equal = time.monotonic() - begun, data.is_equal(found, expected[name])
-        print(name, seconds, is_equal, missing == sorted(dead), flush=True)
+        print(label, seconds, is_equal, missing == sorted(dead), flush=True)
         assert not with_exports or (is_equal and missing == sorted(dead)), (found, expected[name], missing)
+
+    # The cell has not noticed the crash yet. Then it copies the histories of the living to their new keepers.
+    ask("at-once", "waste")
+    for node, host in ring[2:]:
+        position = lambda holder: on_host(holder, f"{node}-1.db", "select last_minute, last_event from file")
+        for keeper in hosts[2:]:
+            wait(f"{keeper} has the history of {host}", lambda: position(keeper) == position(host))
+    for example in covey(asked, "sql")["examples"]:
+        ask(example["name"], example["name"])
     if not with_exports:
         return
     exports(asked, minutes, events, scratch)

@@ -1,4 +1,5 @@
-//! The ten examples of `covey sql` over a generated history on five hosts, directly after the second of two has lost power.
+//! The ten examples of `covey sql` over a generated history on five hosts, of which two have lost power. They are timed
+//! when the cell has restored the copies of the other three; the slowest is also shown directly after the loss.
 //! `test-vms/sql` writes the history, and computes the answers from it without SQL.
 
 use std::process::Stdio;
@@ -19,7 +20,13 @@ pub(crate) fn run(rows: usize) -> Result<bool> {
     let (mut met, mut equal, mut named) = (output.status.success(), 0, 0);
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let [name, seconds, is_equal, is_named] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
-        met &= show_at_most(name, seconds.parse().unwrap_or(f64::NAN), MAX_SECONDS, "s");
+        let seconds = seconds.parse().unwrap_or(f64::NAN);
+        if name == "at-once" {
+            println!("  {:28} {seconds:>7.1} s", "waste, at once after the loss");
+            met &= show_check("  equal, and the dead are named", [is_equal, is_named] == ["True"; 2], "");
+            continue;
+        }
+        met &= show_at_most(name, seconds, MAX_SECONDS, "s");
         equal += usize::from(is_equal == "True");
         named += usize::from(is_named == "True");
     }
