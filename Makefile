@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-vm test-arm demo book picture bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-vm test-previous test-arm demo book picture bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -28,6 +28,7 @@ help:
 	  'make test-deb [AGAIN=1]         install, upgrade and remove the package in virtual machines; AGAIN: compare it with a second build' \
 	  'make test                       install missing packages and run all tests' \
 	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \
+	  'make test-previous              build the previous release from its commit, and run it in one cell with this version' \
 	  'make test-arm                   build the package for arm64, and run containers with its binary on an emulated machine' \
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
@@ -40,9 +41,9 @@ help:
 	  'make soak [MINUTES=120]         run updates, drains and batch jobs on five hosts, with a random fault each minute' \
 	  'make fresh [RUN=COMMAND]        run make build, test and demo (or COMMAND) in a minimal Debian with only the Rust toolchain;' \
 	  '                                KEEP=1 keeps the build results for the next run' \
-	  'make long                       run the tests that are too slow for make test: sim, test-vm, test-deb and fresh (hours)'
+	  'make long                       run the tests that are too slow for make test: sim, test-previous, test-vm, test-deb, fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict allocs schedule pipeline whatif history names domain updates soak render death-50 page-render agents swim placement install package
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer cell-upgrade false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict allocs schedule pipeline whatif history names domain updates soak render death-50 page-render agents swim placement install package
 
 build:
 	$(needs) build
@@ -87,6 +88,11 @@ test-vm: build
 	$(needs) test
 	@COVEY=$(COVEY) COVEY_LAB_VM=1 cargo nextest run --release --locked --package test-vms --test scenarios \
 	  --profile long --test-threads 1 --no-fail-fast $(SCENARIO) virtual_machines
+
+test-previous: build
+	$(needs) test
+	@previous=$$(test-vms/scripts/previous); COVEY=$(COVEY) COVEY_PREVIOUS=$$previous cargo nextest run --release --locked \
+	  --package test-vms --test scenarios --profile long --run-ignored only previous_release
 
 # See docs/architectures.md.
 test-arm:
@@ -139,6 +145,7 @@ fresh:
 # One after another, because each needs all CPUs. 10 rounds of the scenario `linearizable` have 20 crashes.
 long:
 	$(MAKE) sim
+	$(MAKE) test-previous
 	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) test-deb AGAIN=1
 	$(MAKE) fresh

@@ -76,13 +76,15 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     }
 
     let agent = assemble(&config, open(&config).await?)?;
-    let Started { running, report, requests, left, mut duplicate } = agent.start(&config, &supervisor);
+    let Started { running, report, requests, left, mut duplicate, mut next_binary } =
+        agent.start(&config, &supervisor);
     ready(report);
     let end = tokio::select! {
         _ = terminate.recv() => End::Told,
         _ = interrupt.recv() => End::Told,
         () = left.notified() => End::Left,
         Ok(met) = duplicate.wait_for(Option::is_some) => met.map_or(End::Told, End::DuplicateNode),
+        Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
         Some(why) = failures.recv() => End::Fault(why),
     };
     requests.abort();

@@ -1,5 +1,7 @@
 //! The data directory: its owner, its format, and the lock that allows only one agent to use it.
 
+pub(crate) mod format;
+pub(crate) mod quarantine;
 pub(crate) mod reserve;
 mod restrict;
 
@@ -20,8 +22,8 @@ use nix::{
 use serde::{Deserialize, Serialize};
 
 /// The newest format that this build writes and reads. Changes are additive: version N−1 can read what
-/// version N wrote.
-pub const FORMAT: u32 = 1;
+/// version N wrote, until the ledger's level rises (see `format`).
+pub const FORMAT: u32 = 2;
 
 /// How long an agent waits for the lock. If an agent is killed while it starts a process, that process holds
 /// the lock until it has executed its program.
@@ -47,22 +49,22 @@ pub enum DirError {
         env!("CARGO_PKG_VERSION")
     )]
     Newer { path: PathBuf, by: String, format: u32 },
+    #[error(
+        "{path} belongs to a cell that has finished an upgrade: its ledger has level {level}, and this is covey {}, which knows \
+         level {known}. A downgrade is not possible any more: install the newer version again",
+        env!("CARGO_PKG_VERSION")
+    )]
+    Downgrade { path: PathBuf, level: u32, known: u32 },
     #[error("{path} cannot be read as {what}: {why}. Restore it from a copy, or start with a new directory")]
     Unreadable { path: PathBuf, what: &'static str, why: String },
 }
 
-/// `DIR/format`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Format {
-    pub format: u32,
-    pub written_by: String,
-}
-
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 14] = [
+const OF_THE_CELL: [&str; 15] = [
     HTTP_KEYS,
     IDENTITY,
+    KNOWN_LEVEL,
     SURPLUS,
     "authority.json",
     "joining.json",
@@ -84,6 +86,12 @@ pub(crate) const HTTP_KEYS: &str = "http-keys.json";
 
 /// What this node had and the recovered cell lacks, until the placer has it.
 pub(crate) const SURPLUS: &str = "surplus.json";
+
+/// The directory of the binaries that upgrades have brought.
+pub(crate) const BINARIES: &str = "binaries";
+
+/// Since when the node's version knows a higher level than the ledger has.
+pub(crate) const KNOWN_LEVEL: &str = "level.json";
 
 /// Marks the directory of a `covey dev`: no agent will be started with it again.
 pub(crate) const THROW_AWAY: &str = "throw-away";
@@ -107,9 +115,8 @@ impl DataDir {
         {
             return Err(DirError::Foreign { path, holds });
         }
-        restrict::restrict_all(&path)?;
-        let lock = lock(&path)?;
-        check_format(&path)?;
+        let lock = lock_private(&path)?;
+        format::check(&path)?;
         Ok(DataDir { path, _lock: lock })
     }
 
@@ -125,11 +132,12 @@ impl DataDir {
     /// kept.
     pub(crate) fn forget_cell(&self) -> Result<(), DirError> {
         OF_THE_CELL.iter().try_for_each(|name| remove(&self.path.join(name)))?;
-        let history = self.path.join("history");
-        match history.exists() {
-            true => fs::remove_dir_all(&history).map_err(io_error("remove", &history)),
-            false => Ok(()),
+        for path in ["history", BINARIES, quarantine::DIRECTORY].map(|name| self.path.join(name)) {
+            if path.exists() {
+                fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
+            }
         }
+        format::reset(&self.path)
     }
 }
 
@@ -170,17 +178,10 @@ pub(crate) fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
     }
 }
 
-fn check_format(dir: &Path) -> Result<(), DirError> {
-    let path = dir.join("format");
-    let Some(found) = read_json::<Format>(&path, "a format")? else {
-        let written_by = concat!("covey ", env!("CARGO_PKG_VERSION")).to_string();
-        return write_json(&path, &Format { format: FORMAT, written_by }, 0o600);
-    };
-    if found.format > FORMAT {
-        let Format { format, written_by: by } = found;
-        return Err(DirError::Newer { path: dir.to_path_buf(), by, format });
-    }
-    Ok(())
+/// Locks a directory, after the check that only root can have written to it.
+pub(crate) fn lock_private(dir: &Path) -> Result<Flock<File>, DirError> {
+    restrict::restrict_all(dir)?;
+    lock(dir)
 }
 
 fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
@@ -263,10 +264,10 @@ mod tests {
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
 
         let newer = tempfile::tempdir().unwrap();
-        let text = r#"{"format":2,"written_by":"covey 9.1.0","more":true}"#;
+        let text = r#"{"format":3,"written_by":"covey 9.1.0","more":true}"#;
         fs::write(newer.path().join("format"), text).unwrap();
         let error = DataDir::open(newer.path()).unwrap_err().to_string();
-        assert!(error.contains("was written by covey 9.1.0 in format 2"), "{error}");
+        assert!(error.contains("was written by covey 9.1.0 in format 3"), "{error}");
         assert_eq!(fs::read_to_string(newer.path().join("format")).unwrap(), text);
 
         fs::write(newer.path().join("format"), "{").unwrap();

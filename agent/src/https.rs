@@ -78,7 +78,8 @@ fn open_at(
     let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
     let address = format!("{host}:{}", listener.local_addr()?.port());
     let path = dir.join(dir::HTTP_KEYS);
-    let stored = dir::read_json(&path, "the keys of the HTTP API")?.unwrap_or_default();
+    let stored =
+        dir::quarantine::read_json(dir.path(), &path, "the keys of the HTTP API")?.unwrap_or_default();
     let failed = |why| Refusal::new("failed", why, Some("free some space on the node's disk, and try again"));
     let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys, 0o600).map_err(failed)));
     Ok((Site { address, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))

@@ -12,7 +12,7 @@ use placement::{
 use serde::{Deserialize, Serialize};
 use wire::{AuthorityKey, join::NewNode};
 
-use crate::dir::{DataDir, DirError, IDENTITY, read_json, remove, write_json};
+use crate::dir::{DataDir, DirError, IDENTITY, quarantine, read_json, remove, write_json};
 pub use handle::IdentityHandle;
 
 /// An identity that cannot be created or read.
@@ -195,7 +195,8 @@ impl Identity {
 
     /// The cell's certificate authority, if this node has its key.
     pub fn authority(&self, dir: &DataDir) -> Result<Option<Authority>, IdentityError> {
-        let Some(held) = read_json::<AuthorityKey>(&dir.join(AUTHORITY), "an authority")? else {
+        let held = quarantine::read_json::<AuthorityKey>(dir.path(), &dir.join(AUTHORITY), "an authority")?;
+        let Some(held) = held else {
             return Ok(None);
         };
         let authority = open_authority(dir, &held, &self.cell_name)?;

@@ -44,6 +44,7 @@ mod server;
 pub mod session;
 pub mod store;
 mod task_dns;
+pub mod upgrade;
 mod volumes;
 
 pub use server::snapshot::whatif_on_snapshot;

@@ -39,6 +39,7 @@ pub(crate) mod self_check;
 pub(crate) mod snapshot;
 mod stop_here;
 mod survey;
+mod upgrade;
 mod usage;
 mod volume;
 mod watch;
@@ -112,6 +113,7 @@ pub(crate) struct Services {
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
     pub(crate) recovery: recover::State,
+    pub(crate) upgrades: crate::upgrade::Upgrades,
     /// This node's last diagnosis for `covey doctor`.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,
@@ -309,6 +311,9 @@ async fn execute(
         let forwarded =
             ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
         return attach::client(services, forwarded, call, &stamp, read, out).await;
+    }
+    if let Call::UpgradeUpload { digest, bytes } = &request.call {
+        return upgrade::upload(services, (digest, *bytes), read, out).await;
     }
     if let Call::ImageUpload { name, bytes } = &request.call {
         return image::upload(services, &stamp, (name, *bytes), read, out).await;

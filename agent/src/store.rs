@@ -61,6 +61,23 @@ pub enum StoreError {
     Thread { path: PathBuf, source: std::io::Error },
 }
 
+impl StoreError {
+    /// Whether the file's content is wrong, and not only its disk full or busy.
+    pub fn is_damage(&self) -> bool {
+        use redb::{DatabaseError, StorageError};
+        use std::io::ErrorKind::{InvalidData, UnexpectedEof};
+        match self {
+            StoreError::Open { source: DatabaseError::Storage(StorageError::Io(error)), .. }
+            | StoreError::Read { source: redb::Error::Io(error), .. } => {
+                matches!(error.kind(), InvalidData | UnexpectedEof)
+            }
+            StoreError::Open { source: DatabaseError::Storage(StorageError::Corrupted(_)), .. }
+            | StoreError::Read { source: redb::Error::Corrupted(_), .. } => true,
+            _ => false,
+        }
+    }
+}
+
 /// The content of the store when it was opened.
 #[derive(Debug)]
 pub struct StoredState {

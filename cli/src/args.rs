@@ -18,6 +18,7 @@ pub(crate) mod snapshot;
 pub(crate) mod stack;
 mod ui;
 pub(crate) mod update;
+mod upgrade;
 pub(crate) mod usage;
 mod volume;
 pub(crate) mod whatif;
@@ -28,7 +29,8 @@ use clap::{Args, Parser, Subcommand};
 use wire::{JobName, selector::Selector};
 
 pub(crate) use self::{
-    agent::Agent, image::Image, render::Render, run::Run, select::Targets, ui::Ui, volume::Volume,
+    agent::Agent, image::Image, render::Render, run::Run, select::Targets, ui::Ui, upgrade::Upgrade,
+    volume::Volume,
 };
 use crate::{
     address::HostPort,
@@ -261,6 +263,7 @@ pub(crate) enum Verb {
     },
     Leave(cell::Leave),
     Recover(recover::Recover),
+    Upgrade(Upgrade),
     /// Remove nodes that are gone, and orphaned containers from hosts
     #[command(subcommand)]
     Node(cell::Node),

@@ -35,6 +35,7 @@ mod top;
 mod trigger;
 mod ui;
 mod update;
+mod upgrade;
 mod usage;
 mod volume;
 mod wait;
@@ -170,6 +171,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Drain(args) => drain::drain(args, session, out).await,
         Verb::Undrain { name } => drain::undrain(name, session, out).await,
         Verb::Recover(args) => recover::recover(args, session, out).await,
+        Verb::Upgrade(args) => upgrade::upgrade(args, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
         Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
@@ -238,6 +240,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Drain(args) => format!("drain node {}", args.name),
         Verb::Undrain { name } => format!("undrain node {name}"),
         Verb::Recover(args) => args.action().into(),
+        Verb::Upgrade(args) => args.action().into(),
         Verb::Leave(_) => "leave the cell".into(),
         Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),

@@ -24,6 +24,7 @@ mod task;
 mod top;
 mod units;
 mod update;
+mod upgrade;
 mod usage;
 mod user;
 mod volume;
@@ -61,6 +62,7 @@ pub(crate) use self::{
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,
     update::{diff, history},
+    upgrade::{aborted, finished, some_names, upgrade, upgrade_plan, upgrade_progress},
     usage::usage,
     user::{
         bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas, token_removed,

@@ -168,6 +168,7 @@ def changes():
     call("POST", "/nodes/{node}/drain")
     call("POST", "/nodes/{node}/undrain")
     assert call("POST", "/cell", {"lost_after_ms": 2000, "brake_rate": 7})["settings"]["brake_rate"] == 7
+    assert not call("POST", "/upgrade/abort")["changed"] and not call("POST", "/upgrade/finish")["changed"]
     call("POST", "/images/prune", {"unused_ms": 10**9})
     assert call("POST", "/secrets/{owner}/{name}", {"value": "hi"})["changed"]
     assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]

@@ -37,6 +37,7 @@ mod stored_document;
 mod summary;
 mod system;
 mod update;
+mod upgrade;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -73,6 +74,7 @@ pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
 pub(crate) use update::UPDATE_LEVEL;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
+pub use upgrade::{Binary, Release, Turn, UPGRADE_LEVEL, Upgrade, UpgradeState, UpgradeStep};
 
 use crate::{
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid, Version},
@@ -223,6 +225,8 @@ pub enum Command {
     RaiseLevel {
         level: u32,
     },
+    /// Starts, continues or ends an upgrade of the agents.
+    Upgrade(UpgradeStep),
     /// A placer begins to act; this entry's index is its activation.
     Activate {
         node: NodeId,
@@ -341,6 +345,9 @@ pub struct Ledger {
     /// Entries and rules up to this level may be used (see [`level`]).
     #[serde(default = "level::first", skip_serializing_if = "level::is_first")]
     pub level: u32,
+    /// The newest upgrade of the agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Arc<Upgrade>>,
     /// The newest placer.
     pub activation: Activation,
     pub placer: Option<NodeId>,
@@ -406,6 +413,7 @@ impl Default for Ledger {
             cell: None,
             applied: 0,
             level: level::first(),
+            upgrade: None,
             activation: Activation::default(),
             placer: None,
             roster: SharedMap::new(),

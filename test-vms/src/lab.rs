@@ -18,6 +18,7 @@ mod namespaces;
 mod network;
 mod power;
 mod state;
+mod supervisor;
 mod wait;
 
 use std::fs;

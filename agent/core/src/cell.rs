@@ -15,7 +15,7 @@ use placement::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VoterChange {
     Step(VoterStep),
-    /// Raises the ledger to this level, which all voters know.
+    /// All voters know this level. The agent raises the ledger to it once all nodes have known it for a day.
     RaiseLevel(u32),
 }
 

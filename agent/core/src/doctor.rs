@@ -12,6 +12,7 @@ mod quota;
 mod recovery;
 mod reported;
 mod services;
+mod upgrade;
 pub mod voter_loss;
 mod voters;
 
@@ -40,6 +41,8 @@ pub struct CellFacts {
     pub this_node: NodeId,
     /// The level of the ledger.
     pub ledger_level: u32,
+    /// The newest upgrade of the agents.
+    pub upgrade: Option<Arc<placement::ledger::Upgrade>>,
     /// What the quotas of production and monitoring promise together.
     pub promised: Resources,
     /// Wall time, milliseconds since 1970.
@@ -99,6 +102,8 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
         voters::placer(facts, &mut found);
         voters::votes_at_risk(facts, &mut found);
         voters::ledger_level(facts, &mut found);
+        found.extend(upgrade::unfinished(facts));
+        found.extend(upgrade::failed(facts.upgrade.as_deref()));
         network::broken_connections(facts, &mut found);
         network::clocks(facts, &mut found);
     }
@@ -165,7 +170,7 @@ fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hi
 }
 
 /// `a, b and c`. Of a long list only the first names.
-fn list<S: Borrow<str>>(names: &[S]) -> String {
+pub(crate) fn list<S: Borrow<str>>(names: &[S]) -> String {
     match names {
         [] => "nobody".to_owned(),
         [one] => one.borrow().to_owned(),

@@ -6,7 +6,7 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `place`, `recovery`, `domains`, `doctor`, `api`, `problems`, `summary`.
+//! `services`, `node`, `place`, `recovery`, `domains`, `doctor`, `upgrade`, `api`, `problems`, `summary`.
 
 pub mod api;
 pub mod cell;
@@ -28,4 +28,5 @@ mod refusal;
 pub mod services;
 pub mod slowness;
 pub mod summary;
+pub mod upgrade;
 pub mod usage_summary;

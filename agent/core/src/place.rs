@@ -336,6 +336,7 @@ impl Active {
         changed.iter().for_each(|job| self.planner.job_changed(job));
         self.config.lost_after_ms = ledger.settings.lost_after_ms;
         self.apply_roster(&ledger, now);
+        self.apply_upgrade(&ledger);
         let intent = &self.intent;
         let counts = |key: &TaskKey| matches!(intent.verdict(*key), Verdict::Wanted | Verdict::Finished);
         self.completing.retain(|key, completing| {

@@ -27,7 +27,7 @@ use crate::{
     cell::Cell,
     config::Config,
     devices::Sources,
-    dir::DataDir,
+    dir::{DataDir, quarantine},
     discovery::{self, Withdrawal},
     firewall::Firewall,
     https,
@@ -41,6 +41,7 @@ use crate::{
     server::{Intake, Services},
     store::Store,
     task_dns::TaskDns,
+    upgrade::{self, Upgrades},
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 
@@ -112,6 +113,9 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
     let cell_name = identity.cell_name.clone();
     publish.send_replace(core.local_services());
+    let exe = (!config.dev).then(|| config.exe.clone());
+    let upgrades = Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), state.epoch);
+    warnings.extend(quarantine::warnings(dir.path()));
     let services = Arc::new(Services {
         node,
         placer: placer_handle,
@@ -127,6 +131,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         computations: Default::default(),
         survey: Default::default(),
         recovery: Default::default(),
+        upgrades,
         examined: Default::default(),
         storage: containers.storage.clone(),
         containers,
@@ -171,7 +176,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         id: identity.node,
         name: identity.name.clone(),
         addr: addr.to_string(),
-        version: env!("CARGO_PKG_VERSION").to_string(),
+        version: upgrade::version().to_string(),
         ledger_level: ledger::known_level(),
         labels,
         capacity,

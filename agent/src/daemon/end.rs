@@ -1,6 +1,6 @@
 //! The causes of an agent's end, and its last steps.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use gossip::driver::Driver;
 use ledger::LedgerHandle;
@@ -30,6 +30,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum End {
     /// A signal was received.
     Told,
+    /// The binary at this path continues in this process.
+    Upgrade(PathBuf),
     /// The node has left its cell.
     Left,
     /// Another agent with this node's key started earlier, at this address.
@@ -73,6 +75,9 @@ impl Running {
         } = self;
         match &end {
             End::Told => journal.node("agent_stopped", "stopped on request; containers keep running".into()),
+            End::Upgrade(_) => {
+                journal.node("agent_stopped", "stopped for an upgrade; containers keep running".into())
+            }
             End::Left => journal.node("agent_stopped", "this node has left the cell".into()),
             End::DuplicateNode(_) => {
                 let text =
@@ -89,7 +94,7 @@ impl Running {
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;
         let _ = timeout(WRITE_TIMEOUT, journal.history().close()).await;
-        let stays = matches!(end, End::Told | End::Fault(_)) && !dev;
+        let stays = matches!(end, End::Told | End::Upgrade(_) | End::Fault(_)) && !dev;
         if let End::Left = end {
             let _ = spawn_blocking(move || driver.leave()).await;
         }
@@ -118,6 +123,11 @@ impl Running {
                     tracing::debug!("the node's cgroups stay: {error}");
                 }
                 Ok(())
+            }
+            End::Upgrade(path) => {
+                // The new agent would not reap this child.
+                containers.server.stop();
+                Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, true), path })
             }
             End::Left => Ok(dir.forget_cell()?),
             // The cell does not know the containers that ran here, and starts their tasks elsewhere. The next

@@ -4,6 +4,7 @@
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
 
@@ -13,7 +14,7 @@ use gossip::{
     token::Token,
 };
 use history::History;
-use host::clock;
+use host::{clock, supervision::unsupervised};
 use ledger::{LedgerCopy, LedgerHandle, known_level};
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 use oci::cgroup::Tree;
@@ -32,7 +33,7 @@ use super::{AgentError, duplicate_node, member_events, own_ports, raft_transport
 use crate::{
     cell::Cell,
     config::Config,
-    dir::{DataDir, THROW_AWAY, reserve},
+    dir::{DataDir, THROW_AWAY, format, quarantine, reserve},
     identity::Identity,
     join,
     journal::Journal,
@@ -74,6 +75,7 @@ pub(super) struct Opened {
 
 pub(super) async fn open(config: &Config) -> Result<Opened, AgentError> {
     let dir = DataDir::open(&config.data)?;
+    format::check_level(dir.path(), known_level())?;
     let is_new =
         ![crate::dir::IDENTITY, "ledger.redb", "agent.redb"].iter().any(|name| dir.join(name).exists());
     let opened = open_in(config, dir).await;
@@ -146,10 +148,24 @@ fn open_store(
     node: NodeHandle,
     warnings: &mut Vec<String>,
 ) -> Result<(Store, StoredState), AgentError> {
-    let stored = Box::new(move |ticket, result| node.tell(Event::Stored { ticket, result }));
     let epoch = duplicate_node::EpochFile::of(config, identity);
     let known = epoch.as_ref().map_or(0, duplicate_node::EpochFile::known);
-    let (store, state) = Store::open(&dir.join("agent.redb"), !config.dev, known, stored)?;
+    let path = dir.join("agent.redb");
+    let open = || {
+        let node = node.clone();
+        let stored = Box::new(move |ticket, result| node.tell(Event::Stored { ticket, result }));
+        Store::open(&path, !config.dev, known, stored)
+    };
+    let again = |why: &str| -> Result<_, AgentError> {
+        quarantine::put(dir.path(), &path, why)?;
+        Ok(open()?)
+    };
+    let (store, state) = match catch_unwind(AssertUnwindSafe(|| unsupervised(open))) {
+        Ok(Err(error)) if error.is_damage() => again(&error.to_string())?,
+        Ok(opened) => opened?,
+        // redb does that with some damaged files.
+        Err(_) => again("reading it caused a panic")?,
+    };
     if let Some(Err(error)) = epoch.map(|epoch| epoch.remember(state.epoch)) {
         warnings
             .push(format!("{error}: a data directory that is restored from a backup will not be recognised"));
@@ -158,7 +174,7 @@ fn open_store(
         warnings.push(RESTORED.to_string());
     }
     for (key, why) in &state.quarantined {
-        warnings.push(format!("the record of task {key} cannot be read and was put aside: {why}"));
+        warnings.push(format!("the record of task {key} cannot be read and is quarantined: {why}"));
     }
     Ok((store, state))
 }

@@ -1,7 +1,7 @@
 //! The third phase of an agent's start: it runs all parts. Each is a component of the supervisor: if one
 //! ends, the agent ends.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use host::supervision::Supervisor;
 use tokio::{
@@ -24,6 +24,7 @@ use crate::{
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
     gates, history_file, images, measure, memory, orphans, recording, removed,
     server::{self, Services},
+    upgrade::{self, level},
     volumes::{self, anonymous},
 };
 
@@ -37,6 +38,8 @@ pub(super) struct Started {
     pub(super) left: Arc<Notify>,
     /// The address of an agent that has this node's key and started earlier.
     pub(super) duplicate: watch::Receiver<Option<SocketAddr>>,
+    /// The binary that an upgrade has brought, when it is to run.
+    pub(super) next_binary: watch::Receiver<Option<PathBuf>>,
 }
 
 impl Agent {
@@ -70,6 +73,7 @@ impl Agent {
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
         start_cell(supervisor, &services);
+        let next_binary = start_upgrades(supervisor, &services, dir.path());
         start_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
@@ -96,7 +100,7 @@ impl Agent {
         }
         let requests = supervisor.spawn("requests", server::serve(listener, services.clone()));
 
-        journal.node("agent_started", format!("covey {} started", env!("CARGO_PKG_VERSION")));
+        journal.node("agent_started", format!("covey {} started", upgrade::version()));
         if is_removed {
             removed::begin(identity, &node, &journal);
         }
@@ -118,7 +122,7 @@ impl Agent {
             ledger,
             dev: config.dev,
         };
-        Started { running, report, requests, left: services.left.clone(), duplicate }
+        Started { running, report, requests, left: services.left.clone(), duplicate, next_binary }
     }
 }
 
@@ -135,6 +139,23 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
     supervisor.spawn("domain certificates", keeper.keep_certificates());
 }
 
+/// Starts the parts of upgrades. `dir`: the data directory.
+fn start_upgrades(
+    supervisor: &Supervisor,
+    services: &Services,
+    dir: &std::path::Path,
+) -> watch::Receiver<Option<PathBuf>> {
+    let Services { upgrades, cell, placer, journal, .. } = services;
+    supervisor.spawn(
+        "upgrades",
+        upgrade::roll::run(upgrades.clone(), cell.clone(), placer.clone(), journal.clone()),
+    );
+    // These two end when their work is done.
+    tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since().clone()));
+    tokio::spawn(upgrades.clone().end_trial());
+    upgrades.next_binary()
+}
+
 /// Starts the parts that follow a recovery, or make one. `dir`: the data directory.
 fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::path::Path) {
     supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
@@ -145,7 +166,8 @@ fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::
 fn start_cell(supervisor: &Supervisor, services: &Services) {
     let Services { node, placer, cell, journal, identity, .. } = services;
     let (cell, identity) = (|| cell.clone(), || identity.clone());
-    supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone()));
+    let survey = level::Survey::new(services.upgrades.known_since().clone());
+    supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey));
     supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
     supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
     supervisor.spawn("elections", voters::stand(cell()));

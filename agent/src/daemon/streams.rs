@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use wire::{
     peer_request::{PeerRequest, PeerResponse},
     recovery::RecoveryRequest,
+    upgrade::UpgradeRequest,
 };
 
 use super::{late_commands, ledger_copy, member_events, raft_transport, session_stream::SessionStream};
@@ -17,6 +18,7 @@ use crate::{
     images, join, recording, removed,
     server::{self, Services},
     session::{self, AgentEnd},
+    upgrade::transfer,
 };
 
 /// Serves streams until the transport is closed.
@@ -129,6 +131,15 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         }
         PeerRequest::Image(request) => {
             images::handle_request(request, stream, &services.storage.images).await
+        }
+        PeerRequest::Upgrade(UpgradeRequest::Binary { digest }) => {
+            transfer::send(services.upgrades.binaries(), &digest, stream).await
+        }
+        PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => {
+            tell(stream, PeerResponse::Switch(services.upgrades.switch(id))).await
+        }
+        PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {
+            tell(stream, PeerResponse::KnownLevel(services.upgrades.known_since().now())).await
         }
         PeerRequest::Secret { task, name, recipient, have } => {
             let parts = (&services.cell, &services.identity, &services.placer);

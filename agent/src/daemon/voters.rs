@@ -10,7 +10,7 @@ use agent_core::{
 use host::{clock, ticks::tick};
 use placement::{
     ids::NodeId,
-    ledger::{Command, Entry, Ledger},
+    ledger::{Answer, Command, Entry, Ledger},
     voters::VoterStep,
 };
 use tokio::time::{Instant, sleep};
@@ -21,6 +21,7 @@ use crate::{
     certificates::{CertificateError, hand_authority},
     identity::IdentityHandle,
     journal::{Journal, of_node},
+    upgrade::level::Survey,
 };
 
 /// Interval between checks, much shorter than the timeouts in `placement::voters`.
@@ -34,7 +35,13 @@ const ENTRUST_INTERVAL: Duration = Duration::from_secs(600);
 const RACK: &str = "rack";
 
 /// Runs until the ledger is shut down.
-pub(super) async fn run(cell: Cell, placer: PlacerHandle, who: IdentityHandle, journal: Journal) {
+pub(super) async fn run(
+    cell: Cell,
+    placer: PlacerHandle,
+    who: IdentityHandle,
+    journal: Journal,
+    mut survey: Survey,
+) {
     let mut company = NodeLiveness::default();
     // The node without a vote that has got the authority, and when to send it again.
     let mut entrusted: Option<(NodeId, Instant)> = None;
@@ -73,8 +80,10 @@ pub(super) async fn run(cell: Cell, placer: PlacerHandle, who: IdentityHandle, j
                 Ok(()) => take(&cell, &journal, step).await,
                 Err(error) => tracing::debug!("the authority was not handed over: {error}"),
             },
-            Some(VoterChange::RaiseLevel(level)) => raise_level(&cell, &journal, level).await,
-            None => {}
+            Some(VoterChange::RaiseLevel(level)) if survey.all_settled(&cell, level).await => {
+                raise_level(&cell, &journal, level).await
+            }
+            Some(VoterChange::RaiseLevel(_)) | None => {}
         }
         note_addresses(&cell).await;
         tokio::select! {
@@ -161,9 +170,11 @@ async fn note_addresses(cell: &Cell) {
 async fn raise_level(cell: &Cell, journal: &Journal, level: u32) {
     let entry = Entry::new(None, clock::now().wall_ms, Command::RaiseLevel { level });
     match cell.ledger.propose(&entry).await {
-        Ok(_) => {
-            journal.node("ledger_level", format!("the ledger has level {level} now: all voters know it"))
-        }
+        Ok(Answer::Done { .. }) => journal.node(
+            "ledger_level",
+            format!("the ledger has level {level} now: all nodes have known it for a day"),
+        ),
+        Ok(Answer::Refused(refusal)) => tracing::debug!("the ledger's level was not raised: {refusal}"),
         // Tried again at the next check.
         Err(error) => tracing::debug!("the ledger's level was not raised: {error}"),
     }

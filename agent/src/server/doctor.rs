@@ -65,6 +65,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
     let mut facts = CellFacts {
         this_node: cell.me(),
         ledger_level: ledger.level,
+        upgrade: ledger.upgrade.clone(),
         promised: ledger.promised(),
         roster: ledger.roster.iter().map(|(id, member)| (*id, member.name.clone())).collect(),
         voters: cell.ledger.voters(),
@@ -155,7 +156,7 @@ pub(super) async fn examine_with(
     NodeDiagnosis {
         node: me,
         name: services.identity.identity().name,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::upgrade::version().to_owned(),
         ledger_level: ledger::known_level(),
         capacity: services.node.read(|core| core.node_info().capacity.clone()).await.unwrap_or_default(),
         applied: ledger.applied,

@@ -13,7 +13,7 @@ use wire::{
 use super::{
     Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
     gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
-    registries, snapshot, stop_here, usage, volume, watch,
+    registries, snapshot, stop_here, upgrade, usage, volume, watch,
 };
 use crate::removed;
 
@@ -95,9 +95,10 @@ pub(super) async fn route(
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
         Call::Snapshot => snapshot::save(services, &stamp, out).await,
+        Call::UpgradeStatus => out.item(json!(upgrade::status(&services.cell.state()))).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
-        Call::Attach(_) | Call::ImageUpload { .. } => {
+        Call::Attach(_) | Call::UpgradeUpload { .. } | Call::ImageUpload { .. } => {
             Err(invalid("this request opens a stream".to_string()).into())
         }
     }

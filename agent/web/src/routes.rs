@@ -7,6 +7,7 @@ mod secrets;
 mod session;
 mod submit;
 mod summary;
+mod upgrade;
 
 use std::sync::LazyLock;
 
@@ -23,6 +24,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         cell::whatif,
         cell::changes,
         cell::images,
+        upgrade::routes,
         access::routes,
         secrets::routes,
         summary::routes,

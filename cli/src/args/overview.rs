@@ -31,7 +31,7 @@ Resources
 Nodes and the cell
   init, join                 make this machine a node of a new or existing cell
   nodes, doctor, recover     list nodes; find problems; replace a lost majority
-  token, agent               create a join token; run the agent of a node
+  token, agent, upgrade      a join token; run an agent; a new version on all
   drain, undrain, leave      empty a node; use it again; take it away
   label, node, cell          labels; removal of gone nodes; settings
 Access from other machines

@@ -15,8 +15,17 @@ use crate::{args, failure::Failure, token};
 
 /// Runs until SIGTERM or SIGINT.
 pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Failure> {
-    let config = configure(args, socket)?;
     log_to_stderr("info");
+    let hand_over = |data: &PathBuf| {
+        agent::upgrade::hand_over(data).map_err(|why| Box::new(daemon::AgentError::from(why)))
+    };
+    // If possible before the configuration is read: it may have keys that only the newer binary knows.
+    let data = args.data.clone();
+    data.iter().try_for_each(hand_over)?;
+    let config = configure(args, socket)?;
+    if data.is_none() {
+        hand_over(&config.data)?;
+    }
     if config.has_cell() && !config.join.is_empty() {
         let data = config.data.display();
         tracing::info!("{data} already belongs to a node of a cell: --join and --token are ignored");

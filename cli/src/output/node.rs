@@ -33,7 +33,7 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         "+>PEAK",
         "+>LIMITS",
         ">AVAILABLE",
-        "+VERSION",
+        "VERSION",
         "LABELS",
     ];
     let mut table = Table::fitting(&head, wide);

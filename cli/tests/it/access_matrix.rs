@@ -99,6 +99,10 @@ const CALLS: &str = r#"
 {"volume_rm": {JOB, "index": 0}}
 {"stop_here": {JOB}}
 {"node_prune": {"node": "none"}}
+"upgrade_status"
+{"upgrade_upload": {"digest": "none", "bytes": 0}}
+{"change": {"upgrade": {"start": {"release": {"version": "1", "level": 0, "binaries": []}}}}}
+{"change": {"upgrade": "finish"}}
 {"recover": {"dry_run": true}}
 {"trust": {"address": "none:1", "fingerprint": ""}}
 {"change": {"resolve": {"verb": "drop", "names": ["none"]}}}

@@ -1,6 +1,7 @@
 //! Two agents on one machine form a cell, a user logs in, and a node leaves. Needs root.
 
 use std::{
+    fs,
     path::Path,
     process::{Child, Command, Output, Stdio},
     thread::sleep,
@@ -163,7 +164,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     n1.end(Signal::SIGTERM);
 }
 
-/// New kinds of ledger entries are used only when every voter knows them.
+/// New kinds of ledger entries are used only when every node has known them for a day.
 #[test]
 fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
     let temp = tempfile::tempdir().unwrap();
@@ -200,9 +201,72 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
             assert!(nodes[0].covey(&["label", "n1", &format!("step={upgraded}")]).status.success());
         }
     }
-    // The leader raises it by itself.
+    assert_eq!(level(&nodes[0], 3, 0), 1);
+    let refused = text(&nodes[0].covey(&["rm", "web"]));
+    assert!(
+        refused.contains("needs ledger level 2") && refused.contains("covey upgrade --finish"),
+        "{refused}"
+    );
+
+    // A day later the leader raises it by itself.
+    for name in names {
+        let address = nodes[0].together(&names);
+        nodes.remove(0).end(Signal::SIGTERM);
+        let path = dir.join(name).join("level.json");
+        let mut known: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        known["since_ms"] = (known["since_ms"].as_u64().unwrap() - 24 * 3_600_000).into();
+        fs::write(path, known.to_string()).unwrap();
+        nodes.push(Node::start_version(dir, name, &address, &[], "", 2));
+        nodes.iter().for_each(|node| drop(node.together(&names)));
+        assert!(name == "n3" || level(&nodes[0], 3, 0) == 1);
+    }
     while level(&nodes[0], 3, 0) != 2 {
         sleep(Duration::from_millis(100));
     }
     nodes.into_iter().for_each(|node| node.end(Signal::SIGTERM));
+}
+
+#[test]
+fn a_downgrade_works_until_the_upgrade_is_finished() {
+    let temp = tempfile::tempdir().unwrap();
+    let start = |level| Node::start_version(temp.path(), "n1", "127.0.0.1:0", &[], "", level);
+    for level in [2, 3, 2] {
+        let node = start(level);
+        assert_eq!(node.json(&["upgrade", "--status", "--json"])["ledger_level"], 2);
+        assert_eq!(text(&node.covey(&["doctor"])).contains("covey upgrade --finish"), level == 3);
+        node.end(Signal::SIGTERM);
+    }
+    let node = start(3);
+    assert!(text(&node.covey(&["upgrade", "--finish"])).contains("the ledger has level 3 now"));
+    while !fs::read_to_string(temp.path().join("n1/format")).unwrap().contains("\"ledger_level\": 3") {
+        sleep(Duration::from_millis(10));
+    }
+    let mut older = node.command(&["agent", "--listen", "127.0.0.1:0", "--data"]);
+    node.end(Signal::SIGTERM);
+    let refused =
+        text(&older.arg(temp.path().join("n1")).env("COVEY_TEST_LEDGER_LEVEL", "2").output().unwrap());
+    assert!(refused.contains("has level 3") && refused.contains("downgrade is not possible"), "{refused}");
+}
+
+#[test]
+fn files_that_cannot_be_read_are_quarantined_and_named() {
+    let temp = tempfile::tempdir().unwrap();
+    let start = || Node::start(temp.path(), "n1", &["--http", "127.0.0.1:0"], "");
+    start().end(Signal::SIGTERM);
+    let named = ["agent.redb", "authority.json", "binaries/choice.json", "http-keys.json", "registries.json"];
+    let made_again =
+        ["address.json", "audit.redb", "copy.redb", "level.json", "members.json", "services.json"];
+    fs::create_dir(temp.path().join("n1/binaries")).unwrap();
+    for name in named.iter().chain(&made_again) {
+        fs::write(temp.path().join("n1").join(name), "{\"poison".repeat(1000)).unwrap();
+    }
+    for _ in 0..2 {
+        let node = start();
+        let doctor = node.json(&["doctor", "--json"]).to_string();
+        for name in named.map(|name| name.trim_start_matches("binaries/")) {
+            assert!(doctor.contains(&format!("{name} could not be read, and is quarantined")), "{doctor}");
+        }
+        assert!(node.covey(&["label", "n1", "a=b"]).status.success());
+        node.end(Signal::SIGTERM);
+    }
 }

@@ -89,6 +89,9 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::LastLine { task: TASK },
         PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7 },
         PeerRequest::EndOrphans,
+        PeerRequest::Upgrade(wire::upgrade::UpgradeRequest::Switch { id: 7 }),
+        PeerRequest::Upgrade(wire::upgrade::UpgradeRequest::Binary { digest: "sha256:0f".into() }),
+        PeerRequest::Upgrade(wire::upgrade::UpgradeRequest::KnownLevel),
         PeerRequest::StoreAudit { entries: Vec::new() },
         PeerRequest::Audit { filter: Default::default(), after: [(NodeId(7), 9)].into() },
         PeerRequest::Recovery(RecoveryRequest::Standing),
@@ -158,6 +161,9 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::Secret { index: 9, sealed: Some("YWdl".into()) },
         PeerResponse::Volumes { names: vec!["data".into()], bytes: 4096 },
         PeerResponse::Refused(Refusal { code: "invalid".into(), message: "no".into(), hint: None }),
+        PeerResponse::Switch(wire::upgrade::Switch::Well),
+        PeerResponse::Switch(wire::upgrade::Switch::Failed("why".into())),
+        PeerResponse::KnownLevel(wire::upgrade::KnownLevel { level: 8, for_ms: 5 }),
         PeerResponse::Orphans(vec![Orphan { node: NodeId(9), dir: "/var/lib/covey".into(), containers: 2 }]),
     ]
 }

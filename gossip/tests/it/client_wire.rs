@@ -190,6 +190,13 @@ pub(crate) fn requests() -> Vec<Request> {
             leaves: false,
             deadline_ms: Some(5000),
         }),
+        Call::UpgradeUpload { digest: "sha256:0f".into(), bytes: 1024 },
+        Call::UpgradeStatus,
+        Call::Change(ChangeCall::Upgrade(wire::upgrade::UpgradeCall::Finish)),
+        Call::Change(ChangeCall::Upgrade(wire::upgrade::UpgradeCall::Start {
+            release: placement::ledger::Release { version: "0.3.0".into(), level: 9, binaries: Vec::new() },
+            source: Some(placement::ids::NodeId(7)),
+        })),
         Call::Leave { deadline_ms: Some(60_000) },
         Call::Recover(wire::recovery::RecoverCall {
             dry_run: true,

@@ -73,6 +73,7 @@ verbs! {
     Top: "top", Login, IfDenied;
     Advise: "advise", Login, IfDenied;
     Doctor: "doctor", Login, IfDenied;
+    UpgradeStatus: "upgrade --status", Login, IfDenied;
     Cell: "cell", Login, IfDenied;
     UserLs: "user ls", Login, IfDenied;
     QuotaLs: "quota ls", Login, IfDenied;
@@ -123,6 +124,7 @@ verbs! {
     NodePrune: "node prune", Admin, AtEnd;
     Leave: "leave", Admin, AtStart;
     Recover: "recover", Admin, AtEnd;
+    Upgrade: "upgrade", Admin, AtEnd;
     ImageRm: "image rm", Admin, AtEnd;
     ImagePrune: "image prune", Admin, AtEnd;
     ImageLogin: "image login", Admin, AtEnd;

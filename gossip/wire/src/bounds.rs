@@ -20,6 +20,7 @@ use super::{
     audit::AuditFilter,
     recovery::RecoverCall,
     series::{SeriesCall, UsageSinceCall},
+    upgrade::UpgradeCall,
 };
 
 /// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
@@ -53,6 +54,8 @@ const MAX_PASSWORD: usize = 16 << 10;
 const MAX_RUN: usize = 200;
 /// A SHA-256 in hex.
 const MAX_HASH: usize = 64;
+/// The same with the name of the algorithm.
+const MAX_DIGEST: usize = MAX_HASH + "sha256:".len();
 /// A right, which may end in a path.
 const MAX_RIGHT: usize = MAX_PATH;
 /// Number of jobs in one request.
@@ -109,6 +112,7 @@ impl Call {
             | Call::SecretLs
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
+            | Call::UpgradeStatus
             | Call::NewHttpKey(_)
             | Call::EndHttpKeys
             | Call::Snapshot
@@ -129,6 +133,7 @@ impl Call {
                 job.check()?;
                 each(from, |LogPosition { run, stdout: _, stderr: _ }| text("from.run", run, MAX_RUN))
             }
+            Call::UpgradeUpload { digest, bytes: _ } => text("digest", digest, MAX_DIGEST),
             Call::ImageUpload { name, bytes: _ } => text("name", name, MAX_IMAGE),
             Call::ImageLoad { path, name } => {
                 text("path", path, MAX_PATH)?;
@@ -254,8 +259,23 @@ impl ChangeCall {
             }
             ChangeCall::NodeRemove { node, leaves: _, force: _ }
             | ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ } => text("node", node, MAX_NAME),
+            ChangeCall::Upgrade(call) => call.check(),
             ChangeCall::Resolve { names, verb: _, all: _ } => check_names(names),
         }
+    }
+}
+
+impl UpgradeCall {
+    fn check(&self) -> Checked {
+        let placement::ledger::Release { version, level: _, binaries } = match self {
+            UpgradeCall::Plan(release) | UpgradeCall::Start { release, source: _ } => release,
+            UpgradeCall::Abort | UpgradeCall::Finish => return Ok(()),
+        };
+        text("version", version, MAX_NAME)?;
+        items("binaries", binaries.len(), placement::image::Architecture::ALL.len())?;
+        binaries.iter().try_for_each(|placement::ledger::Binary { arch, digest, bytes: _ }| {
+            text("arch", arch, MAX_NAME).and_then(|()| text("digest", digest, MAX_DIGEST))
+        })
     }
 }
 

@@ -147,6 +147,14 @@ pub enum Call {
     EndHttpKeys,
     /// The ledger and the reports of all nodes: `Item`s with the `snapshot::SnapshotPart`s of a file.
     Snapshot,
+    /// Stores a binary of covey on the node that takes the request. After an empty `Item` the client sends its bytes. Answered by a
+    /// `documents::upgrade::Uploaded`.
+    UpgradeUpload {
+        digest: String,
+        bytes: u64,
+    },
+    /// The newest upgrade of the agents: a `documents::upgrade::Upgrade`.
+    UpgradeStatus,
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// The node that takes the request recovers the cell: a `documents::recovery::Recovered`.
@@ -363,6 +371,8 @@ pub enum ChangeCall {
         node: String,
         labels: BTreeMap<String, Option<String>>,
     },
+    /// Plans, starts, aborts or finishes an upgrade of the agents.
+    Upgrade(crate::upgrade::UpgradeCall),
     /// Decides on nodes or held changes after a recovery. Answered by a `documents::recovery::Resolved`.
     Resolve {
         verb: crate::recovery::Resolution,

@@ -18,6 +18,7 @@ pub mod recovery;
 pub mod schedule;
 pub mod secret;
 pub mod task;
+pub mod upgrade;
 pub mod usage;
 pub mod volume;
 pub mod whatif;

@@ -27,6 +27,7 @@ pub mod service;
 mod session;
 pub mod snapshot;
 pub mod summary;
+pub mod upgrade;
 pub mod usage;
 mod whatif;
 

@@ -123,6 +123,7 @@ pub enum PeerRequest {
     },
     /// Stop orphaned containers on the node's host. Answered by `Orphans`.
     EndOrphans,
+    Upgrade(crate::upgrade::UpgradeRequest),
     Image(ImageRequest),
     /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
     StoreAudit {
@@ -219,6 +220,8 @@ pub enum PeerResponse {
     },
     /// The orphaned containers that it has stopped.
     Orphans(Vec<Orphan>),
+    Switch(crate::upgrade::Switch),
+    KnownLevel(crate::upgrade::KnownLevel),
     Image(ImageResponse),
     /// How much of the audit log it has on its disk.
     AuditStored {

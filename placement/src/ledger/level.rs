@@ -1,8 +1,8 @@
 //! Levels: how kinds of entries and rules are added to a ledger whose voters run different versions.
 //!
 //! All voters must compute the same from the same entries, so an entry that one of them does not know stops that voter. Each
-//! version of covey knows all levels up to [`LEVEL`]. The ledger itself has a level: the lowest that any of its voters knows,
-//! set by [`Command::RaiseLevel`] once the last of them was upgraded. It never goes down.
+//! version of covey knows all levels up to [`LEVEL`]. The ledger itself has a level: at most the lowest that any of its voters
+//! knows. [`Command::RaiseLevel`] sets it at `covey upgrade --finish`, or a day after the last node was upgraded. It never goes down.
 //!
 //! To add a kind of entry or a field that changes what an entry does: raise [`LEVEL`], and give it the new level in
 //! [`Command::level`]. To change a rule: keep the old one for ledgers of a lower level (`if self.level >= N`). To add a field
@@ -75,6 +75,7 @@ impl Command {
             {
                 7
             }
+            Command::Upgrade(_) => super::UPGRADE_LEVEL,
             Command::Domain(..) => DOMAIN_LEVEL,
             Command::Set { domains, .. } if !domains.is_empty() => DOMAIN_LEVEL,
             Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
@@ -204,22 +205,26 @@ impl Ledger {
     /// Whether an entry may be proposed: all voters know its level.
     ///
     /// # Errors
-    /// `unsupported`: a voter has to be upgraded first.
+    /// `unsupported`: the upgrade of the cell has to be finished first.
     pub fn supports(&self, entry: &Entry) -> Result<(), Refusal> {
         if entry.level <= self.level {
             return Ok(());
         }
         let message = format_args!(
-            "this needs ledger level {}, and the cell has level {}: not all of its voters run a version that knows it",
+            "this needs ledger level {}, and the cell has level {}: its upgrade is not finished",
             entry.level, self.level
         );
-        let hint = "covey doctor names the nodes to upgrade";
+        let hint = "upgrade all nodes, then run: covey upgrade --finish";
         Err(Refusal::new("unsupported", message, Some(hint)))
     }
 
-    pub(super) fn raise_level(&mut self, level: u32) -> Answer {
+    pub(super) fn raise_level(&mut self, level: u32) -> Result<Answer, Refusal> {
         if level <= self.level {
-            return UNCHANGED;
+            return Ok(UNCHANGED);
+        }
+        // It may be a downgrade.
+        if let Some(upgrade) = self.running_upgrade() {
+            return Err(upgrade.in_the_way());
         }
         let had_rights = self.level > first();
         self.level = level;
@@ -228,6 +233,6 @@ impl Ledger {
         if !had_rights {
             self.grant_used_bands();
         }
-        CHANGED
+        Ok(CHANGED)
     }
 }

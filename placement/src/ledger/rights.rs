@@ -192,6 +192,7 @@ fn may(
         | Command::RemoveUser { .. }
         | Command::RemoveToken { .. }
         | Command::RaiseLevel { .. }
+        | Command::Upgrade(_)
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)

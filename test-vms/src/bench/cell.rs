@@ -18,6 +18,7 @@ pub(crate) mod submissions;
 pub(crate) mod submit;
 pub(crate) mod system;
 pub(crate) mod up;
+pub(crate) mod upgrade;
 pub(crate) mod whatif;
 
 use std::collections::BTreeMap;

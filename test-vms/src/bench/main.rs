@@ -104,6 +104,7 @@ const BENCHES: &[Bench] = &[
         5,
         cell::recover::run,
     ),
+    ("cell-upgrade", "N times covey upgrade under load, and a binary that crashes", 2, cell::upgrade::run),
     (
         "false-deaths",
         "N minutes of 20 hosts with overcommitted CPUs and packet loss",

@@ -4,7 +4,8 @@
 use std::fs::{self, File};
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -18,6 +19,8 @@ use crate::error::{output_of, tail};
 pub(super) const SOCKET: &str = "/run/covey/agent.sock";
 /// How long an agent may take to answer on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long execve(2) may take.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RunningHost {
     /// Starts the agent and returns when its program has been executed.
@@ -77,14 +80,30 @@ impl RunningHost {
 
     /// The PID of the agent, if it runs. Shims and commands run the same binary, so the arguments are compared too.
     pub(super) fn agent_pid(&self) -> Option<i32> {
+        // An agent that hands over to another binary has no command line for a moment.
+        let is_executing = |(pid, line): &(i32, Vec<u8>)| {
+            line.is_empty() && fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"covey\n")
+        };
+        let until = Instant::now() + EXEC_TIMEOUT;
+        loop {
+            let processes = self.command_lines().unwrap_or_default();
+            let agent = self.agent_among(&processes);
+            if agent.is_some() || self.is_vm || !processes.iter().any(is_executing) || Instant::now() > until
+            {
+                return agent;
+            }
+            sleep(wait::KERNEL_POLL_INTERVAL);
+        }
+    }
+
+    fn agent_among(&self, processes: &[(i32, Vec<u8>)]) -> Option<i32> {
         let data = self.data();
-        let processes = self.command_lines().unwrap_or_default();
-        let agent = processes.into_iter().find(|(_, line)| {
+        let agent = processes.iter().find(|(_, line)| {
             let mut words = line.split(|byte| *byte == 0).skip(1);
             let agent = words.next() == Some(b"agent") && words.next() == Some(b"--data");
             agent && words.next() == Some(data.as_os_str().as_encoded_bytes())
         });
-        agent.map(|(pid, _)| pid)
+        agent.map(|(pid, _)| *pid)
     }
 
     /// All processes of the host and their command lines. PIDs are those of the host's kernel.
@@ -96,8 +115,9 @@ impl RunningHost {
         Ok(self.cgroups.processes().into_iter().map(|pid| (pid, line(pid))).collect())
     }
 
-    /// Kills the agent with SIGKILL and waits until it has ended; its containers keep running.
+    /// Kills the agent with SIGKILL and waits until it has ended; its containers keep running. Nothing restarts it.
     pub(super) fn kill_agent(&self) -> Result<()> {
+        self.stop_supervisor()?;
         let pid = self.agent_pid().ok_or_else(|| Error::NoAgent(self.name.clone()))?;
         if self.is_vm {
             let mut shell = self.command("sh")?;

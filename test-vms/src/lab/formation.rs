@@ -121,7 +121,7 @@ impl Lab {
         } else {
             self.start_agent_with(host, &[])?;
         }
-        machine.wait_agent_ready()
+        machine.stop_if_ended(machine.wait_agent_ready())
     }
 
     /// Waits until the agent answers a request. It accepts connections earlier, and may still fail after that.
@@ -130,13 +130,14 @@ impl Lab {
     /// When the agent ends, or does not answer in time.
     pub fn wait_agent_answers(&self, host: &str) -> Result<()> {
         let what = format!("the agent on `{host}` answers requests");
-        wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || {
+        let waited = wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || {
             // It needs no other node for this answer.
             Ok(match self.covey(host, &["endpoints"]) {
                 Ok(_) => Ok(()),
                 Err(why) => Err(self.retry_reason(host, why)?),
             })
-        })
+        });
+        self.running_host(&self.state()?, host)?.stop_if_ended(waited)
     }
 
     /// Powers a host on and starts its agent.
@@ -296,7 +297,12 @@ impl Lab {
             args.extend(["--config".to_owned(), config.display().to_string()]);
         }
         args.extend(more.iter().map(|word| (*word).to_owned()));
-        self.running_host(&state, host)?.start_agent(&args)
+        let machine = self.running_host(&state, host)?;
+        if machine.agent_pid().is_none() {
+            machine.stop_supervisor()?;
+        }
+        machine.start_agent(&args)?;
+        machine.start_supervisor(&state.covey_lab, self.name(), &args)
     }
 }
 

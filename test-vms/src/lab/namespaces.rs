@@ -141,7 +141,7 @@ fn run_detached(command: &mut Command) -> Result<()> {
     command.spawn().and_then(|mut child| child.wait()).map(drop).map_err(failed)
 }
 
-fn pidfd(pid: i32) -> Result<OwnedFd> {
+pub(super) fn pidfd(pid: i32) -> Result<OwnedFd> {
     // SAFETY: no memory is passed; a result that is not an error is a new descriptor that nobody else owns.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
     if fd < 0 {

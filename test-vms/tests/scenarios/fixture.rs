@@ -62,6 +62,11 @@ impl Cell {
         Self::create(small, story, hosts, TIMEOUT)
     }
 
+    /// The same with another binary.
+    pub(crate) fn with_binary(story: &str, hosts: u32, binary: &Path) -> Self {
+        Self::create(|name, hosts, _| LabConfig::new(name, hosts, binary.into()), story, hosts, TIMEOUT)
+    }
+
     /// The same with virtual machines.
     pub(crate) fn with_vms(story: &str, hosts: u32) -> Self {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)

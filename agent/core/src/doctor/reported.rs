@@ -7,7 +7,7 @@ use placement::{
 };
 use wire::diagnosis::NodeDiagnosis;
 
-use super::{CellFacts, Finding, node, recovery, voters};
+use super::{CellFacts, Finding, node, recovery, upgrade, voters};
 use crate::api::Seen;
 
 /// The checks of voters only ask whether there are other nodes that could vote. More than these make no difference.
@@ -45,6 +45,7 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     voters::quorum(&facts, &mut found);
     voters::votes_at_risk(&facts, &mut found);
     voters::ledger_level(&facts, &mut found);
+    found.extend(upgrade::failed(seen.ledger.upgrade.as_deref()));
     found.retain(|finding| !finding.severity.is_problem());
     recovery::recovery(&facts, &mut found);
     found

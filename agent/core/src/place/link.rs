@@ -1,14 +1,20 @@
 //! The placer's connection to one member, and how long that member may be silent.
 
-use placement::view::{NodeStatus, NodeView};
+use placement::{
+    ledger::Ledger,
+    view::{NodeStatus, NodeView},
+};
 use wire::SessionId;
 
-use super::PlacerConfig;
+use super::{Active, PlacerConfig};
 
 /// Membership declares a member dead after it has been suspected for at least this long.
 pub const MIN_SUSPICION_MS: u64 = 800;
 /// So many sessions with live nodes are opened at once (PROTOCOL 137).
 pub const MAX_OPENING_SESSIONS: usize = 64;
+
+/// A node whose turn it is in an upgrade may be silent for this long: its new agent may need three starts (PROTOCOL 231).
+const UPGRADE_SILENCE_MS: u64 = 60_000;
 
 /// The connection to one member.
 #[derive(Debug, Default)]
@@ -22,6 +28,8 @@ pub(super) struct Link {
     pub(super) dead_ms: Option<u64>,
     /// `MachineSilent` has followed that verdict.
     pub(super) machine_silent: bool,
+    /// It is the node's turn in an upgrade.
+    pub(super) upgrading: bool,
     /// Like `heard_ms`, but the end of a session does not count.
     pub(super) traffic_ms: u64,
     /// Monotonic time of the oldest offer without an answer.
@@ -39,6 +47,9 @@ impl Link {
         let silent = |since: u64| since.saturating_add(config.silent_after_ms);
         match (self.session, node.status) {
             (None, NodeStatus::Gone) => None,
+            (None, _) if self.upgrading && !self.machine_silent => {
+                Some(self.heard_ms.saturating_add(UPGRADE_SILENCE_MS.max(config.lost_after_ms)))
+            }
             // PROTOCOL 137.
             (None, NodeStatus::NotReported) if self.dead_ms.is_none() => {
                 Some(silent(self.heard_ms.max(turn_ms)))
@@ -59,6 +70,20 @@ impl Link {
                 self.offered_ms.map(silent).into_iter().chain(quiet).min()
             }
             (Some(_), _) => Some(silent(self.heard_ms)),
+        }
+    }
+}
+
+impl Active {
+    /// Notes whose turn it is in the newer ledger.
+    pub(super) fn apply_upgrade(&mut self, ledger: &Ledger) {
+        for id in
+            [&*self.ledger, ledger].iter().filter_map(|it| it.running_upgrade()).flat_map(|it| &it.turn.nodes)
+        {
+            if let Some(link) = self.links.get_mut(id) {
+                link.upgrading = ledger.is_upgrading(*id);
+                self.watched.insert(*id);
+            }
         }
     }
 }

@@ -59,7 +59,9 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn open(path: &Path, file: Option<PathBuf>) -> Result<Credentials, CredentialsError> {
-        let kept: StoredCredentials = dir::read_json(path, "credentials for registries")?.unwrap_or_default();
+        let data = path.parent().unwrap_or(path);
+        let kept: StoredCredentials =
+            dir::quarantine::read_json(data, path, "credentials for registries")?.unwrap_or_default();
         let known =
             kept.registries.into_iter().map(|credential| (credential.registry.clone(), credential)).collect();
         Ok(Credentials { path: path.to_path_buf(), file, known: Mutex::new(known) })

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Verb;
-use crate::{AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall};
+use crate::{AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall, upgrade::UpgradeCall};
 
 /// A call as the access check and the audit log see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +52,8 @@ impl Action {
             Call::EndHttpKeys => by.asks(Verb::UiEnd),
             Call::Snapshot => by.asks(Verb::SnapshotSave),
             Call::Doctor => by.asks(Verb::Doctor),
+            Call::UpgradeUpload { digest, .. } => by.asks(Verb::Upgrade).with("upload").with(digest),
+            Call::UpgradeStatus => by.asks(Verb::UpgradeStatus),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
             Call::Leave { .. } => by.asks(Verb::Leave),
@@ -196,6 +198,7 @@ impl Asker<'_> {
                     labels.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| format!("{key}-"));
                 self.asks(Verb::Label).with(node).fields(labels).each("", removed)
             }
+            ChangeCall::Upgrade(call) => self.upgrade(call),
             ChangeCall::Resolve { verb, names, all } => {
                 self.asks(Verb::Recover).with(verb.name()).each("", names).flag("--all", *all)
             }
@@ -206,6 +209,18 @@ impl Asker<'_> {
                 self.asks(Verb::Drain).with(node).each("deadline_ms=", deadline_ms)
             }
             ChangeCall::Drain { node, on: false, .. } => self.asks(Verb::Undrain).with(node),
+        }
+    }
+
+    fn upgrade(&self, call: &UpgradeCall) -> Action {
+        let action = self.asks(Verb::Upgrade);
+        match call {
+            UpgradeCall::Plan(release) => action.with(&release.version).with("--dry-run"),
+            UpgradeCall::Start { release, .. } => {
+                action.with(&release.version).each("", release.binaries.iter().map(|binary| &binary.digest))
+            }
+            UpgradeCall::Abort => action.with("--abort"),
+            UpgradeCall::Finish => action.with("--finish"),
         }
     }
 

@@ -70,7 +70,7 @@ pub(crate) enum Verb {
         #[arg(last = true, required = true, value_name = "CMD")]
         command: Vec<String>,
     },
-    /// Kill a host's agent with SIGKILL; its containers keep running
+    /// Kill a host's agent with SIGKILL, until `start`; its containers keep running
     Kill {
         /// Name of the host: h1, h2 …
         host: String,
@@ -138,6 +138,15 @@ pub(crate) enum Verb {
     Guest {
         /// Directory of the host's files
         dir: PathBuf,
+    },
+    /// Start a host's agent again whenever it has ended
+    #[command(hide = true)]
+    Supervise {
+        /// Name of the host
+        host: String,
+        /// The agent's arguments
+        #[arg(last = true)]
+        args: Vec<String>,
     },
     /// Run a command in the virtual machine of the current network namespace
     #[command(hide = true)]

@@ -61,6 +61,7 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
         Verb::Heal => lab()?.heal()?,
         Verb::Loss { host, percent } => lab()?.set_packet_loss(&host, percent)?,
         Verb::Rate { host, mbit } => lab()?.set_bandwidth(&host, mbit)?,
+        Verb::Supervise { host, args } => lab()?.supervise(&host, &args)?,
         Verb::Guest { dir } => return Ok(guest::init(&dir)),
         Verb::PassOn { command } => return Ok(guest::exec(command)),
         Verb::Image { file } => image::image(&lab()?, &file)?,

@@ -1,0 +1,97 @@
+//! Which binary a node runs: the installed one, or one that `covey upgrade` has brought (PROTOCOL 232).
+
+use placement::ledger::UnknownFields;
+use serde::{Deserialize, Serialize};
+
+/// A new binary that has not got well in so many starts is given up.
+pub const MAX_STARTS: u32 = 3;
+
+/// The content of `binaries/choice.json`. The installed binary reads it, and may be older than the one that wrote it.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Choice {
+    /// The newest binary that got well. None: the installed one.
+    pub current: Option<Candidate>,
+    pub trial: Option<Trial>,
+    /// The last upgrade whose binary was given up, and why.
+    pub failed: Option<(u64, String)>,
+    /// [`Installed::identity`] of the installed binary at its last start.
+    pub installed: String,
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+/// A binary in the data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    pub digest: String,
+    pub version: String,
+}
+
+/// A binary that has not got well yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    pub binary: Candidate,
+    /// The id of its upgrade.
+    pub upgrade: u64,
+    pub watch_ms: u64,
+    pub starts: u32,
+}
+
+/// The binary that the service manager starts.
+#[derive(Debug, Clone, Copy)]
+pub struct Installed<'a> {
+    pub version: &'a str,
+    /// Changes when the file is replaced.
+    pub identity: &'a str,
+}
+
+impl Choice {
+    /// Counts a start of the installed binary. Afterwards [`Choice::chosen`] is what it hands over to.
+    pub fn start(&mut self, installed: Installed<'_>) {
+        // A package that was there before the upgrade does not win: the upgrade may have been a downgrade.
+        let is_new = self.installed != installed.identity;
+        installed.identity.clone_into(&mut self.installed);
+        let loses = |binary: &Candidate| is_new && !is_older(installed.version, &binary.version);
+        self.current.take_if(|binary| loses(binary));
+        match &mut self.trial {
+            Some(trial) if loses(&trial.binary) => {
+                self.give_up(format!("the package of covey {} was installed meanwhile", installed.version));
+            }
+            Some(trial) if trial.starts >= MAX_STARTS => self.give_up(format!(
+                "the new agent did not get well in {MAX_STARTS} starts, so the previous one runs again"
+            )),
+            Some(trial) => trial.starts += 1,
+            None => {}
+        }
+    }
+
+    /// None: the installed binary.
+    pub fn chosen(&self) -> Option<&Candidate> {
+        self.trial.as_ref().map(|trial| &trial.binary).or(self.current.as_ref())
+    }
+
+    /// Goes back from the chosen binary to the one before it.
+    pub fn give_up(&mut self, why: String) {
+        match self.trial.take() {
+            Some(trial) => self.failed = Some((trial.upgrade, why)),
+            None => self.current = None,
+        }
+    }
+
+    /// The binary on trial has got well.
+    pub fn keep(&mut self) {
+        if let Some(trial) = self.trial.take() {
+            (self.current, self.failed) = (Some(trial.binary), None);
+        }
+    }
+}
+
+/// Compares versions by their numbers. One with a suffix, such as `-rc1`, comes before the one without.
+pub fn is_older(version: &str, than: &str) -> bool {
+    fn key(version: &str) -> (Vec<u64>, bool, &str) {
+        let (numbers, suffix) = version.split_once('-').unwrap_or((version, ""));
+        (numbers.split('.').map(|part| part.parse().unwrap_or(0)).collect(), suffix.is_empty(), suffix)
+    }
+    key(version) < key(than)
+}

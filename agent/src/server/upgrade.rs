@@ -1,0 +1,140 @@
+//! The requests of `covey upgrade`.
+
+use agent_core::upgrade::{Node, finished_level, plan};
+use host::clock;
+use placement::ledger::{Command, Ledger, Release, RequestStamp, Turn, UpgradeState as Stored, UpgradeStep};
+use serde_json::{Value, json};
+use tokio::io::AsyncRead;
+use wire::{
+    documents::upgrade::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
+    upgrade::UpgradeCall,
+};
+
+use super::{Out, Services, Stopped, change::propose, forward::ForwardError, invalid};
+use crate::{journal::of_cell, upgrade::roll::members};
+
+/// Stores a binary. It runs nowhere until the ledger names its digest.
+pub(super) async fn upload(
+    services: &Services,
+    (digest, bytes): (&str, u64),
+    read: &mut (impl AsyncRead + Unpin),
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    out.item(json!({})).await?;
+    services.upgrades.receive(read, digest, bytes).await.map_err(invalid)?;
+    out.item(json!(Uploaded { node: services.cell.me() })).await
+}
+
+/// On the placer.
+pub(super) async fn decide(
+    services: &Services,
+    stamp: &RequestStamp,
+    call: &UpgradeCall,
+) -> Result<Value, ForwardError> {
+    super::gather::catch_up(services).await;
+    let nodes = members(&services.cell, &services.placer).await;
+    let is_running = services.cell.state().running_upgrade().is_some();
+    let nodes = nodes.filter(|nodes| is_running || nodes.iter().all(Node::is_live_or_gone));
+    let nodes =
+        nodes.ok_or_else(|| ForwardError::Broken("it does not know yet which nodes are alive".into()))?;
+    let ledger = services.cell.state();
+    let (command, kind, text) = match call {
+        UpgradeCall::Plan(release) => {
+            return Ok(json!(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?)));
+        }
+        UpgradeCall::Start { release, source } => {
+            // A repeated request may come while a node restarts.
+            if ledger.running_upgrade().is_none() {
+                plan(&ledger, &nodes, release)?;
+            }
+            let step = UpgradeStep::Start { release: release.clone(), source: *source };
+            (
+                Command::Upgrade(step),
+                "upgrade_started",
+                format!("upgrades the cell to covey {}", release.version),
+            )
+        }
+        UpgradeCall::Abort if ledger.upgrade.is_none() => return Ok(json!(status(&ledger))),
+        UpgradeCall::Abort => {
+            (Command::Upgrade(UpgradeStep::Abort), "upgrade_aborted", "aborted the upgrade".into())
+        }
+        UpgradeCall::Finish => {
+            let level = finished_level(&ledger, &nodes)?;
+            let text = format!("finished the upgrade: the ledger has level {level} now");
+            (Command::RaiseLevel { level }, "ledger_level", text)
+        }
+    };
+    drop(ledger);
+    let (_, changed) = propose(services, stamp, command).await?;
+    if changed {
+        services.journal.by(&stamp.principal, of_cell(kind, format!("{} {text}", stamp.principal.0)));
+    }
+    Ok(json!(Upgrade { changed, ..status(&services.cell.state()) }))
+}
+
+/// The newest upgrade.
+pub(super) fn status(ledger: &Ledger) -> Upgrade {
+    let Some(upgrade) = &ledger.upgrade else {
+        return Upgrade {
+            state: UpgradeState::None.into(),
+            ledger_level: ledger.level,
+            ..Upgrade::default()
+        };
+    };
+    let node = |(id, member): (_, &placement::ledger::Member)| {
+        let state = match (upgrade.state, upgrade.turn.nodes.contains(id)) {
+            _ if upgrade.done.contains(id) => UpgradedNodeState::Done,
+            (Stored::Running, true) => UpgradedNodeState::Switching,
+            (Stored::Running, false) => UpgradedNodeState::Waiting,
+            (_, true) => UpgradedNodeState::Stopped,
+            (_, false) => UpgradedNodeState::Skipped,
+        };
+        UpgradedNode { name: member.name.clone(), state: state.into(), ..UpgradedNode::default() }
+    };
+    let mut nodes: Vec<UpgradedNode> = ledger.roster.iter().map(node).collect();
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    let state = match upgrade.state {
+        Stored::Running => UpgradeState::Running,
+        Stored::Done => UpgradeState::Done,
+        Stored::Failed => UpgradeState::Failed,
+        Stored::Aborted => UpgradeState::Aborted,
+    };
+    Upgrade {
+        id: upgrade.id,
+        by: upgrade.by.as_ref().map(|by| by.0.clone()),
+        started: Some(clock::rfc3339(upgrade.started_ms)),
+        reason: upgrade.reason.clone(),
+        ..of_release(ledger, &upgrade.release, state, nodes)
+    }
+}
+
+fn planned(ledger: &Ledger, nodes: &[Node], release: &Release, turns: &[Turn]) -> Upgrade {
+    let numbers = (1..).zip(turns).flat_map(|(number, turn)| turn.nodes.iter().map(move |id| (*id, number)));
+    let numbers: std::collections::BTreeMap<_, u32> = numbers.collect();
+    let node = |node: &Node| {
+        let turn = numbers.get(&node.id).copied();
+        UpgradedNode {
+            name: node.name.clone(),
+            state: turn.map_or(UpgradedNodeState::Skipped, |_| UpgradedNodeState::Waiting).into(),
+            turn,
+            role: node.placer.then_some("placer").or(node.voter.then_some("voter")).map(str::to_owned),
+            rack: Some(node.rack.clone()).filter(|rack| !rack.is_empty()),
+            version: Some(node.version.clone()).filter(|version| !version.is_empty()),
+        }
+    };
+    let mut nodes: Vec<UpgradedNode> = nodes.iter().map(node).collect();
+    nodes.sort_by_cached_key(|node| (node.turn.unwrap_or(u32::MAX), node.name.clone()));
+    of_release(ledger, release, UpgradeState::Planned, nodes)
+}
+
+fn of_release(ledger: &Ledger, release: &Release, state: UpgradeState, nodes: Vec<UpgradedNode>) -> Upgrade {
+    Upgrade {
+        state: state.into(),
+        version: Some(release.version.clone()),
+        digests: release.binaries.iter().map(|binary| binary.digest.clone()).collect(),
+        nodes,
+        ledger_level: ledger.level,
+        version_level: Some(release.level),
+        ..Upgrade::default()
+    }
+}

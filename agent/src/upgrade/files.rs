@@ -1,0 +1,152 @@
+//! `DIR/binaries`: `DIGEST/covey` for each binary that was checked, and the choice among them.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent_core::upgrade::choice::Choice;
+use host::private_files;
+use oci::digest::Digest;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    task::spawn_blocking,
+    time::timeout,
+};
+use wire::upgrade::MAX_BINARY_BYTES;
+
+use super::binary::{Inspected, inspect};
+use crate::dir::{self, BINARIES, DirError};
+
+/// A sender must send so much in this time.
+const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Users in containers run it as their supervisor. Only root can enter its directory.
+const BINARY_MODE: u32 = 0o555;
+
+/// The binaries in a data directory. All but `receive` block.
+#[derive(Debug, Clone)]
+pub(crate) struct Binaries(PathBuf);
+
+impl Binaries {
+    pub(crate) fn of(data: &Path) -> Binaries {
+        Binaries(data.join(BINARIES))
+    }
+
+    /// Whether the program at this path is one of them.
+    pub(super) fn holds(&self, exe: &Path) -> bool {
+        exe.starts_with(&self.0)
+    }
+
+    /// Where the binary with this digest is, if it is here.
+    pub(super) fn path(&self, digest: &str) -> Result<PathBuf, String> {
+        let digest: Digest = digest.parse().map_err(|why: oci::digest::ParseError| why.to_string())?;
+        Ok(self.0.join(digest.hex()).join("covey"))
+    }
+
+    /// The path of a binary that is here, and still has its digest.
+    pub(super) fn verified(&self, digest: &str) -> Result<(PathBuf, Inspected), String> {
+        let path = self.path(digest)?;
+        check(&path, digest).map(|found| (path, found))
+    }
+
+    fn choice_file(&self) -> PathBuf {
+        self.0.join("choice.json")
+    }
+
+    pub(super) fn has_choice(&self) -> bool {
+        self.choice_file().exists()
+    }
+
+    pub(super) fn choice(&self) -> Result<Choice, DirError> {
+        let data = self.0.parent().unwrap_or(&self.0);
+        Ok(dir::quarantine::read_json(data, &self.choice_file(), "the choice of a binary")?
+            .unwrap_or_default())
+    }
+
+    pub(super) fn choose(&self, choice: &Choice) -> Result<(), DirError> {
+        dir::write_json(&self.choice_file(), choice, private_files::FILE_MODE)
+    }
+
+    /// Deletes all binaries except the chosen ones, those with the digests `wanted`, and the `spare` newest others.
+    pub(super) fn prune(&self, wanted: &[String], spare: usize) {
+        let Ok(Choice { current, trial, .. }) = self.choice() else { return };
+        let chosen = current.into_iter().chain(trial.map(|trial| trial.binary)).map(|binary| binary.digest);
+        let kept: BTreeSet<PathBuf> =
+            chosen.chain(wanted.iter().cloned()).filter_map(|digest| self.path(&digest).ok()).collect();
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut others: Vec<PathBuf> =
+            entries.filter(|path| path.is_dir() && !kept.contains(&path.join("covey"))).collect();
+        others.sort_by_cached_key(|path| fs::metadata(path).and_then(|meta| meta.modified()).ok());
+        for path in others.iter().rev().skip(spare) {
+            // Tried again at the next upgrade.
+            let _ = fs::remove_dir_all(path);
+        }
+    }
+
+    /// Stores the next `bytes` of `from`, if they are a binary of covey with this digest. One call at a time.
+    pub(super) async fn receive(
+        &self,
+        from: &mut (impl AsyncRead + Unpin),
+        digest: &str,
+        bytes: u64,
+    ) -> Result<(), String> {
+        let (path, incoming) = (self.path(digest)?, self.0.join("incoming"));
+        if bytes > MAX_BINARY_BYTES {
+            return Err(format!("the binary is larger than {} MiB", MAX_BINARY_BYTES >> 20));
+        }
+        let written = self.write(from, &incoming, bytes).await;
+        let digest = digest.to_owned();
+        let stored = spawn_blocking(move || {
+            let stored = written
+                .map_err(|why| format!("cannot receive the binary: {why}"))
+                .and_then(|()| check(&incoming, &digest))
+                .and_then(|_| {
+                    adopt(&incoming, &path).map_err(|why| format!("cannot store the binary: {why}"))
+                });
+            let _ = fs::remove_file(&incoming);
+            stored
+        });
+        stored.await.map_err(|why| why.to_string())?
+    }
+
+    async fn write(&self, from: &mut (impl AsyncRead + Unpin), to: &Path, bytes: u64) -> io::Result<()> {
+        private_files::create_directory(&self.0)?;
+        // A write that was cancelled may still be going to the file of that name.
+        let _ = tokio::fs::remove_file(to).await;
+        let mut file = tokio::fs::File::create_new(to).await?;
+        let (mut chunk, mut left) = (vec![0; CHUNK_BYTES], bytes as usize);
+        while left > 0 {
+            let chunk = &mut chunk[..left.min(CHUNK_BYTES)];
+            timeout(CHUNK_TIMEOUT, from.read_exact(chunk)).await??;
+            file.write_all(chunk).await?;
+            left -= chunk.len();
+        }
+        file.flush().await?;
+        file.sync_all().await
+    }
+}
+
+fn check(path: &Path, digest: &str) -> Result<Inspected, String> {
+    let found = inspect(path).map_err(|why| format!("the binary {why}"))?;
+    match found.binary.digest == digest {
+        true => Ok(found),
+        false => Err(format!("the binary has the digest {}, not {digest}", found.binary.digest)),
+    }
+}
+
+fn adopt(incoming: &Path, path: &Path) -> io::Result<()> {
+    // An agent may run from that file, and must keep it.
+    let digest = |path| inspect(path).ok().map(|found| found.binary.digest);
+    if path.exists() && digest(path) == digest(incoming) {
+        return Ok(());
+    }
+    private_files::create_directory(path.parent().unwrap_or(path))?;
+    fs::set_permissions(incoming, Permissions::from_mode(BINARY_MODE))?;
+    fs::rename(incoming, path)?;
+    path.ancestors().skip(1).take(3).try_for_each(|directory| File::open(directory)?.sync_all())
+}

@@ -1,0 +1,107 @@
+//! The ledger's level and this node: since when its version knows a higher one, and the mark that refuses a downgrade after the
+//! level has risen (PROTOCOL 233).
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent_core::upgrade::is_settled;
+use futures_util::future::join_all;
+use host::{clock, private_files};
+use ledger::known_level;
+use serde::{Deserialize, Serialize};
+use tokio::{task::spawn_blocking, time::Instant};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    upgrade::{KnownLevel, UpgradeRequest},
+};
+
+use crate::{
+    cell::Cell,
+    dir::{self, KNOWN_LEVEL},
+};
+
+/// How often the placer asks the nodes, once it has known the new level for a day itself. Each node lengthens it.
+const SURVEY_INTERVAL_PER_NODE: Duration = Duration::from_secs(1);
+
+/// `DIR/level.json`. It is only written while the ledger's level is lower.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct KnownSince {
+    level: u32,
+    /// Milliseconds since 1970.
+    since_ms: u64,
+    /// The start of the agent that wrote it. If a later one did not, that was of another version.
+    epoch: u64,
+}
+
+impl KnownSince {
+    /// `epoch`: the number of this start.
+    pub(super) fn read(data: &Path, epoch: u64) -> KnownSince {
+        let stored: Option<KnownSince> = dir::read_json(&data.join(KNOWN_LEVEL), "a level").ok().flatten();
+        let same = stored.filter(|it| it.level == known_level() && it.epoch.saturating_add(1) == epoch);
+        let since_ms = same.map_or_else(|| clock::now().wall_ms, |it| it.since_ms);
+        KnownSince { level: known_level(), since_ms, epoch }
+    }
+
+    pub(crate) fn now(&self) -> KnownLevel {
+        KnownLevel { level: self.level, for_ms: clock::now().wall_ms.saturating_sub(self.since_ms) }
+    }
+}
+
+/// Writes the ledger's level into the format of the data directory. Returns when that is the newest level of this version.
+pub(crate) async fn follow(cell: Cell, data: PathBuf, known: KnownSince) {
+    let (mut applied, mut marked) = (cell.ledger.applied_index(), 0);
+    loop {
+        applied.mark_unchanged();
+        // A node of an older version may follow a ledger of a higher level, without a vote.
+        let level = cell.state().level.min(known.level);
+        if level > marked {
+            let (data, known) = (data.clone(), known.clone());
+            let written = spawn_blocking(move || {
+                if level < known.level {
+                    dir::write_json(&data.join(KNOWN_LEVEL), &known, private_files::FILE_MODE)?;
+                }
+                dir::format::mark_level(&data, level)
+            });
+            match written.await {
+                Ok(Err(error)) => {
+                    tracing::debug!("the ledger's level is noted after its next entry: {error}")
+                }
+                _ => marked = level,
+            }
+        }
+        if marked == known.level || applied.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Finds out whether all nodes have known a level for a day.
+pub(crate) struct Survey {
+    own: KnownSince,
+    next: Instant,
+}
+
+impl Survey {
+    pub(crate) fn new(own: KnownSince) -> Survey {
+        Survey { own, next: Instant::now() }
+    }
+
+    /// May be called often. A node that is away may still run the older version, so it keeps the level down.
+    pub(crate) async fn all_settled(&mut self, cell: &Cell, level: u32) -> bool {
+        if !is_settled(self.own.now(), level) || Instant::now() < self.next {
+            return false;
+        }
+        let others: Vec<_> = cell.state().roster.keys().copied().filter(|node| *node != cell.me()).collect();
+        if !others.iter().all(|node| cell.peers.is_alive(*node)) {
+            return false;
+        }
+        self.next = Instant::now() + SURVEY_INTERVAL_PER_NODE * others.len() as u32;
+        let request = PeerRequest::Upgrade(UpgradeRequest::KnownLevel);
+        let answers = join_all(others.iter().map(|node| cell.peers.ask(*node, &request))).await;
+        answers
+            .iter()
+            .all(|answer| matches!(answer, Ok(PeerResponse::KnownLevel(it)) if is_settled(*it, level)))
+    }
+}

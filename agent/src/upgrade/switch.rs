@@ -1,0 +1,244 @@
+//! This node's turn in an upgrade: it gets the binary, tries it, and ends its agent for it. The new agent watches itself.
+
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use agent_core::upgrade::choice::{Candidate, Trial};
+use nix::unistd::alarm;
+use placement::ledger::Upgrade;
+use tokio::{
+    io::AsyncRead,
+    process::Command,
+    sync::watch,
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
+use wire::upgrade::Switch;
+
+use super::{binary::inspect, files::Binaries, launch, level::KnownSince, transfer};
+use crate::{cell::Cell, journal::Journal};
+
+/// For `covey --version` of a new binary.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node tries to get a binary: the node that has it may be restarting.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// This node's part in upgrades. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Upgrades(Arc<Inner>);
+
+struct Inner {
+    binaries: Binaries,
+    cell: Cell,
+    journal: Journal,
+    /// The running binary. None: that of a throw-away cell, which cannot restart.
+    exe: Option<PathBuf>,
+    /// The last upgrade in which this node has had its turn.
+    progress: Mutex<Option<(u64, Switch)>>,
+    /// Held while binaries are added or deleted.
+    changing_files: tokio::sync::Mutex<()>,
+    /// The binary for which the agent is to end.
+    next: watch::Sender<Option<PathBuf>>,
+    known_since: KnownSince,
+}
+
+impl Upgrades {
+    /// `exe`: the running binary, if the agent can restart. Blocks.
+    pub(crate) fn new(
+        data: &Path,
+        exe: Option<PathBuf>,
+        cell: Cell,
+        journal: Journal,
+        epoch: u64,
+    ) -> Upgrades {
+        let binaries = Binaries::of(data);
+        let choice = binaries.choice().unwrap_or_default();
+        let on_trial = choice.trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == exe);
+        let failed = choice.failed.map(|(id, why)| (id, Switch::Failed(why)));
+        Upgrades(Arc::new(Inner {
+            binaries,
+            cell,
+            journal,
+            exe,
+            progress: Mutex::new(on_trial.map(|trial| (trial.upgrade, Switch::Working)).or(failed)),
+            changing_files: Default::default(),
+            next: watch::Sender::new(None),
+            known_since: KnownSince::read(data, epoch),
+        }))
+    }
+
+    pub(crate) fn binaries(&self) -> &Binaries {
+        &self.0.binaries
+    }
+
+    pub(crate) fn known_since(&self) -> &KnownSince {
+        &self.0.known_since
+    }
+
+    /// Gets the path of a binary when the agent is to end and execute it.
+    pub(crate) fn next_binary(&self) -> watch::Receiver<Option<PathBuf>> {
+        self.0.next.subscribe()
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Option<(u64, Switch)>> {
+        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stores a binary that an admin sends.
+    pub(crate) async fn receive(
+        &self,
+        from: &mut (impl AsyncRead + Unpin),
+        digest: &str,
+        bytes: u64,
+    ) -> Result<(), String> {
+        let _alone = self.0.changing_files.lock().await;
+        // That for the other architecture may have come just before.
+        self.prune(1).await;
+        self.0.binaries.receive(from, digest, bytes).await
+    }
+
+    async fn prune(&self, spare: usize) {
+        let (binaries, ledger) = (self.0.binaries.clone(), self.0.cell.state());
+        let wanted = ledger.running_upgrade().into_iter().flat_map(|upgrade| &upgrade.release.binaries);
+        let wanted: Vec<String> = wanted.map(|binary| binary.digest.clone()).collect();
+        let _ = spawn_blocking(move || binaries.prune(&wanted, spare)).await;
+    }
+
+    /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 230).
+    pub(crate) fn switch(&self, id: u64) -> Switch {
+        let (ledger, mut progress) = (self.0.cell.state(), self.progress());
+        match &*progress {
+            Some((of, answer)) if *of == id || *answer == Switch::Working => return answer.clone(),
+            _ => {}
+        }
+        let upgrade =
+            ledger.upgrade.clone().filter(|it| it.id == id && ledger.is_upgrading(self.0.cell.me()));
+        if let Some(upgrade) = upgrade {
+            *progress = Some((id, Switch::Working));
+            let this = self.clone();
+            tokio::spawn(async move {
+                let answer = this.prepare(&upgrade).await.unwrap_or_else(Switch::Failed);
+                *this.progress() = Some((id, answer));
+            });
+        }
+        Switch::Working
+    }
+
+    /// Does all that can fail while the present agent runs, and then ends it.
+    async fn prepare(&self, upgrade: &Upgrade) -> Result<Switch, String> {
+        let Inner { binaries, cell, journal, exe, .. } = &*self.0;
+        let exe = exe.as_ref().ok_or("the agent of `covey dev` cannot restart")?;
+        let release = &upgrade.release;
+        let binary = release.binary_for(std::env::consts::ARCH).ok_or("no binary is for its processor")?;
+        let own = spawn_blocking(|| inspect(Path::new("/proc/self/exe"))).await;
+        if matches!(own, Ok(Ok(own)) if own.binary == *binary) {
+            return Ok(Switch::Well);
+        }
+        let _alone = self.0.changing_files.lock().await;
+        self.prune(0).await;
+        let verified = || {
+            on_disk(binaries, {
+                let digest = binary.digest.clone();
+                move |it| it.verified(&digest)
+            })
+        };
+        let until = Instant::now() + FETCH_TIMEOUT;
+        let (path, found) = loop {
+            if let Ok(found) = verified().await {
+                break found;
+            }
+            match transfer::fetch(cell, binaries, upgrade, binary).await {
+                Ok(()) => break verified().await?,
+                Err(why) if Instant::now() >= until => return Err(why),
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
+        };
+        if (&found.version, found.level, &found.binary) != (&release.version, release.level, binary) {
+            return Err(format!(
+                "the binary is covey {} for {}, not what the ledger says",
+                found.version, found.binary.arch
+            ));
+        }
+        probe(&path).await.map_err(|why| format!("{} cannot be run: {why}", path.display()))?;
+        if cell.state().running_upgrade().is_none_or(|now| now.id != upgrade.id) {
+            return Err("the upgrade has ended".into());
+        }
+        let binary = Candidate { digest: binary.digest.clone(), version: release.version.clone() };
+        let text = format!("restarts as covey {} ({:.19})", binary.version, binary.digest);
+        let trial = Trial { binary, upgrade: upgrade.id, watch_ms: upgrade.turn.watch_ms, starts: 1 };
+        let installed = (!binaries.holds(exe)).then(launch::identity);
+        on_disk(binaries, move |binaries| {
+            let mut choice = binaries.choice().map_err(|why| why.to_string())?;
+            if let Some(installed) = installed {
+                (choice.installed, choice.current) = (installed, None);
+            }
+            choice.trial = Some(trial);
+            binaries.choose(&choice).map_err(|why| why.to_string())
+        })
+        .await?;
+        journal.node("upgrading", text);
+        self.0.next.send_replace(Some(path));
+        Ok(Switch::Working)
+    }
+
+    /// If this agent is on trial: keeps its binary once it has run for the time of the watch, and a placer has reached it.
+    pub(crate) async fn end_trial(self) {
+        let Inner { binaries, cell, journal, exe, .. } = &*self.0;
+        if !exe.as_ref().is_some_and(|exe| binaries.holds(exe)) {
+            return;
+        }
+        let trial = on_disk(binaries, |binaries| binaries.choice().map_err(|why| why.to_string())).await;
+        let trial = trial.ok().and_then(|choice| choice.trial);
+        let Some(trial) = trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == *exe) else {
+            return;
+        };
+        sleep(Duration::from_millis(trial.watch_ms)).await;
+        let _ = cell.acting().wait_for(Option::is_some).await;
+        let keep = |binaries: &Binaries| {
+            let mut choice = binaries.choice().map_err(|why| why.to_string())?;
+            choice.keep();
+            binaries.choose(&choice).map_err(|why| why.to_string())
+        };
+        while let Err(why) = on_disk(binaries, keep).await {
+            journal.warn(format!("the new binary cannot be kept: {why}"));
+            sleep(RETRY_INTERVAL).await;
+        }
+        alarm::cancel();
+        journal.node("upgraded", format!("covey {} is well on this node", trial.binary.version));
+        let _alone = self.0.changing_files.lock().await;
+        self.prune(0).await;
+        *self.progress() = Some((trial.upgrade, Switch::Well));
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    binaries: &Binaries,
+    work: impl FnOnce(&Binaries) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let binaries = binaries.clone();
+    spawn_blocking(move || work(&binaries)).await.map_err(|why| why.to_string())?
+}
+
+/// Finds out without a restart if the file is cut short, needs a newer processor, or lies on a mount with `noexec`.
+async fn probe(path: &Path) -> Result<(), String> {
+    let mut command = Command::new(path);
+    command.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
+    let ended = async {
+        loop {
+            match command.status().await {
+                // A process that was forked while the file was written has it open until its own `exec`.
+                Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => sleep(RETRY_INTERVAL).await,
+                ended => break ended,
+            }
+        }
+    };
+    let status =
+        timeout(PROBE_TIMEOUT, ended).await.map_err(|_| "it hangs")?.map_err(|why| why.to_string())?;
+    if status.success() { Ok(()) } else { Err(status.to_string()) }
+}

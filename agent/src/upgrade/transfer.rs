@@ -1,0 +1,76 @@
+//! Binaries on their way between nodes. The receiver checks each by its digest, so any node may send it.
+
+use std::time::Duration;
+
+use gossip::transport::{Stream, StreamKind};
+use placement::{
+    ids::NodeId,
+    ledger::{Binary, Refusal, Upgrade},
+};
+use tokio::{
+    fs::File,
+    io::{BufReader, copy_buf},
+    time::timeout,
+};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    upgrade::UpgradeRequest,
+};
+
+use super::files::Binaries;
+use crate::cell::Cell;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const BUFFER_BYTES: usize = 256 << 10;
+/// So many upgraded nodes are asked before the node that has got the binary from the client.
+const MAX_UPGRADED_SOURCES: usize = 4;
+
+/// Gets the binary from another node. One call at a time.
+pub(super) async fn fetch(
+    cell: &Cell,
+    binaries: &Binaries,
+    upgrade: &Upgrade,
+    binary: &Binary,
+) -> Result<(), String> {
+    // Each node begins with another one, which spreads the load.
+    let upgraded = upgrade.done.range(cell.me()..).chain(upgrade.done.range(..cell.me())).copied();
+    let upgraded = upgraded.filter(|node| cell.peers.is_alive(*node)).take(MAX_UPGRADED_SOURCES);
+    let sources: Vec<NodeId> = upgraded.chain(upgrade.source).filter(|node| *node != cell.me()).collect();
+    let mut failure = "no other node has the binary".to_owned();
+    for node in sources {
+        match fetch_from(cell, binaries, node, binary).await {
+            Ok(()) => return Ok(()),
+            Err(why) => failure = format!("cannot get the binary from {}: {why}", cell.name(node)),
+        }
+    }
+    Err(failure)
+}
+
+async fn fetch_from(cell: &Cell, binaries: &Binaries, node: NodeId, binary: &Binary) -> Result<(), String> {
+    let asked = async {
+        let mut stream = cell.peers.open(node, StreamKind::PeerRequest).await.map_err(|why| why.of_it())?;
+        let request = PeerRequest::Upgrade(UpgradeRequest::Binary { digest: binary.digest.clone() });
+        stream.write(&request).await.map_err(|why| why.to_string())?;
+        match stream.read().await.map_err(|why| why.to_string())? {
+            Some(PeerResponse::Done) => Ok(stream),
+            Some(PeerResponse::Refused(refusal)) => Err(refusal.message),
+            _ => Err("it answered something else".to_owned()),
+        }
+    };
+    let mut stream = timeout(ANSWER_TIMEOUT, asked).await.map_err(|_| "it does not answer")??;
+    binaries.receive(&mut stream.incoming, &binary.digest, binary.bytes).await
+}
+
+/// Answers `UpgradeRequest::Binary`. The receiver notices each failure.
+pub(crate) async fn send(binaries: &Binaries, digest: &str, mut stream: Stream) {
+    let file = match binaries.path(digest) {
+        Ok(path) => File::open(path).await.ok(),
+        Err(_) => None,
+    };
+    let lacks = || PeerResponse::Refused(Refusal::new("not_found", "it does not have it", None));
+    let answer = if file.is_some() { PeerResponse::Done } else { lacks() };
+    if let (Ok(()), Some(file)) = (stream.write(&answer).await, file) {
+        let _ = copy_buf(&mut BufReader::with_capacity(BUFFER_BYTES, file), &mut stream.outgoing).await;
+    }
+    stream.finish().await;
+}

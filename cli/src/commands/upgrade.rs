@@ -1,0 +1,196 @@
+//! `covey upgrade`.
+
+use std::{path::PathBuf, time::Duration};
+
+use agent::upgrade::{by_package, inspect, is_older};
+use placement::ledger::{Refusal, Release};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use wire::{
+    Call, ChangeCall, ReadCall,
+    documents::{
+        List,
+        node::Node,
+        upgrade::{Upgrade, UpgradeState, UpgradedNodeState, Uploaded},
+    },
+    upgrade::UpgradeCall,
+};
+
+use super::wait::Display;
+use crate::{
+    args, document,
+    failure::Failure,
+    output::{self, Output, printable},
+    session::Session,
+    upload,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The agent that this command asks restarts too, and may need several starts.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(240);
+/// The first version that has `covey upgrade`.
+const FIRST_VERSION: &str = "0.2.0-0";
+
+pub(super) async fn upgrade(args: args::Upgrade, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let done = match args {
+        args::Upgrade { status: true, .. } => show(Call::UpgradeStatus, output::upgrade, session, out).await,
+        args::Upgrade { abort: true, .. } => {
+            show(change(UpgradeCall::Abort), output::aborted, session, out).await
+        }
+        args::Upgrade { finish: true, .. } => {
+            show(change(UpgradeCall::Finish), output::finished, session, out).await
+        }
+        _ => roll(args, session, out).await,
+    };
+    // Such a node only says that it cannot read the request.
+    if matches!(&done, Err(Failure::Refused(refusal)) if refusal.code == "invalid") {
+        let old = nodes_with(session, |version| is_older(version, FIRST_VERSION)).await.unwrap_or_default();
+        if !old.is_empty() {
+            return Err(by_package(&old).into());
+        }
+    }
+    done
+}
+
+fn change(call: UpgradeCall) -> Call {
+    Call::Change(ChangeCall::Upgrade(call))
+}
+
+async fn show(
+    call: Call,
+    text: fn(&Upgrade) -> String,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    out.print(&session.ask(call).await?, text)
+}
+
+/// The names of the nodes with such a version.
+async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
+    let list: List<Node> = document::read(&session.ask(Call::Read(ReadCall::Nodes)).await?)?;
+    let such = list.items.iter().filter(|node| node.version.as_deref().is_some_and(&is_such));
+    Ok(output::some_names(such.map(|node| node.name.as_str())))
+}
+
+async fn roll(args: args::Upgrade, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let is_own = args.binaries.is_empty();
+    let paths = if is_own { vec![super::agent::exe()?] } else { args.binaries };
+    let release = release(&paths, &args.digest)?;
+    if is_own {
+        // On a node this program is the installed one, also after an upgrade.
+        let newer = nodes_with(session, |version| is_older(&release.version, version)).await?;
+        if !newer.is_empty() {
+            let message =
+                format!("this program is covey {}, and a newer version runs on {newer}", release.version);
+            let hint =
+                "name the binary: covey upgrade BINARY; `covey upgrade --status` shows the last upgrade";
+            return Err(Refusal::new("conflict", message, Some(hint)).into());
+        }
+    }
+    let plan = session.ask(change(UpgradeCall::Plan(release.clone()))).await?;
+    if args.dry_run {
+        return out.print(&plan, output::upgrade_plan);
+    }
+    let mut source = None;
+    for (path, binary) in paths.iter().zip(&release.binaries) {
+        say!(
+            "sending covey {} for {} ({} MiB)",
+            release.version,
+            binary.arch,
+            binary.bytes.div_ceil(1 << 20)
+        );
+        let call = |bytes| Call::UpgradeUpload { digest: binary.digest.clone(), bytes };
+        source = Some(document::read::<Uploaded>(&upload::send(path, call, session).await?)?.node);
+    }
+    let started = session.ask(change(UpgradeCall::Start { release, source })).await?;
+    if args.no_wait {
+        return out.print(&started, output::upgrade);
+    }
+    let (id, mut display) = (document::read::<Upgrade>(&started)?.id, Display::new());
+    let hint = "`covey upgrade --status` shows it, `covey upgrade --abort` ends it".to_owned();
+    let ended = tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { goes_on: "the upgrade continues".into(), hint }),
+        ended = until_ended(id, session, &mut display) => ended,
+    };
+    display.clear();
+    let ended = ended?;
+    check_complete(&document::read(&ended)?)?;
+    out.print(&ended, output::upgrade)
+}
+
+/// Reads the binaries, which must be of one version.
+fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
+    let mut release = Release { version: String::new(), level: 0, binaries: Vec::new() };
+    for path in paths {
+        let refuse = |why: String| Refusal::new("invalid", format_args!("{} {why}", path.display()), None);
+        let found = inspect(path).map_err(|why| refuse(why.to_string()))?;
+        let (binary, hex) =
+            (found.binary, |digest: &str| digest.trim_start_matches("sha256:").to_lowercase());
+        if !digests.is_empty() && !digests.iter().any(|digest| hex(digest) == hex(&binary.digest)) {
+            return Err(refuse(format!("has the digest {}, which --digest does not name", binary.digest)));
+        }
+        if release.binaries.iter().any(|other| other.arch == binary.arch) {
+            return Err(refuse(format!("is a second binary for {}", binary.arch)));
+        }
+        if !release.binaries.is_empty() && (&found.version, found.level) != (&release.version, release.level)
+        {
+            return Err(refuse(format!(
+                "is covey {}, and the other binary {}",
+                found.version, release.version
+            )));
+        }
+        (release.version, release.level) = (found.version, found.level);
+        release.binaries.push(binary);
+    }
+    Ok(release)
+}
+
+/// Returns the last state of the upgrade `id`.
+async fn until_ended(id: u64, session: &Session, display: &mut Display) -> Result<Value, Failure> {
+    let (mut answered, mut shown) = (Instant::now(), String::new());
+    loop {
+        match session.ask(Call::UpgradeStatus).await {
+            Ok(answer) => {
+                answered = Instant::now();
+                let upgrade: Upgrade = document::read(&answer)?;
+                if upgrade.id > id {
+                    let message = "it has ended, and another upgrade has started".into();
+                    return Err(Failure::Unsettled { message, hint: "see `covey upgrade --status`".into() });
+                }
+                // With a lower id, the node's copy of the ledger is behind.
+                if upgrade.id == id && !upgrade.state.is(UpgradeState::Running) {
+                    return Ok(answer);
+                }
+                if let Some(line) = output::upgrade_progress(&upgrade).filter(|line| *line != shown) {
+                    shown.clone_from(&line);
+                    display.show(line);
+                }
+            }
+            Err(Failure::Connect { .. } | Failure::ConnectionLost { .. } | Failure::NoNodeAnswers(_))
+                if answered.elapsed() < RESTART_TIMEOUT => {}
+            Err(why) => return Err(why),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn check_complete(upgrade: &Upgrade) -> Result<(), Failure> {
+    let left = upgrade.nodes.iter().filter(|node| !node.state.is(UpgradedNodeState::Done));
+    let left = output::some_names(left.map(|node| node.name.as_str()));
+    let (message, hint) = match &upgrade.reason {
+        Some(why) => (
+            printable(why).into_owned(),
+            "that node's agent log has more; `covey upgrade --status` shows all nodes",
+        ),
+        None if upgrade.state.is(UpgradeState::Aborted) => {
+            ("it was aborted".into(), "see `covey upgrade --status`")
+        }
+        None if left.is_empty() => return Ok(()),
+        None => (
+            format!("these nodes were away or cannot run the binary: {left}; all others are upgraded"),
+            "repeat the command when they are back; upgraded nodes do not restart again",
+        ),
+    };
+    Err(Failure::Unsettled { message, hint: hint.into() })
+}

@@ -1,0 +1,87 @@
+//! Upgrades of the agents (`covey upgrade`).
+
+use wire::documents::upgrade::{Upgrade, UpgradeState, UpgradedNodeState};
+
+use super::{
+    optional,
+    table::{RowStyle, Table, paragraph},
+    text,
+};
+
+const MAX_NAMES: usize = 8;
+
+/// A list of nodes. Of a long one only the beginning.
+pub(crate) fn some_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
+    let first = names.by_ref().take(MAX_NAMES).map(text).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+fn names_in(upgrade: &Upgrade, state: UpgradedNodeState) -> String {
+    some_names(upgrade.nodes.iter().filter(|node| node.state.is(state)).map(|node| node.name.as_str()))
+}
+
+pub(crate) fn upgrade_plan(plan: &Upgrade) -> String {
+    let mut table = Table::fitting(&[">TURN", "NODE", "ROLE", "VERSION", "RACK"], false);
+    for node in &plan.nodes {
+        let turn = node.turn.map_or_else(|| "away".to_owned(), |turn| turn.to_string());
+        let about = [&node.role, &node.version, &node.rack].map(|cell| optional(cell.as_ref()));
+        table.row(RowStyle::Plain, [turn, text(&node.name)].into_iter().chain(about));
+    }
+    let version = optional(plan.version.as_ref());
+    format!("the nodes would get covey {version} in this order:\n{}", table.render("no nodes"))
+}
+
+/// None: no node has its turn.
+pub(crate) fn upgrade_progress(upgrade: &Upgrade) -> Option<String> {
+    let now = Some(names_in(upgrade, UpgradedNodeState::Switching)).filter(|names| !names.is_empty())?;
+    let done = upgrade.nodes.iter().filter(|node| node.state.is(UpgradedNodeState::Done)).count();
+    Some(format!("upgrading {now}; {done} of {} nodes are done", upgrade.nodes.len()))
+}
+
+pub(crate) fn upgrade(upgrade: &Upgrade) -> String {
+    let level = upgrade.ledger_level;
+    if upgrade.state.is(UpgradeState::None) {
+        return format!("no upgrade was started in this cell; its ledger has level {level}");
+    }
+    let (version, by) = (optional(upgrade.version.as_ref()), optional(upgrade.by.as_ref()));
+    let started = optional(upgrade.started.as_ref());
+    let mut all =
+        format!("upgrade to covey {version}: {} (started by {by} at {started})\n", text(&upgrade.state));
+    all.extend(upgrade.reason.iter().map(|why| paragraph(&text(why))));
+    use UpgradedNodeState::{Done, Skipped, Stopped, Switching, Waiting};
+    for (state, word) in [
+        (Done, "done"),
+        (Switching, "now"),
+        (Waiting, "waiting"),
+        (Stopped, "stopped at"),
+        (Skipped, "not upgraded"),
+    ] {
+        let names = names_in(upgrade, state);
+        all.extend((!names.is_empty()).then(|| paragraph(&format!("{word}: {names}"))));
+    }
+    if upgrade.state.is(UpgradeState::Done) && upgrade.version_level > Some(level) {
+        all += &paragraph(
+            "a downgrade is possible, and new features are refused, until `covey upgrade --finish` or for a day",
+        );
+    }
+    all
+}
+
+pub(crate) fn aborted(done: &Upgrade) -> String {
+    if done.changed { upgrade(done) } else { "no upgrade is running".into() }
+}
+
+pub(crate) fn finished(done: &Upgrade) -> String {
+    match done.changed {
+        true => {
+            format!("the ledger has level {} now; a downgrade is not possible any more", done.ledger_level)
+        }
+        false => format!(
+            "nothing to finish: the ledger has level {}, and no node knows a newer one",
+            done.ledger_level
+        ),
+    }
+}

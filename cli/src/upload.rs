@@ -1,0 +1,51 @@
+//! Sends a file to a node: an image's archive, or a binary.
+
+use std::{future::pending, io, path::Path};
+
+use gossip::frame;
+use serde_json::Value;
+use tokio::{
+    fs::File,
+    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_buf},
+};
+use wire::{Call, Reply};
+
+use crate::{failure::Failure, session::Session};
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// `call` gets the file's size in bytes. Returns the node's last document.
+pub(crate) async fn send(
+    path: &Path,
+    call: impl FnOnce(u64) -> Call,
+    session: &Session,
+) -> Result<Value, Failure> {
+    let unreadable = |source| Failure::System { what: "read the file to send", source };
+    let file = File::open(path).await.map_err(unreadable)?;
+    let bytes = file.metadata().await.map_err(unreadable)?.len();
+    let (mut document, (mut from, mut to)) = session.open_stream(call(bytes)).await?;
+    let sending = async {
+        let mut file = BufReader::with_capacity(BUFFER_BYTES, file.take(bytes));
+        // After a failure the node says why, or the connection has ended.
+        let _ = copy_buf(&mut file, &mut to).await;
+        let _ = to.flush().await;
+        pending().await
+    };
+    let answer = async {
+        let why = loop {
+            match frame::read::<Reply>(&mut from).await {
+                Ok(Some(Reply::End)) => return Ok(document),
+                Ok(Some(Reply::Item(item))) => document = item,
+                Ok(Some(Reply::Error(refusal))) => return Err(refusal.into()),
+                Ok(Some(_)) => {}
+                Ok(None) => break io::ErrorKind::UnexpectedEof.to_string(),
+                Err(error) => break error.to_string(),
+            }
+        };
+        Err(Failure::ConnectionLost { place: "the node".into(), why, waited_s: 0 })
+    };
+    tokio::select! {
+        done = answer => done,
+        never = sending => never,
+    }
+}

@@ -1,0 +1,226 @@
+//! The upgrade of the cell's agents (docs/upgrades.md). The ledger says which binary an admin has chosen, and whose turn it is.
+//! So a new placer goes on with it, and no node runs a binary only because another node asks for that (PROTOCOL 230).
+
+use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Answer, Ledger, Refusal, UnknownFields,
+    apply::{CHANGED, Context, UNCHANGED},
+    truncate,
+};
+use crate::{
+    ids::{NodeId, Principal},
+    image::Architecture,
+};
+
+/// The ledger level from which a cell upgrades its own agents.
+pub const UPGRADE_LEVEL: u32 = 8;
+
+const MAX_REASON_BYTES: usize = 600;
+
+/// A version of covey, with one binary for each architecture.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    pub version: String,
+    /// The newest ledger level that it knows.
+    pub level: u32,
+    pub binaries: Vec<Binary>,
+}
+
+/// An executable file of covey.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binary {
+    /// As images name it: `amd64`.
+    pub arch: String,
+    /// `sha256:` and 64 hex digits.
+    pub digest: String,
+    pub bytes: u64,
+}
+
+impl Release {
+    /// The binary for a node with this label `arch`.
+    pub fn binary_for(&self, arch: &str) -> Option<&Binary> {
+        let arch = Architecture::named(arch)?;
+        self.binaries.iter().find(|binary| binary.arch == arch.name())
+    }
+}
+
+/// The newest upgrade.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Upgrade {
+    /// The index of the entry that has started it.
+    pub id: u64,
+    pub release: Release,
+    /// The node that has got the binaries from the client.
+    pub source: Option<NodeId>,
+    pub by: Option<Principal>,
+    /// Milliseconds since 1970.
+    pub started_ms: u64,
+    pub state: UpgradeState,
+    /// Why it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    pub turn: Turn,
+    /// The nodes that run the release, and have passed their watch.
+    pub done: BTreeSet<NodeId>,
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+/// The nodes that change their binary now.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Turn {
+    pub nodes: BTreeSet<NodeId>,
+    /// How long the new agent of each must run before it counts as well.
+    pub watch_ms: u64,
+}
+
+/// Whether an upgrade goes on, or how it has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradeState {
+    Running,
+    Done,
+    Failed,
+    Aborted,
+}
+
+/// A change of the upgrade. `well`: the nodes of the present turn that have passed their watch.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradeStep {
+    /// An admin starts one.
+    Start { release: Release, source: Option<NodeId> },
+    /// The placer names the next nodes.
+    Turn { id: u64, well: BTreeSet<NodeId>, next: Turn },
+    /// The placer ends it.
+    End { id: u64, well: BTreeSet<NodeId>, failure: Option<String> },
+    /// An admin ends it, or gives up one that has failed.
+    Abort,
+}
+
+impl Ledger {
+    /// The upgrade, while it runs.
+    pub fn running_upgrade(&self) -> Option<&Upgrade> {
+        self.upgrade.as_deref().filter(|upgrade| upgrade.state == UpgradeState::Running)
+    }
+
+    /// Whether it is this node's turn to change its binary.
+    pub fn is_upgrading(&self, node: NodeId) -> bool {
+        self.running_upgrade().is_some_and(|upgrade| upgrade.turn.nodes.contains(&node))
+    }
+
+    /// Whether an upgrade to this release may start.
+    ///
+    /// # Errors
+    /// `conflict`: an upgrade to another release runs, or the release does not know the ledger's level.
+    pub fn check_release(&self, release: &Release) -> Result<(), Refusal> {
+        if release.level < self.level {
+            let message = format_args!(
+                "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
+                release.version, release.level, self.level
+            );
+            return Err(Refusal::conflict(message, "a finished upgrade cannot be taken back"));
+        }
+        match self.running_upgrade() {
+            Some(other) if other.release != *release => Err(other.in_the_way()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Refusal> {
+        if let UpgradeStep::Start { release, source } = step {
+            self.check_release(release)?;
+            if self.running_upgrade().is_some() {
+                return Ok(UNCHANGED);
+            }
+            self.upgrade = Some(Arc::new(Upgrade {
+                id: at.index,
+                release: release.clone(),
+                source: *source,
+                by: at.by.cloned(),
+                started_ms: at.ms,
+                state: UpgradeState::Running,
+                reason: None,
+                turn: Turn::default(),
+                done: BTreeSet::new(),
+                unknown_fields: UnknownFields::new(),
+            }));
+            return Ok(CHANGED);
+        }
+        let Some(upgrade) = self.upgrade.as_mut().map(Arc::make_mut) else { return Ok(UNCHANGED) };
+        match (step, upgrade.state) {
+            (UpgradeStep::Turn { id, well, next }, UpgradeState::Running) if *id == upgrade.id => {
+                upgrade.done.extend(well);
+                upgrade.turn = next.clone();
+            }
+            (UpgradeStep::End { id, well, failure }, UpgradeState::Running) if *id == upgrade.id => {
+                upgrade.done.extend(well);
+                upgrade.state = if failure.is_some() { UpgradeState::Failed } else { UpgradeState::Done };
+                upgrade.reason = failure.clone().map(|why| truncate(why, MAX_REASON_BYTES));
+            }
+            (UpgradeStep::Abort, UpgradeState::Running | UpgradeState::Failed) => {
+                upgrade.state = UpgradeState::Aborted;
+            }
+            _ => return Ok(UNCHANGED),
+        }
+        Ok(CHANGED)
+    }
+}
+
+impl Upgrade {
+    pub(super) fn in_the_way(&self) -> Refusal {
+        let message = format_args!("the upgrade to covey {} has not ended", self.release.version);
+        Refusal::conflict(message, "`covey upgrade --status` shows it, `covey upgrade --abort` ends it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use alloc::format;
+
+    use super::*;
+
+    const RELEASE: &str =
+        r#"{"version":"0.3.0","level":9,"binaries":[{"arch":"amd64","digest":"sha256:0f","bytes":5}]}"#;
+
+    /// The commands are texts, since later versions must read them.
+    #[test]
+    fn one_upgrade_runs_at_a_time_and_keeps_the_level() {
+        let mut ledger = Ledger::default();
+        let mut apply = |command: &str| {
+            let entry = super::super::Entry::new(None, 1, serde_json::from_str(command).unwrap());
+            match ledger.apply(ledger.applied + 1, &entry) {
+                Answer::Done { changed, .. } => format!("{changed}"),
+                Answer::Refused(refusal) => refusal.code,
+            }
+        };
+        let start =
+            format!(r#"{{"upgrade":{{"start":{{"release":{RELEASE},"source":"0000000000000001"}}}}}}"#);
+        let turn = r#"{"upgrade":{"turn":{"id":5,"well":["0000000000000001"],"next":{"nodes":["0000000000000002"],"watch_ms":3}}}}"#;
+        for (command, answer) in [
+            (r#"{"create_cell":{"cell":"c","name":"c","generation":1}}"#, "true"),
+            (&start, "unsupported"),
+            (r#"{"raise_level":{"level":8}}"#, "true"),
+            (&start.replace("\"level\":9", "\"level\":7"), "conflict"),
+            (&start, "true"),
+            (&start, "false"),
+            (&start.replace("0f", "1f"), "conflict"),
+            (r#"{"raise_level":{"level":9}}"#, "conflict"),
+            (&turn.replace("\"id\":5", "\"id\":4"), "false"),
+            (turn, "true"),
+            (r#"{"upgrade":{"end":{"id":5,"well":[],"failure":"why"}}}"#, "true"),
+            (turn, "false"),
+            (r#"{"upgrade":"abort"}"#, "true"),
+            (r#"{"raise_level":{"level":9}}"#, "true"),
+        ] {
+            assert_eq!(apply(command), answer, "{command}");
+        }
+        let stored = format!(
+            r#"{{"id":5,"release":{RELEASE},"source":"0000000000000001","by":null,"started_ms":1,"state":"aborted","reason":"why","turn":{{"nodes":["0000000000000002"],"watch_ms":3}},"done":["0000000000000001"]}}"#
+        );
+        assert_eq!(serde_json::to_string(&ledger.upgrade).unwrap(), stored);
+    }
+}

@@ -1,0 +1,121 @@
+//! This version and the previous release in one cell. `make test-previous` builds that from its commit.
+
+use std::{
+    collections::BTreeMap,
+    env,
+    path::{Path, PathBuf},
+};
+
+use crate::fixture::{Cell, Task};
+
+/// Replaces a host's binary and restarts its agent, as a package does.
+fn install(cell: &Cell, host: &str, binary: &Path) {
+    cell.install_covey(host, binary).unwrap();
+    cell.kill_agent(host).unwrap();
+    cell.start_agent(host).unwrap();
+    cell.wait_all_alive(&cell.hosts().unwrap()).unwrap();
+}
+
+/// Uses each verb of the previous release that talks to a cell, with the command line `cli`.
+fn use_verbs(cell: &Cell, host: &str, cli: &Path) {
+    let (job, scratch) = (cell.web_job("probe", 1), tempfile::tempdir().unwrap());
+    let script = r#"
+        covey() { "$CLI" "$@" > out 2>&1 || { echo "covey $*: $(cat out)" >&2; exit 1; }; }
+        covey run "$JOB" --wait --timeout 80s
+        for read in nodes jobs "job web" tasks "task web/0" "why web" "why --fit" events usage top advise cell grant \
+            "image ls" "volume ls" "logs web/0" "logs web/1" "logs web/2" "token --role user --name ann"; do
+            covey $read; covey $read --json
+        done
+        "$CLI" doctor --json > out || true; grep -q '"missing":\[\]' out
+        for index in 0 1 2; do covey exec web/$index -- /hello --help; done
+        covey cp web/0:/etc/hosts hosts; covey cp hosts probe/0:/copy
+        covey label h2 a=b; covey label h2 a-; covey undrain h2; covey cell set lost-after=60s
+        covey scale probe 2; covey restart probe; covey stop probe"#;
+    let mut shell = cell.exec(host, "/bin/sh").unwrap();
+    shell
+        .args(["-ec", &format!("cd {}; {script}", scratch.path().display())])
+        .env("CLI", cli)
+        .env("JOB", job);
+    let output = shell.output().unwrap();
+    assert!(
+        output.status.success(),
+        "{} on {host}: {}",
+        cli.display(),
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
+
+fn assert_untouched(cell: &Cell, before: &BTreeMap<u64, Task>) {
+    let all = cell.hosts().unwrap();
+    for host in &all {
+        assert_eq!(&cell.wait_running(host, "web", 3, &all), before, "as {host} lists them");
+    }
+    assert!(before.values().all(|task| cell.containers(&task.node).contains(&task.pid)));
+}
+
+#[test]
+#[ignore = "needs the binary of the previous release in COVEY_PREVIOUS"]
+fn the_previous_release_and_this_version_work_together_both_ways() {
+    let (old, new) = (PathBuf::from(env::var("COVEY_PREVIOUS").unwrap()), test_vms::binary::covey().unwrap());
+    let cell = Cell::with_binary("previous", 3, &old);
+    let all = cell.hosts().unwrap();
+    cell.covey("h1", &["cell", "set", "lost-after=60s"]).unwrap();
+    cell.run("h1", &cell.web_job("web", 3));
+    let before = cell.wait_running("h1", "web", 3, &all);
+    let level = |host: &str| cell.json(host, &["upgrade", "--status"]).unwrap()["ledger_level"].clone();
+    use_verbs(&cell, "h2", &new);
+
+    // An old placer with a new node.
+    let placer = cell.placer("h1");
+    let others = cell.others(&[&placer]);
+    install(&cell, &others[0], &new);
+    use_verbs(&cell, &others[0], &old);
+    use_verbs(&cell, &others[0], &new);
+    for args in [&["upgrade"][..], &["upgrade", "--finish"]] {
+        let refused = cell.refused(&others[0], args);
+        assert!(refused.contains("covey 0.1.0 has no `covey upgrade`"), "{refused}");
+    }
+    assert_untouched(&cell, &before);
+
+    // All are new, and the level stays.
+    install(&cell, &others[1], &new);
+    install(&cell, &placer, &new);
+    use_verbs(&cell, "h1", &old);
+    assert!(cell.run_script("h1", "covey doctor || true").contains("covey upgrade --finish"));
+    let refused = cell.refused("h1", &["run", &cell.web_job("new", 1), "--set", "max_unavailable=1"]);
+    assert!(refused.contains("covey upgrade --finish"), "{refused}");
+    let refused = cell.refused("h1", &["upgrade", old.to_str().unwrap()]);
+    assert!(refused.contains("Only a package installs covey 0.1.0"), "{refused}");
+    assert_eq!(level("h1"), 1);
+    cell.run("h1", &cell.web_job("late", 3));
+    let late = cell.wait_running("h1", "late", 3, &all);
+
+    // A new placer with old nodes; then all are old again, also under containers that the new version has started.
+    let placer = cell.placer("h1");
+    let others = cell.others(&[&placer]);
+    others.iter().for_each(|host| install(&cell, host, &old));
+    use_verbs(&cell, &others[0], &old);
+    use_verbs(&cell, &placer, &new);
+    assert!(cell.refused(&placer, &["upgrade", "--finish"]).contains("upgrade"));
+    install(&cell, &placer, &old);
+    use_verbs(&cell, &placer, &old);
+    assert_untouched(&cell, &before);
+    assert_eq!(cell.wait_running("h1", "late", 3, &all), late);
+
+    // After --finish there is no way back.
+    all.iter().for_each(|host| install(&cell, host, &new));
+    assert_eq!(cell.json("h1", &["upgrade", "--finish"]).unwrap()["changed"], true);
+    cell.run("h1", &cell.band_job("new", "batch", "[update]\nwatch = \"1s\""));
+    use_verbs(&cell, "h3", &old);
+    cell.wait("h2 has noted the level", || {
+        let format = cell.run_script("h2", &format!("cat {}/data/format", cell.dir("h2").display()));
+        if format.contains("ledger_level") { Ok(()) } else { Err(format) }
+    });
+    cell.install_covey("h2", &old).unwrap();
+    cell.kill_agent("h2").unwrap();
+    let refused = cell.start_agent("h2").unwrap_err().to_string();
+    assert!(refused.contains("so a downgrade is not possible"), "{refused}");
+    cell.install_covey("h2", &new).unwrap();
+    cell.start_agent("h2").unwrap();
+    assert_untouched(&cell, &before);
+}

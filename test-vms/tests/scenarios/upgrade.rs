@@ -1,0 +1,119 @@
+use std::{collections::BTreeMap, fs, net::SocketAddr};
+
+use serde_json::Value;
+use test_vms::{
+    binary::{self, Defect},
+    steady_load::{Connections, Load, SteadyLoad},
+};
+
+use crate::fixture::Cell;
+
+/// The versions in `covey nodes`, by name.
+fn versions(cell: &Cell, host: &str) -> BTreeMap<String, String> {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    cell.nodes(host)
+        .unwrap_or_default()
+        .iter()
+        .map(|node| (text(&node["name"]), text(&node["version"])))
+        .collect()
+}
+
+fn wait_versions(cell: &Cell, wanted: impl Fn(&str) -> &'static str) {
+    cell.wait("the nodes have their versions", || {
+        let seen = versions(cell, "h1");
+        let is_right = seen.len() == 3 && seen.iter().all(|(name, version)| version == wanted(name));
+        if is_right { Ok(()) } else { Err(format!("{seen:?}")) }
+    });
+}
+
+fn wait_status(cell: &Cell, host: &str, what: &str, is_right: impl Fn(&Value) -> bool) -> Value {
+    cell.wait(what, || {
+        let status = cell.json(host, &["upgrade", "--status"]).map_err(|why| why.to_string())?;
+        if is_right(&status) { Ok(status) } else { Err(status.to_string()) }
+    })
+}
+
+/// Bad binaries are refused, one that crashes reaches one node, and a good one reaches all although the placer is killed.
+#[test]
+fn the_cell_upgrades_its_agents_and_no_container_notices() {
+    let (cell, files) = (Cell::new("upgrade", 3), tempfile::tempdir().unwrap());
+    let (all, own) = (cell.hosts().unwrap(), env!("CARGO_PKG_VERSION"));
+    let make = |version: &str, defect| {
+        let path = files.path().join(version);
+        binary::variant(&path, version, defect).unwrap();
+        path.display().to_string()
+    };
+    cell.run("h1", &cell.web_job("web", 6));
+    let before = cell.wait_running("h1", "web", 6, &all);
+    let placer = cell.placer("h1");
+    let strict = cell.start_on(&placer, "strict", "singleton = \"strict\"\nlease = \"30s\"");
+    let servers = vec![SocketAddr::new(cell.service_address("h1", "web"), 80)];
+    let inside = i32::try_from(strict.pid).ok();
+    let load = SteadyLoad::start(&Load { inside, servers, per_second: 50, connections: Connections::New });
+
+    let good = make("9.0.0", Defect::None);
+    for (args, reason) in [
+        (&[&*make("9.0.1", Defect::OtherProcessor)][..], "and the processor of h1, h2 and h3 is"),
+        (&[&make("0.1.9", Defect::FirstLevel)], "could not read the ledger"),
+        (&[&make("9.0.2", Defect::CutShort)], "cannot be run"),
+        (&[&good, "--digest", "00"], "which --digest does not name"),
+        (&["/bin/true"], "is not covey 0.2.0 or later"),
+    ] {
+        let refused = cell.refused("h1", &[&["upgrade"], args].concat());
+        assert!(refused.contains(reason), "{args:?}: {refused}");
+    }
+    let plan = cell.json("h1", &["upgrade", &good, "--dry-run"]).unwrap();
+    let order = [0, 1, 2].map(|turn| plan["nodes"][turn]["name"].as_str().unwrap().to_owned());
+    assert_eq!((&order[2], &plan["nodes"][2]["turn"]), (&placer, &3.into()), "{plan}");
+
+    // The command runs on the node that crashes.
+    let refused = cell.refused(&order[0], &["upgrade", &make("9.0.3", Defect::Crashes)]);
+    assert!(
+        refused.contains(&format!("{}: the new agent did not get well in 3 starts", order[0])),
+        "{refused}"
+    );
+    let starts = |host: &String| {
+        fs::read_to_string(cell.dir(host).join("agent.log")).unwrap().matches("agent/redb").count()
+    };
+    assert_eq!(order.each_ref().map(starts), [3, 0, 0]);
+    wait_versions(&cell, |_| own);
+    assert!(
+        cell.run_script(&placer, "covey doctor || true").contains("the upgrade to covey 9.0.3 has failed")
+    );
+
+    let id = cell.json(&order[1], &["upgrade", &good, "--no-wait"]).unwrap()["id"].clone();
+    let placer = cell.placer("h1");
+    let states = |status: &Value| status["nodes"].to_string();
+    wait_status(&cell, &placer, "a node has its turn", |it| {
+        it["id"] == id && states(it).contains("switching")
+    });
+    assert!(cell.refused(&placer, &["upgrade"]).contains("upgrade"), "another binary has to wait");
+    // The lab starts it again.
+    cell.run_script(&placer, &format!("kill -9 {}", cell.agent_pid(&placer).unwrap().unwrap()));
+    let status =
+        wait_status(&cell, "h1", "the upgrade ends", |it| it["id"] == id && it["state"] != "running");
+    assert_eq!((&status["state"], states(&status).matches("done").count()), (&"done".into(), 3), "{status}");
+    wait_versions(&cell, |_| "9.0.0");
+    let lost = load.stop();
+    assert!(lost.failed.is_empty() && lost.requests > 0, "{}", lost.first_failure());
+    assert_eq!(cell.wait_running("h1", "strict", 1, &all)[&0], strict);
+    // The placer's own tasks may have moved while it was dead.
+    let after = cell.wait_running("h1", "web", 6, &all);
+    assert!(before.iter().all(|(index, task)| task.node == placer || after[index] == *task), "{after:#?}");
+
+    // Shims, supervisors and `hello:1` are made of the binary in the data directory.
+    let side = "\nuser = \"1000\"\n[[task.process]]\nname = \"side\"\nkind = \"side\"\ncommand = [\"/hello\", \"--listen\", \":0\"]";
+    cell.run("h1", &cell.band_job("later", "batch", side));
+
+    // The installed binary hands over, unless the other one is damaged or the package is newer.
+    cell.install_covey("h3", make("9.1.0", Defect::None).as_ref()).unwrap();
+    all.iter().for_each(|host| cell.kill_agent(host).unwrap());
+    let damage = "for f in data/binaries/*/covey; do cp $f copy; echo >> copy; mv copy $f; done";
+    cell.run_script("h2", &format!("cd {}; {damage}", cell.dir("h2").display()));
+    all.iter().for_each(|host| cell.start_agent(host).unwrap());
+    wait_versions(&cell, |host| match host {
+        "h1" => "9.0.0",
+        "h2" => own,
+        _ => "9.1.0",
+    });
+}
