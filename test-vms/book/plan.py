@@ -94,6 +94,7 @@ VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.
 BEFORE = {
     r"^quick-start\.md: covey run web.toml --wait": [("", "covey nodes")],
+    r"^upgrades\.md: covey upgrade ./covey --dry-run": [("", "ln -sf $(command -v covey) covey")],
     r"^batch\.md: covey job": [("", "covey run backup.toml && covey trigger backup --wait")],
     r"^singletons\.md: covey stop --here": [("", "covey run web.toml --set count=3 --set 'require=[\"node=n1\"]' --wait")],
     r"^volumes\.md: covey volume ls": [("", "covey run db.toml --set 'require=[\"node=n2\"]' --wait")],

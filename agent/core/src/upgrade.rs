@@ -99,7 +99,7 @@ fn next_turn(nodes: &[Node], release: &Release, done: &BTreeSet<NodeId>) -> Resu
         nodes.iter().filter(|node| done.contains(&node.id)).map(|node| &*node.arch).collect();
     let left = || nodes.iter().filter(|n| n.is_live() && n.can_get(release) && !done.contains(&n.id));
     let canaries = left().filter(|node| !node.placer && !proven.contains(&*node.arch));
-    let canary = canaries.min_by_key(|node| (node.voter, node.has_lease, &node.name));
+    let canary = canaries.min_by_key(|node| (node.has_lease, node.voter, &node.name));
     let next = || left().min_by_key(|node| (node.placer, &node.rack, node.voter, &node.name));
     let Some(first) = canary.or_else(next) else { return Ok(None) };
     let voters = || nodes.iter().filter(|node| node.voter);

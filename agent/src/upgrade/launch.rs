@@ -1,4 +1,4 @@
-//! The start of the installed binary: it counts the starts of a new binary, and hands over to the chosen one (PROTOCOL 232).
+//! The start of the installed binary: it counts the starts of a new binary, and hands over to the chosen one (PROTOCOL 262).
 
 use std::{
     env, fs, io,

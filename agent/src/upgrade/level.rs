@@ -1,5 +1,5 @@
 //! The ledger's level and this node: since when its version knows a higher one, and the mark that refuses a downgrade after the
-//! level has risen (PROTOCOL 233).
+//! level has risen (PROTOCOL 263).
 
 use std::{
     path::{Path, PathBuf},

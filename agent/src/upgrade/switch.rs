@@ -110,7 +110,7 @@ impl Upgrades {
         let _ = spawn_blocking(move || binaries.prune(&wanted, spare)).await;
     }
 
-    /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 230).
+    /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 260).
     pub(crate) fn switch(&self, id: u64) -> Switch {
         let (ledger, mut progress) = (self.0.cell.state(), self.progress());
         match &*progress {

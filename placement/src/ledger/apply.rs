@@ -106,7 +106,7 @@ impl Ledger {
             Command::Set { lost_after_ms, host_network, node_loss, domains } => {
                 self.set(*lost_after_ms, *host_network, *node_loss, domains)
             }
-            Command::RaiseLevel { level } => self.raise_level(*level),
+            Command::RaiseLevel { level } => self.finish_upgrade(*level),
             Command::Upgrade(step) => self.step_upgrade(at, step),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),

@@ -218,13 +218,9 @@ impl Ledger {
         Err(Refusal::new("unsupported", message, Some(hint)))
     }
 
-    pub(super) fn raise_level(&mut self, level: u32) -> Result<Answer, Refusal> {
+    pub(super) fn raise_level(&mut self, level: u32) -> Answer {
         if level <= self.level {
-            return Ok(UNCHANGED);
-        }
-        // It may be a downgrade.
-        if let Some(upgrade) = self.running_upgrade() {
-            return Err(upgrade.in_the_way());
+            return UNCHANGED;
         }
         let had_rights = self.level > first();
         self.level = level;
@@ -233,6 +229,6 @@ impl Ledger {
         if !had_rights {
             self.grant_used_bands();
         }
-        Ok(CHANGED)
+        CHANGED
     }
 }

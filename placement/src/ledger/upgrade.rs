@@ -1,5 +1,5 @@
 //! The upgrade of the cell's agents (docs/upgrades.md). The ledger says which binary an admin has chosen, and whose turn it is.
-//! So a new placer goes on with it, and no node runs a binary only because another node asks for that (PROTOCOL 230).
+//! So a new placer goes on with it, and no node runs a binary only because another node asks for that (PROTOCOL 260).
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -129,6 +129,14 @@ impl Ledger {
         }
     }
 
+    /// Raises the level, but not while an upgrade runs: that may be a downgrade.
+    pub(super) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Refusal> {
+        match self.running_upgrade() {
+            Some(upgrade) => Err(upgrade.in_the_way()),
+            None => Ok(self.raise_level(level)),
+        }
+    }
+
     pub(super) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Refusal> {
         if let UpgradeStep::Start { release, source } = step {
             self.check_release(release)?;
@@ -170,7 +178,7 @@ impl Ledger {
 }
 
 impl Upgrade {
-    pub(super) fn in_the_way(&self) -> Refusal {
+    fn in_the_way(&self) -> Refusal {
         let message = format_args!("the upgrade to covey {} has not ended", self.release.version);
         Refusal::conflict(message, "`covey upgrade --status` shows it, `covey upgrade --abort` ends it")
     }

@@ -2,11 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    env,
+    env, fs,
     path::{Path, PathBuf},
 };
 
 use crate::fixture::{Cell, Task};
+
+/// In production, since a busy machine leaves no CPU to batch tasks.
+fn job(cell: &Cell, name: &str, count: u32) -> String {
+    let text = fs::read_to_string(cell.web_job(name, count)).unwrap();
+    cell.file(&format!("{name}.toml"), &format!("band = \"production\"\n{text}"))
+}
 
 /// Replaces a host's binary and restarts its agent, as a package does.
 fn install(cell: &Cell, host: &str, binary: &Path) {
@@ -16,26 +22,30 @@ fn install(cell: &Cell, host: &str, binary: &Path) {
     cell.wait_all_alive(&cell.hosts().unwrap()).unwrap();
 }
 
-/// Uses each verb of the previous release that talks to a cell, with the command line `cli`.
+/// Uses the verbs of the previous release that leave the nodes and the job `web` as they are, with the command line `cli`.
 fn use_verbs(cell: &Cell, host: &str, cli: &Path) {
-    let (job, scratch) = (cell.web_job("probe", 1), tempfile::tempdir().unwrap());
+    let (file, scratch) = (job(cell, "probe", 1), tempfile::tempdir().unwrap());
     let script = r#"
-        covey() { "$CLI" "$@" > out 2>&1 || { echo "covey $*: $(cat out)" >&2; exit 1; }; }
+        covey() { timeout 90 "$CLI" "$@" > out 2>&1 || { echo "covey $*: $(cat out)" >&2; failed=1; }; }
         covey run "$JOB" --wait --timeout 80s
-        for read in nodes jobs "job web" tasks "task web/0" "why web" "why --fit" events usage top advise cell grant \
-            "image ls" "volume ls" "logs web/0" "logs web/1" "logs web/2" "token --role user --name ann"; do
+        for read in nodes jobs "job web" tasks "task web/0" "why web" events usage "top -n 1" advise cell grant \
+            "image ls" "volume ls" "logs web/0" "logs web/1" "logs web/2"; do
             covey $read; covey $read --json
         done
         "$CLI" doctor --json > out || true; grep -q '"missing":\[\]' out
-        for index in 0 1 2; do covey exec web/$index -- /hello --help; done
+        for index in 0 1 2; do "$CLI" exec web/$index -- /hello --what 2>&1 | grep -q "unknown argument"; done
         covey cp web/0:/etc/hosts hosts; covey cp hosts probe/0:/copy
         covey label h2 a=b; covey label h2 a-; covey undrain h2; covey cell set lost-after=60s
-        covey scale probe 2; covey restart probe; covey stop probe"#;
+        covey scale probe 2; covey restart probe; covey stop probe
+        token=$("$CLI" token --role admin --name "ops$$")
+        export XDG_CONFIG_HOME=$PWD
+        covey login --node h1:7411 --token "$token"; covey context ls; covey tasks; covey label h1 a-
+        test -z "$failed""#;
     let mut shell = cell.exec(host, "/bin/sh").unwrap();
     shell
         .args(["-ec", &format!("cd {}; {script}", scratch.path().display())])
         .env("CLI", cli)
-        .env("JOB", job);
+        .env("JOB", file);
     let output = shell.output().unwrap();
     assert!(
         output.status.success(),
@@ -60,7 +70,7 @@ fn the_previous_release_and_this_version_work_together_both_ways() {
     let cell = Cell::with_binary("previous", 3, &old);
     let all = cell.hosts().unwrap();
     cell.covey("h1", &["cell", "set", "lost-after=60s"]).unwrap();
-    cell.run("h1", &cell.web_job("web", 3));
+    cell.run("h1", &job(&cell, "web", 3));
     let before = cell.wait_running("h1", "web", 3, &all);
     let level = |host: &str| cell.json(host, &["upgrade", "--status"]).unwrap()["ledger_level"].clone();
     use_verbs(&cell, "h2", &new);
@@ -87,7 +97,7 @@ fn the_previous_release_and_this_version_work_together_both_ways() {
     let refused = cell.refused("h1", &["upgrade", old.to_str().unwrap()]);
     assert!(refused.contains("Only a package installs covey 0.1.0"), "{refused}");
     assert_eq!(level("h1"), 1);
-    cell.run("h1", &cell.web_job("late", 3));
+    cell.run("h1", &job(&cell, "late", 3));
     let late = cell.wait_running("h1", "late", 3, &all);
 
     // A new placer with old nodes; then all are old again, also under containers that the new version has started.

@@ -13,7 +13,7 @@ pub const MIN_SUSPICION_MS: u64 = 800;
 /// So many sessions with live nodes are opened at once (PROTOCOL 137).
 pub const MAX_OPENING_SESSIONS: usize = 64;
 
-/// A node whose turn it is in an upgrade may be silent for this long: its new agent may need three starts (PROTOCOL 231).
+/// A node whose turn it is in an upgrade may be silent for this long: its new agent may need three starts (PROTOCOL 261).
 const UPGRADE_SILENCE_MS: u64 = 60_000;
 
 /// The connection to one member.

@@ -1,4 +1,4 @@
-//! Which binary a node runs: the installed one, or one that `covey upgrade` has brought (PROTOCOL 232).
+//! Which binary a node runs: the installed one, or one that `covey upgrade` has brought (PROTOCOL 262).
 
 use placement::ledger::UnknownFields;
 use serde::{Deserialize, Serialize};
