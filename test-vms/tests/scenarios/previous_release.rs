@@ -8,9 +8,9 @@ use std::{
 
 use crate::fixture::{Cell, Task};
 
-/// In production, since a busy machine leaves no CPU to batch tasks.
+/// With enough CPU for its health checks, also on a busy machine and during an `exec`.
 fn job(cell: &Cell, name: &str, count: u32) -> String {
-    let text = fs::read_to_string(cell.web_job(name, count)).unwrap();
+    let text = fs::read_to_string(cell.web_job(name, count)).unwrap().replace("50m", "500m");
     cell.file(&format!("{name}.toml"), &format!("band = \"production\"\n{text}"))
 }
 
