@@ -150,3 +150,37 @@ fn adopt(incoming: &Path, path: &Path) -> io::Result<()> {
     fs::rename(incoming, path)?;
     path.ancestors().skip(1).take(3).try_for_each(|directory| File::open(directory)?.sync_all())
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_bytes_of_the_digest_are_stored_and_few_are_kept() {
+        let data = tempfile::tempdir().unwrap();
+        let binaries = Binaries::of(data.path());
+        let file = |version: u8| {
+            let stamp = format!("covey build stamp: {version} 0008");
+            [&b"\x7fELF"[..], &[0; 14], &[62, 0], stamp.as_bytes(), &[0; 64]].concat()
+        };
+        let digest = |version| Digest::of(&file(version)).to_string();
+        let stored = || fs::read_dir(&binaries.0).unwrap().count();
+        let bytes = file(1).len() as u64;
+        for (sent, digest, why) in [
+            (file(2), digest(1), "has the digest"),
+            (file(1)[1..].to_vec(), digest(1), "cannot receive"),
+            (file(1), "sha256:../..".into(), "hex digits"),
+        ] {
+            let refused = binaries.receive(&mut &sent[..], &digest, bytes).await.unwrap_err();
+            assert!(refused.contains(why) && stored() == 0, "{refused}");
+        }
+        for version in 1..=3 {
+            binaries.receive(&mut &file(version)[..], &digest(version), bytes).await.unwrap();
+        }
+        binaries.prune(&[digest(2)], 1);
+        assert_eq!(stored(), 2);
+        binaries.prune(&[digest(2)], 0);
+        assert_eq!((stored(), &*binaries.verified(&digest(2)).unwrap().1.version), (1, "2"));
+    }
+}

@@ -195,7 +195,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Change(ChangeCall::Upgrade(wire::upgrade::UpgradeCall::Finish)),
         Call::Change(ChangeCall::Upgrade(wire::upgrade::UpgradeCall::Start {
             release: placement::ledger::Release { version: "0.3.0".into(), level: 9, binaries: Vec::new() },
-            source: Some(placement::ids::NodeId(7)),
+            source: Some(NodeId(7)),
         })),
         Call::Leave { deadline_ms: Some(60_000) },
         Call::Recover(wire::recovery::RecoverCall {
