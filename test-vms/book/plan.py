@@ -94,6 +94,7 @@ VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.
 BEFORE = {
     r"^quick-start\.md: covey run web.toml --wait": [("", "covey nodes")],
+    r"^upgrades\.md: covey upgrade ./covey --dry-run": [("", "ln -sf $(command -v covey) covey")],
     r"^batch\.md: covey job": [("", "covey run backup.toml && covey trigger backup --wait")],
     r"^sql\.md: covey export trace": [("", "covey sql --json 'select 1 from usage limit 1' | jq -e '.items[0]'")],
     r"^sql\.md: covey export cell": [("", "covey export cell --at 15s -o then --json | jq -e '.tasks > 0'")],

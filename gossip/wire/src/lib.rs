@@ -28,6 +28,7 @@ mod session;
 pub mod snapshot;
 pub mod sql;
 pub mod summary;
+pub mod upgrade;
 pub mod usage;
 mod whatif;
 
