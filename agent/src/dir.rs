@@ -125,6 +125,8 @@ impl DataDir {
     /// kept.
     pub(crate) fn forget_cell(&self) -> Result<(), DirError> {
         OF_THE_CELL.iter().try_for_each(|name| remove(&self.path.join(name)))?;
+        // Best effort: the node may never have been the placer.
+        let _ = fs::remove_dir_all(self.path.join("decisions"));
         let history = self.path.join("history");
         match history.exists() {
             true => fs::remove_dir_all(&history).map_err(io_error("remove", &history)),

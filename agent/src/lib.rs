@@ -9,6 +9,7 @@ pub mod cell;
 pub mod certificates;
 pub mod config;
 pub mod daemon;
+pub mod decisions;
 mod devices;
 pub mod dir;
 mod discovery;

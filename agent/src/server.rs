@@ -9,12 +9,14 @@ mod audit;
 mod cell;
 mod change;
 mod compute;
+mod decisions;
 mod doctor;
 mod endpoints;
 mod events;
 mod follow;
 mod forward;
 mod forwarded;
+mod freeze;
 mod gather;
 mod http;
 mod image;
@@ -104,6 +106,7 @@ pub(crate) struct Services {
     pub(crate) identity: IdentityHandle,
     pub(crate) journal: Journal,
     pub(crate) audit: Audit,
+    pub(crate) recorder: crate::decisions::Recorder,
     /// Limits the memory that clients' requests use.
     pub(crate) intake: Intake,
     /// None: this node has no HTTPS port.
@@ -143,11 +146,13 @@ pub(crate) struct Out {
     has_replied: bool,
     /// A write was begun and not completed. If it was cancelled, the client cannot read anything after it.
     is_writing: bool,
+    /// It is added to the documents that have a `Coverage`.
+    frozen: Option<Box<wire::documents::freeze::Frozen>>,
 }
 
 impl Out {
     pub(crate) fn new(write: impl AsyncWrite + Send + Unpin + 'static) -> Out {
-        Out { write: Box::new(write), has_replied: false, is_writing: false }
+        Out { write: Box::new(write), has_replied: false, is_writing: false, frozen: None }
     }
 
     pub(crate) async fn send(&mut self, reply: &Reply) -> Result<(), Stopped> {
@@ -170,6 +175,8 @@ impl Out {
     }
 
     pub(crate) async fn item(&mut self, document: Value) -> Result<(), Stopped> {
+        let frozen = self.frozen.as_deref().filter(|_| document.get("stale").is_some());
+        let document = freeze::noted(document, frozen);
         self.send(&Reply::Item(document)).await
     }
 }

@@ -4,12 +4,14 @@ pub(crate) mod access;
 mod agent;
 pub(crate) mod attach;
 pub(crate) mod cell;
+pub(crate) mod freeze;
 mod image;
 pub(crate) mod install;
 pub(crate) mod node_values;
 mod overview;
 pub(crate) mod recover;
 mod render;
+pub(crate) mod replay;
 mod run;
 pub(crate) mod secret;
 mod select;
@@ -265,6 +267,13 @@ pub(crate) enum Verb {
     #[command(subcommand)]
     Node(cell::Node),
     Cell(cell::Cell),
+    Freeze(freeze::Freeze),
+    /// End the freeze: all that has waited goes on
+    ///
+    /// The times of a schedule during the freeze count as missed: the key `missed` of its job says which get a run.
+    #[command(after_help = "Example: covey thaw")]
+    Thaw,
+    Replay(replay::Replay),
     Grant(cell::Grant),
     /// List users, or end the access of one
     #[command(subcommand, after_help = "Examples:\n  covey user ls\n  covey user rm ann")]

@@ -13,6 +13,7 @@ mod doctor;
 mod drain;
 mod endpoints;
 mod events;
+mod freeze;
 mod grant;
 mod image;
 pub(crate) mod install;
@@ -21,6 +22,7 @@ mod node;
 mod once;
 mod recover;
 mod render;
+mod replay;
 mod run;
 mod schema;
 pub(crate) mod secret;
@@ -45,6 +47,7 @@ use std::{env, path::PathBuf};
 use ::agent::config::SOCKET;
 use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
+use wire::ChangeCall;
 
 use crate::{
     args::{self, Cli, Global, Verb},
@@ -73,6 +76,7 @@ pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
         Verb::Login(args) => block_on(context::login(args, node, out))?,
         Verb::Simulate(args::simulate::Simulate::Overcommit(args)) => simulate::overcommit(&args, out),
         Verb::Simulate(args::simulate::Simulate::Placement(args)) => simulate::placement(&args, out),
+        Verb::Replay(args) if !args.save => replay::replay(args, out),
         Verb::Context(args::cell::Context::Ls) => context::list(out),
         Verb::Context(args::cell::Context::Use { name }) => context::select(&name, out),
         verb => {
@@ -82,7 +86,11 @@ pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
                 if named && node.is_none() { local() } else { context::endpoint(node.as_deref(), local)? };
             let session = Session::new(endpoint)?;
             let before = session.nodes();
+            let shows_freeze = freeze::is_shown_by(&verb);
             let done = block_on(request(verb, &session, out))?;
+            if !shows_freeze {
+                freeze::note(&session, out);
+            }
             if session.nodes() != before && node.is_none() {
                 // The next command begins with a node that answered.
                 context::save_node_order(&before, &session.nodes());
@@ -179,6 +187,12 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Advise(args) => advise::advise(args, session, out).await,
         Verb::Top(args) => top::top(&args, session, out).await,
         Verb::Cell(args) => cell::cell(args.verb, session, out).await,
+        Verb::Freeze(args) => {
+            freeze::change(ChangeCall::Freeze { for_ms: args.length.map(|it| it.millis()) }, session, out)
+                .await
+        }
+        Verb::Thaw => freeze::change(ChangeCall::Thaw, session, out).await,
+        Verb::Replay(args) => replay::save(args, session, out).await,
         Verb::Grant(args) => grant::grant(args, session, out).await,
         Verb::Audit(args) => audit::audit(args, session, out).await,
         Verb::User(verb) => access::user(verb, session, out).await,
@@ -243,6 +257,10 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),
         Verb::Cell(args::cell::Cell { verb: None }) => "show the cell".into(),
         Verb::Cell(_) => "change the cell's settings".into(),
+        Verb::Freeze(_) => "freeze the cell".into(),
+        Verb::Thaw => "end the freeze".into(),
+        Verb::Replay(args) if args.save => "save the placer's decisions".into(),
+        Verb::Replay(args) => format!("replay {}", args.file.display()),
         Verb::Ui(args) if args.end => "end the keys of the HTTP API".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Doctor => "check the cell".into(),

@@ -78,7 +78,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 /// Verbs that stop or delete something. Nobody should be led to them by a typing error.
-const DESTRUCTIVE: [&str; 7] = ["stop", "restart", "rm", "prune", "drain", "leave", "logout"];
+const DESTRUCTIVE: [&str; 8] = ["freeze", "stop", "restart", "rm", "prune", "drain", "leave", "logout"];
 
 /// Removes these verbs from the suggestions for an unknown verb.
 fn with_harmless_suggestions(mut error: clap::Error) -> clap::Error {

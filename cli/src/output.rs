@@ -8,6 +8,7 @@ mod copy;
 mod doctor;
 mod endpoint;
 mod event;
+mod freeze;
 mod grid;
 mod image;
 mod job;
@@ -17,6 +18,7 @@ mod packing;
 mod past_usage;
 mod problems;
 mod recovery;
+mod replay;
 mod schedule;
 mod secret;
 mod table;
@@ -48,6 +50,7 @@ pub(crate) use self::{
     doctor::doctor,
     endpoint::{endpoints, service},
     event::{event_line, events, task_history},
+    freeze::{freeze_changed, freeze_note},
     image::{images, logged_in, pruned, removed},
     job::{environment, job, jobs, stacks, version},
     node::{drain_notes, nodes},
@@ -56,6 +59,7 @@ pub(crate) use self::{
     past_usage::past_usage,
     problems::problems,
     recovery::{recovered, resolved},
+    replay::replayed,
     secret::{secret_changed, secrets},
     task::{task, tasks},
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
@@ -88,17 +92,23 @@ pub(crate) fn current_user() -> &'static str {
 /// Standard output. Colours are only written to a terminal, and not if `NO_COLOR` is set.
 pub(crate) struct Output {
     json: bool,
+    has_shown_cell: bool,
     to: anstream::AutoStream<io::Stdout>,
 }
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
-        Output { json, to: anstream::stdout() }
+        Output { json, has_shown_cell: false, to: anstream::stdout() }
     }
 
     /// Whether `--json` was given.
     pub(crate) fn is_json(&self) -> bool {
         self.json
+    }
+
+    /// Whether a document with a `Coverage` was printed.
+    pub(crate) fn has_shown_cell(&self) -> bool {
+        self.has_shown_cell
     }
 
     /// Prints a JSON document on one line.
@@ -115,6 +125,7 @@ impl Output {
         document: &Value,
         show: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
+        self.has_shown_cell |= document.get("stale").is_some();
         if self.json { self.print_json(document) } else { self.print_text(&show(&document::read(document)?)) }
     }
 

@@ -1,7 +1,7 @@
 //! Requests to an agent. They survive a restart of the agent, and the failure of a node.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     fs::File,
     io::{self, ErrorKind, Read},
     ops::ControlFlow,
@@ -16,7 +16,7 @@ use gossip::{
 use placement::ids::RequestId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Call, PROTOCOL, Reply, Request};
+use wire::{Call, PROTOCOL, Reply, Request, documents::freeze::Frozen};
 
 use crate::{
     endpoint::{Endpoint, SendError},
@@ -34,6 +34,8 @@ pub(crate) struct Session {
     endpoint: Arc<Endpoint>,
     /// Starts with 128 random bits, so that no two requests share an id.
     next_id: Cell<u128>,
+    /// What the last answer with that field has said.
+    frozen: RefCell<Option<Frozen>>,
 }
 
 /// Reads an answer of many replies, and can request the rest of it after the connection broke.
@@ -46,7 +48,13 @@ pub(crate) trait ReplyReader {
 
 impl Session {
     pub(crate) fn new(endpoint: Endpoint) -> Result<Self, Failure> {
-        Ok(Session { endpoint: Arc::new(endpoint), next_id: Cell::new(u128::from_be_bytes(random_bits()?)) })
+        let next_id = Cell::new(u128::from_be_bytes(random_bits()?));
+        Ok(Session { endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
+    }
+
+    /// The cell's freeze, if an answer has named one.
+    pub(crate) fn frozen(&self) -> Option<Frozen> {
+        self.frozen.borrow().clone()
     }
 
     /// For requests that are not repeated.
@@ -80,7 +88,12 @@ impl Session {
         let mut outage = Outage::default();
         loop {
             match self.attempt(&request, &mut outage, &mut progress).await {
-                Ok(document) => return Ok(document),
+                Ok(document) => {
+                    if let Some(frozen) = document.get("frozen") {
+                        self.frozen.replace(serde_json::from_value(frozen.clone()).ok());
+                    }
+                    return Ok(document);
+                }
                 Err(why) => outage.wait_to_retry(&self.endpoint, why).await?,
             }
         }

@@ -105,6 +105,7 @@ def kinds():
     assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]
     call("GET", "/jobs", query={"selector": "=="}, status=400)
     assert json.loads("".join(part["text"] for _, part in events("/snapshot", "")))["reports"]
+    assert [part["base64"] for _, part in events("/nodes/{node}/decisions", "")]
 
 
 def reads():
@@ -168,6 +169,8 @@ def changes():
     call("POST", "/nodes/{node}/drain")
     call("POST", "/nodes/{node}/undrain")
     assert call("POST", "/cell", {"lost_after_ms": 2000, "brake_rate": 7})["settings"]["brake_rate"] == 7
+    assert call("POST", "/cell/freeze", {"for_ms": 60_000})["frozen"] == call("GET", "/summary")["frozen"]
+    assert call("POST", "/cell/thaw")["changed"]
     call("POST", "/images/prune", {"unused_ms": 10**9})
     assert call("POST", "/secrets/{owner}/{name}", {"value": "hi"})["changed"]
     assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]
@@ -208,7 +211,7 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|snapshot|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|snapshot|decisions|freeze|watch|session|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()

@@ -20,7 +20,7 @@ use crate::{
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
-    ledger::{JobRecord, Ledger, Recoveries, Update, UpdateState, level},
+    ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, level},
     task::{Report, TaskSpec},
 };
 
@@ -39,10 +39,13 @@ pub struct Intent {
     pub jobs: BTreeMap<JobKey, Arc<DesiredJob>>,
     /// The nodes that a recovery has not heard, and that have neither returned nor been declared off.
     pub unheard: BTreeSet<NodeId>,
+    pub freeze: Option<Freeze>,
+    /// When the last freeze ended, in milliseconds since 1970.
+    pub thawed_ms: u64,
     by_uid: BTreeMap<Uid, JobKey>,
     /// The jobs that may need a step by the clock (`crate::timed`).
     pub(crate) timed: BTreeSet<JobKey>,
-    recoveries: Arc<Recoveries>,
+    pub recoveries: Arc<Recoveries>,
 }
 
 /// A job's record and its parsed document.
@@ -111,6 +114,7 @@ impl Intent {
         self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
         (self.applied, self.level) = (ledger.applied, ledger.level);
         (self.unheard, self.recoveries) = (ledger.unheard(), ledger.recoveries.clone());
+        (self.freeze, self.thawed_ms) = (ledger.freeze.clone(), ledger.thawed_ms);
     }
 
     /// Reads the jobs in which `ledger` differs from `before`, from which this was read. Returns their keys.

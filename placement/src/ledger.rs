@@ -12,6 +12,7 @@ mod apply;
 mod bounds;
 mod change;
 mod domains;
+mod freeze;
 pub mod grants;
 mod held;
 mod index;
@@ -56,6 +57,7 @@ pub use domains::{
     Certificate, DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, Order,
     OrderFailure,
 };
+pub use freeze::{Asked, Freeze};
 pub use held::{Held, HeldChange, Item, Surplus};
 pub use index::JobIndex;
 pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
@@ -219,6 +221,14 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "DomainSettings::is_empty")]
         domains: DomainSettings,
     },
+    /// Freezes the cell, for so long after the entry's `at_ms` or until `Thaw`.
+    Freeze {
+        for_ms: Option<u64>,
+    },
+    /// Ends the freeze. The placer names the `Freeze::until_ms` that has passed.
+    Thaw {
+        until_ms: Option<u64>,
+    },
     /// All voters know entries and rules up to this level: from now on they may be used.
     RaiseLevel {
         level: u32,
@@ -356,6 +366,11 @@ pub struct Ledger {
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub rebalancing: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<Freeze>,
+    /// When the last freeze ended, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub thawed_ms: u64,
     #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
     pub recoveries: Arc<Recoveries>,
     /// Which copies of strict singletons may run.
@@ -413,6 +428,8 @@ impl Default for Ledger {
             removals: BTreeMap::new(),
             settings: Settings::default(),
             rebalancing: false,
+            freeze: None,
+            thawed_ms: 0,
             recoveries: Arc::default(),
             leases: Leases::default(),
             secrets: Secrets::default(),

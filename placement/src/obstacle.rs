@@ -130,6 +130,8 @@ pub enum Infeasible {
         nodes: u32,
         rate: u32,
     },
+    /// The cell is frozen, and this waits for the thaw.
+    Frozen(FrozenStep),
     /// The node is being drained.
     Draining,
     /// The same index of an older job of this name has not ended yet.
@@ -147,6 +149,28 @@ pub enum Infeasible {
     DrainWaitsForPlace {
         index: u32,
     },
+}
+
+/// What the placer does not do while the cell is frozen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FrozenStep {
+    Placement,
+    Preemption,
+    Update,
+    Restart,
+    Move,
+}
+
+impl FrozenStep {
+    fn text(self) -> &'static str {
+        match self {
+            FrozenStep::Placement => "it gets no node",
+            FrozenStep::Preemption => "no task is preempted for it",
+            FrozenStep::Update => "its update does not go on",
+            FrozenStep::Restart => "its restart waits",
+            FrozenStep::Move => "it does not move to another node",
+        }
+    }
 }
 
 impl Infeasible {
@@ -173,6 +197,7 @@ impl Infeasible {
                 | Infeasible::StoppingCopy { .. }
                 | Infeasible::AllocNotReady(_)
                 | Infeasible::Brake { .. }
+                | Infeasible::Frozen(_)
                 | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
@@ -224,6 +249,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
             ),
+            Infeasible::Frozen(step) => write!(f, "{} while the cell is frozen", step.text()),
             Infeasible::NoNode => f.write_str("the cell has no node"),
             Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
                 let amounts = Amounts { resource, wanted: *wanted, free: *free, capacity: *capacity };

@@ -12,6 +12,8 @@ mod copies;
 mod directory;
 mod disruption;
 mod earlier_limits;
+mod freeze;
+mod lost_nodes;
 mod max_per;
 mod missing;
 mod node_avoidance;

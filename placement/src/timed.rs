@@ -36,9 +36,12 @@ enum Next {
     AfterReports,
 }
 
-/// The steps that are due at the view's wall time. Those that have waited longest come first.
+/// The steps that are due at the view's wall time. Those that have waited longest come first. None are due in a freeze.
 pub fn due(intent: &Intent, view: &View) -> Due {
     let mut due = Due::default();
+    if intent.freeze.is_some() {
+        return due;
+    }
     for wanted in intent.timed.iter().filter_map(|job| intent.jobs.get(job)) {
         let record = &wanted.record;
         let next = match record.schedule {
@@ -98,18 +101,20 @@ fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next
     let calendar = schedule.calendar()?;
     let skip =
         |last_ms, reason: String| Next::Do(TimedAction::Skip(Skipped { first_ms: next_ms, last_ms, reason }));
-    if now_ms - next_ms > MISSED_AFTER_MS {
+    let thawed_ms = intent.thawed_ms.min(now_ms);
+    if now_ms - next_ms > MISSED_AFTER_MS || next_ms <= thawed_ms {
         let (kept, until_ms) = match schedule.missed {
             Missed::Last => (1, now_ms),
             Missed::All => (MAX_MISSED_RUNS, now_ms),
-            Missed::Skip => (0, now_ms - MISSED_AFTER_MS),
+            Missed::Skip => (0, now_ms.saturating_sub(MISSED_AFTER_MS).max(thawed_ms)),
         };
         let times = calendar.last(kept + 1, wanted.record.timed_since_ms(), until_ms);
         if times.len() > kept {
-            return Some(skip(
-                times[0],
-                "missed: the cell had no placer, or an earlier run had not ended".into(),
-            ));
+            let reason = match next_ms <= thawed_ms {
+                true => "missed: the cell was frozen",
+                false => "missed: the cell had no placer, or an earlier run had not ended",
+            };
+            return Some(skip(times[0], reason.into()));
         }
     }
     let run = Next::Do(TimedAction::Run(RunTime { ms: next_ms, local: calendar.format(next_ms) }));

@@ -1,4 +1,4 @@
-//! The placer's view of the nodes. Each placer rebuilds it from reports; it is not stored.
+//! The placer's view of the nodes. Each placer rebuilds it from reports. It is stored only in the record of decisions.
 //!
 //! Besides the reports it contains what the placer has sent and has no answer to yet, since that limits what may be
 //! sent next: an unanswered offer reserves its index (PROTOCOL 15), and a stop is never withdrawn (16).
@@ -8,6 +8,7 @@ use alloc::{
     string::String,
     vec::Vec,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::{
     capacity::FreeCapacity,
@@ -21,42 +22,52 @@ use crate::{
 };
 
 /// All nodes of the roster, as one placer sees them at one time.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct View {
     /// Monotonic time in milliseconds. Refusals expire by it.
     pub now_ms: u64,
     /// Wall time in milliseconds since 1970, for the deadlines of updates.
     pub wall_ms: u64,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Names of jobs that are older than this placer. Their indexes may be running on a node that has not reported yet
     /// (PROTOCOL 11).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub older_jobs: BTreeSet<JobKey>,
     /// Some live members have not reported yet. Nothing is placed until they have, since otherwise the first nodes to
     /// report would get all tasks.
     pub gathering: bool,
     /// Completions that were proposed to the ledger and are not applied yet. These indexes are not started (PROTOCOL
     /// 26).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completing: BTreeSet<TaskKey>,
     /// Tasks that were stopped so that a successor can start, with the node that they left, until they run again. If no other
     /// node can take one any more, since several nodes are drained at once, it returns there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub moving: BTreeMap<TaskKey, NodeId>,
     /// Those of them that were preempted. They do not return to a node that is being drained.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub preempted: BTreeSet<TaskKey>,
     /// For those that leave a drained node: where they had a place when they were stopped, until they are offered. If they chose
     /// anew, in the order in which they end, one might take the only place of another.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_steps: BTreeMap<Uid, SentStep>,
     /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL 106).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub rebalancing: BTreeSet<JobKey>,
     /// Set while many nodes were lost at once (PROTOCOL 107).
     pub brake: Option<Brake>,
     /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "holders")]
     pub leases: BTreeMap<IndexName, Holder>,
 }
 
 /// Limits how fast lost tasks are replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brake {
     /// The number of nodes that were lost.
     pub nodes: u32,
@@ -69,7 +80,7 @@ pub struct Brake {
 }
 
 /// A proposed step of an update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentStep {
     pub update: u64,
     pub seq: u32,
@@ -85,7 +96,8 @@ impl View {
 }
 
 /// The state of a node for the placer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum NodeStatus {
     /// Has not reported to this placer. Any task may be running there.
     #[default]
@@ -99,7 +111,8 @@ pub enum NodeStatus {
 }
 
 /// One node of the roster.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NodeView {
     pub name: String,
     pub status: NodeStatus,
@@ -108,39 +121,52 @@ pub struct NodeView {
     /// The wall time at which the drain stops what has not moved.
     pub drain_deadline_ms: Option<u64>,
     /// Set by operators, in the ledger.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// None until the first report.
     pub info: Option<NodeInfo>,
     pub allocations: Allocations,
     pub usage: Resources,
     /// The copies that the node reported last, by task.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<TaskKey, Report>,
     /// Since when copies are not ready, by the placer's monotonic clock in milliseconds. The nodes' clocks may be wrong.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unready: BTreeMap<TaskKey, (Generation, u64)>,
     /// Offers that the node has not answered yet.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub offers: BTreeMap<TaskKey, OpenOffer>,
     /// Stops that the node has not completed yet.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stops: BTreeMap<TaskKey, Generation>,
     /// Stops of tasks that were not ready. Sent in the open session; the node refuses them if the task is ready by then.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_stops_if_down: BTreeMap<TaskKey, Generation>,
     /// Sent in the open session.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_keeps: BTreeMap<TaskKey, Generation>,
     /// Sent in the open session.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sent_forgets: BTreeSet<TaskKey>,
     /// Successors that were cancelled in the open session.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_cancels: BTreeMap<TaskKey, Generation>,
     /// Restarts that were sent in the open session, with their `restart_at`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_restarts: BTreeMap<TaskKey, u64>,
     /// Updates in place that were sent in the open session and are not answered yet.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_updates: BTreeMap<TaskKey, OpenUpdate>,
     /// Copies that the node cannot update in place.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub needs_restart: BTreeMap<TaskKey, NeedsRestart>,
     /// Refused tasks. They are not offered to the node again until the refusal expires.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub refusals: BTreeMap<TaskKey, NodeRefusal>,
 }
 
 /// An offer that was sent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenOffer {
     pub job: JobKey,
     pub generation: Generation,
@@ -158,7 +184,7 @@ pub struct OpenOffer {
 }
 
 /// An update in place that was sent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenUpdate {
     pub generation: Generation,
     pub version: Version,
@@ -169,7 +195,7 @@ pub struct OpenUpdate {
 }
 
 /// A running copy that cannot be updated in place.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NeedsRestart {
     /// The version and restart that the node has refused.
     pub version: Version,
@@ -181,7 +207,7 @@ pub struct NeedsRestart {
 }
 
 /// A node refused a task or failed to run it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRefusal {
     /// The reason, without the node's name.
     pub reason: String,
@@ -311,5 +337,26 @@ impl NodeView {
         [&self.stops, &self.sent_stops_if_down]
             .iter()
             .any(|stops| stops.get(&key).is_some_and(|stop| *stop >= generation))
+    }
+}
+
+/// Serializes `View::leases` as a list: its keys are not text.
+mod holders {
+    use alloc::{collections::BTreeMap, vec::Vec};
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use crate::ledger::{Holder, IndexName};
+
+    pub(super) fn serialize<S: Serializer>(
+        all: &BTreeMap<IndexName, Holder>,
+        s: S,
+    ) -> Result<S::Ok, S::Error> {
+        s.collect_seq(all.values())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        d: D,
+    ) -> Result<BTreeMap<IndexName, Holder>, D::Error> {
+        Ok(Vec::<Holder>::deserialize(d)?.into_iter().map(|holder| (holder.index(), holder)).collect())
     }
 }

@@ -6,6 +6,7 @@
 mod cuts;
 mod fit;
 mod fixes;
+mod frozen;
 mod remedy;
 mod room;
 mod search;
@@ -32,7 +33,7 @@ use crate::{
     intent::{DesiredJob, Verdict},
     job::{Template, update::Stage},
     ledger::UpdateState,
-    obstacle::{Infeasible, Obstacle},
+    obstacle::{FrozenStep, Infeasible, Obstacle},
     plan::{Plan, plan},
     task::{Report, State},
     view::NodeStatus,
@@ -162,6 +163,9 @@ impl<'a> Case<'a> {
     fn obstacles(&self, indexes: Range<u32>) -> (Vec<Obstacle>, Option<u32>) {
         let mut all = Obstacles::default();
         of_job(self.wanted).into_iter().for_each(|reason| all.add(reason, None));
+        if self.cell.intent.freeze.is_some() && self.wanted.record.update_waits_for_thaw() {
+            all.add(Infeasible::Frozen(FrozenStep::Update), None);
+        }
         let mut stuck = None;
         for index in indexes {
             let reasons =
@@ -190,7 +194,9 @@ impl<'a> Case<'a> {
             whole,
             has_time,
         });
-        let fixes = question.as_ref().map(fixes::fixes).unwrap_or_default();
+        let mut fixes = question.as_ref().map(fixes::fixes).unwrap_or_default();
+        fixes.extend(question.iter().flat_map(|question| frozen::fixes(question, &obstacles)));
+        fixes.sort_by_key(|fix| fix.cost);
         Why { obstacles, fixes, timed_out: !has_time() }
     }
 }

@@ -25,7 +25,7 @@ use std::{
 
 use agent_core::{
     api::Seen,
-    place::{PlacerAction, PlacerCore, PlacerEvent},
+    place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent},
     summary::Survey,
 };
 use generated::Random;
@@ -313,7 +313,8 @@ fn thread_cpu() -> Duration {
 fn placer() {
     let (inbox, mut out) =
         (messages(std::io::stdin(), MAX_MESSAGES_PER_PLAN), BufWriter::new(std::io::stdout()));
-    let (mut core, mut ledger, start) = (PlacerCore::default(), Ledger::default(), Instant::now());
+    let mut core = PlacerCore::new(PlacerConfig { records: true, ..PlacerConfig::default() });
+    let (mut ledger, start) = (Ledger::default(), Instant::now());
     let (mut batch, mut wake) = (Vec::new(), Duration::MAX);
     let (mut reader, start_ms) = (Reader::default(), UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     loop {
@@ -371,6 +372,8 @@ fn placer() {
                 PlacerAction::ViewChanged => {}
             }
         }
+        // The agent hands them to another thread.
+        drop(core.take_decisions());
         (0..syncs).for_each(|_| send(&mut out, &None::<ToAgent>));
         out.flush().unwrap();
     }

@@ -48,6 +48,13 @@ pub(crate) fn rfc3339(wall_ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms.min(MAX_WALL_MS))).to_string()
 }
 
+/// None: the cell is not frozen.
+pub fn frozen(ledger: &Ledger) -> Option<Box<wire::documents::freeze::Frozen>> {
+    let freeze = ledger.freeze.as_ref()?;
+    let (since, until) = (rfc3339(freeze.since_ms), freeze.until_ms.map(rfc3339));
+    Some(Box::new(wire::documents::freeze::Frozen { since, until, by: freeze.by.clone().map(|by| by.0) }))
+}
+
 /// The state in which a read was answered.
 #[derive(Debug, Clone)]
 pub struct Seen {

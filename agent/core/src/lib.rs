@@ -6,11 +6,12 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `place`, `recovery`, `domains`, `doctor`, `api`, `problems`, `summary`.
+//! `services`, `node`, `decision`, `place`, `recovery`, `domains`, `doctor`, `api`, `problems`, `summary`, `replay`.
 
 pub mod api;
 pub mod cell;
 pub mod copy_sources;
+pub mod decision;
 pub mod device;
 pub mod doctor;
 pub mod domains;
@@ -25,6 +26,7 @@ pub mod problems;
 pub mod record;
 pub mod recovery;
 mod refusal;
+pub mod replay;
 pub mod services;
 pub mod slowness;
 pub mod summary;

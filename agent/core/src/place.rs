@@ -2,7 +2,7 @@
 //! the ledger. The rules are in docs/protocol.md.
 //!
 //! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone,
-//!   `strict` the leases of strict singletons
+//!   `strict` the leases of strict singletons; `recording` keeps the decisions for a replay
 //! - `rows`, `jobs`, `census` and `rollout_status` answer users; `leaderless` does so while no placer is active
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
@@ -10,6 +10,7 @@
 mod brake;
 pub(crate) mod census;
 mod drain_status;
+mod freeze;
 mod instruct;
 mod jobs;
 mod leaderless;
@@ -19,6 +20,7 @@ pub mod node_liveness;
 mod preview;
 mod profiles;
 mod rebalance;
+mod recording;
 mod rollout_status;
 mod rows;
 mod schedules;
@@ -120,6 +122,8 @@ pub struct PlacerConfig {
     pub gather_timeout_ms: u64,
     /// For tests: panics if a plan differs from the one made from scratch.
     pub checks_plans: bool,
+    /// Keeps each decision for `PlacerCore::take_decisions`.
+    pub records: bool,
 }
 
 impl Default for PlacerConfig {
@@ -129,6 +133,7 @@ impl Default for PlacerConfig {
             silent_after_ms: 10_000,
             gather_timeout_ms: 200,
             checks_plans: false,
+            records: false,
         }
     }
 }
@@ -176,6 +181,7 @@ struct Active {
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
+    recording: recording::Recording,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -293,6 +299,7 @@ impl Active {
             wake: None,
             losses: brake::Losses::default(),
             singletons: strict::Singletons::default(),
+            recording: recording::Recording::default(),
             returns: rebalance::Returns::new(&ledger, now),
             ledger: Arc::default(),
         };

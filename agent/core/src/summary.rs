@@ -117,7 +117,9 @@ impl Survey {
 
     /// Whether readers of this placer still share it.
     pub fn is_fresh(&self, core: &PlacerCore, now: Now) -> bool {
-        self.activation == core.activation() && now.mono_ms < self.seen.now.mono_ms + self.reuse_ms
+        self.activation == core.activation()
+            && core.view().is_none_or(|(intent, _)| intent.freeze == self.seen.ledger.freeze)
+            && now.mono_ms < self.seen.now.mono_ms + self.reuse_ms
     }
 
     /// The runs whose last lines belong to the first problems.

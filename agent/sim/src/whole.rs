@@ -8,6 +8,7 @@ mod agent;
 mod checks;
 mod clients;
 mod convergence;
+mod decisions;
 mod history;
 mod machine;
 mod membership;

@@ -110,6 +110,8 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     core.restore_history(History::from_records(state.history, state.endings, &mut warnings));
 
     let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
+    let recorder = crate::decisions::Recorder::start(dir.path(), &identity.name, journal.clone());
+    let placer = placer.with_recorder(recorder.clone());
     let cell_name = identity.cell_name.clone();
     publish.send_replace(core.local_services());
     let services = Arc::new(Services {
@@ -119,6 +121,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         cell,
         addr,
         audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
+        recorder,
         identity: who,
         journal: journal.clone(),
         https,

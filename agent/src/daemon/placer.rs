@@ -38,6 +38,7 @@ use super::silent_machine;
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
+    decisions::Recorder,
     journal::Journal,
     node_handle::NodeHandle,
     session::PlacerEnd,
@@ -51,6 +52,7 @@ pub struct PlacerLoop {
     /// This node's agent. Its session uses a stream, like that of any other agent.
     own: NodeHandle,
     journal: Journal,
+    recorder: Option<Recorder>,
     inbox: UnboundedReceiver<PlacerMsg>,
     tell: UnboundedSender<PlacerMsg>,
     changed: watch::Sender<u64>,
@@ -105,6 +107,7 @@ impl PlacerLoop {
             cell,
             own,
             journal,
+            recorder: None,
             inbox,
             tell,
             changed,
@@ -119,6 +122,12 @@ impl PlacerLoop {
             patience: None,
         };
         (placer, handle)
+    }
+
+    /// The same, with a record of its decisions.
+    pub(crate) fn with_recorder(self, recorder: Recorder) -> PlacerLoop {
+        let core = PlacerCore::new(PlacerConfig { records: true, ..PlacerConfig::default() });
+        PlacerLoop { core, recorder: Some(recorder), ..self }
     }
 
     /// Runs until the ledger is shut down.
@@ -377,6 +386,7 @@ impl PlacerLoop {
         if self.lease.activation().is_some() {
             silent_machine::probe_dead(&events, &self.cell.peers, &self.tell);
         }
+        self.recorder.iter().for_each(|recorder| recorder.prepare(&mut self.core));
         for action in self.core.handle_all(clock::now(), events) {
             match action {
                 PlacerAction::Send { node, message: order } => {
@@ -401,6 +411,7 @@ impl PlacerLoop {
                 }
             }
         }
+        self.recorder.iter().for_each(|recorder| recorder.collect(&mut self.core));
     }
 }
 

@@ -85,7 +85,7 @@ pub(super) async fn advise(
         .filter(|(job, _)| only.as_ref().is_none_or(|only| *job == only))
         .filter_map(|(job, record)| item(job, record, jobs.get(job), wish, now.wall_ms))
         .collect();
-    let coverage = Coverage { stale, missing: missing.into_iter().collect(), removed: false };
+    let coverage = Coverage { stale, missing: missing.into_iter().collect(), ..Coverage::default() };
     let list = api::list(now.wall_ms, coverage, items);
     Ok(json!(Advice { list, risk: wish.max_risk, enough_s: wish.min_history_ms / 1000 }))
 }

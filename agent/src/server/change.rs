@@ -25,7 +25,9 @@ use wire::{
 };
 
 pub(super) use self::digests::{digests_of, images};
-use super::{Services, access, cell, forward::ForwardError, invalid, member, quota, recover, remark::remark};
+use super::{
+    Services, access, cell, forward::ForwardError, freeze, invalid, member, quota, recover, remark::remark,
+};
 use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -46,7 +48,8 @@ pub(super) async fn decide(
     leads(services).await?;
     let action = Action::of_change(call, &stamp.principal.0);
     access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
-    execute(services, stamp, call, images).await
+    let answer = execute(services, stamp, call, images).await?;
+    Ok(freeze::noted(answer, crate::api::frozen(&services.cell.state()).as_deref()))
 }
 
 async fn execute(
@@ -99,6 +102,8 @@ async fn execute(
             let domains = domains.clone();
             cell::set(services, stamp, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
         }
+        &ChangeCall::Freeze { for_ms } => freeze::change(services, stamp, Command::Freeze { for_ms }).await,
+        ChangeCall::Thaw => freeze::change(services, stamp, Command::Thaw { until_ms: None }).await,
         ChangeCall::SetSecret { secret, value } => {
             super::secret::set(services, stamp, key(stamp, secret), value).await
         }

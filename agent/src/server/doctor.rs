@@ -241,7 +241,7 @@ fn document(facts: &CellFacts) -> Doctor {
     let coverage = Coverage {
         stale: !facts.examined.values().any(|node| node.is_placer),
         missing: facts.unresponsive.keys().map(name).collect(),
-        removed: false,
+        ..Coverage::default()
     };
     Doctor {
         ledger_level: facts.ledger_level,

@@ -125,6 +125,9 @@ async fn as_node(
             let wanted = log::Wanted { follow, previous, tail, from, since_ms, run };
             log::here(services, task, &wanted, &mut None, out).await.map(drop)
         }
+        Call::Decisions { since_ms, until_ms, .. } => {
+            super::decisions::here(services, (since_ms, until_ms), out).await
+        }
         _ => Err(invalid("this is not asked of a node itself".to_string()).into()),
     }
 }

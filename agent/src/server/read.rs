@@ -151,7 +151,8 @@ impl Read {
     /// The job or task does not exist.
     pub(super) fn show(&self, rows: Rows, seen: &Seen) -> Result<Value, Refusal> {
         let record = |job| seen.ledger.jobs.get(job);
-        let coverage = Coverage { stale: seen.stale, missing: rows.missing, removed: false };
+        let frozen = api::frozen(&seen.ledger);
+        let coverage = Coverage { stale: seen.stale, missing: rows.missing, removed: false, frozen };
         match (self, rows.what) {
             (Read::Job(job), What::Job(parts)) => {
                 let JobParts { row, tasks, settled, update, schedule } = *parts;

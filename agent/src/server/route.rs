@@ -29,6 +29,10 @@ pub(super) async fn route(
     let images = change::images(services, &stamp, &request.call).await?;
     let forwarded = ForwardedRequest { request, to: ForwardTarget::Placer, images, task: None, run: None };
     let call = &forwarded.request.call;
+    // The placer says it in its own answers: this node's ledger may be behind.
+    if !matches!(call, Call::Read(_) | Call::Change(_) | Call::Watch { .. }) {
+        out.frozen = crate::api::frozen(&services.cell.state());
+    }
     match call.clone() {
         // The placer answers these requests.
         Call::Read(call) => read(services, &forwarded, &stamp, &call, out).await,
@@ -95,6 +99,9 @@ pub(super) async fn route(
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
         Call::Snapshot => snapshot::save(services, &stamp, out).await,
+        Call::Decisions { node, since_ms, until_ms } => {
+            super::decisions::of_node(services, &forwarded, (&node, (since_ms, until_ms)), out).await
+        }
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) | Call::ImageUpload { .. } => {

@@ -67,7 +67,7 @@ impl Seen {
         // placer has answered.
         let stale = !placer.is_some_and(|placer| heard.contains(&placer));
         let draining = members().filter(|(_, m)| m.draining).map(|(id, _)| *id).collect();
-        Seen { parts, names, coverage: Coverage { stale, missing, removed: false }, draining }
+        Seen { parts, names, coverage: Coverage { stale, missing, ..Coverage::default() }, draining }
     }
 
     fn usage(&self, by: UsageBy) -> Usage {

@@ -34,6 +34,7 @@ Nodes and the cell
   token, agent               create a join token; run the agent of a node
   drain, undrain, leave      empty a node; use it again; take it away
   label, node, cell          labels; removal of gone nodes; settings
+  freeze, thaw, replay       stop automatic steps; go on; past decisions
 Access from other machines
   login, context             log in to a cell; select one
   grant, user, quota, audit  rights; users; what they may ask for; who did what

@@ -109,9 +109,8 @@ pub(super) async fn why(target: Target, session: &Session, out: &mut Output) -> 
     if document::read::<List<Why>>(&document)?.items.is_empty() {
         return out.print(&job, output::why_no_tasks);
     }
-    out.print_text(
-        &(output::why_job(&document::read(&document)?) + &output::taken_back(&document::read(&job)?)),
-    )
+    let taken_back = output::taken_back(&document::read(&job)?);
+    out.print(&document, |list| output::why_job(list) + &taken_back)
 }
 
 pub(super) async fn fit(session: &Session, out: &mut Output) -> Result<(), Failure> {

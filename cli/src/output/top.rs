@@ -49,7 +49,8 @@ pub(crate) fn top(document: &Top, sort: Sort, space: ScreenSize) -> Vec<Line> {
         Sort::Name => {}
     }
     let busy: Vec<&BandUsage> = document.bands.iter().filter(|band| band.share.tasks > 0).collect();
-    let caveats = notes(&document.coverage);
+    let caveats = notes(&document.coverage)
+        + &document.coverage.frozen.as_deref().map(super::freeze_note).unwrap_or_default();
     let left = space.rows.saturating_sub(FIXED_LINES + busy.len() + caveats.lines().count());
     // Nodes get at most half of the lines, tasks the rest.
     let node_rows = document.nodes.len().min((left / 2).max(1));

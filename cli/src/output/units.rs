@@ -63,6 +63,11 @@ pub(super) fn age(time: &str, now: SystemTime) -> String {
     }
 }
 
+/// A time in RFC 3339 without its milliseconds.
+pub(super) fn whole_seconds(time: &str) -> String {
+    text(time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z")))
+}
+
 /// Describes how a task ended: `exited with code 3`, `killed by SIGKILL: memory limit reached`. `None` if it has not run.
 pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
     let exit = exit?;

@@ -58,6 +58,9 @@ const CALLS: &str = r#"
 {"change": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
 {"change": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
 {"change": {"cell_set": {}}}
+{"change": {"freeze": {}}}
+{"change": "thaw"}
+{"decisions": {"node": "n1"}}
 {"change": {"token": {"hash": "0", "role": "node", "uses": 1, "ttl_ms": 1}}}
 {"change": {"grant": {"principal": "none"}}}
 {"change": {"set_quota": {"owner": "none", "band": "batch", "limits": {}, "force": false}}}

@@ -14,6 +14,7 @@ mod dev;
 mod devices;
 mod disk;
 mod eviction;
+mod freeze;
 mod gate;
 mod http;
 mod limits;

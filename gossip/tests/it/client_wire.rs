@@ -156,6 +156,9 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::NewHttpKey(wire::http::NewKey { for_page: true, read_only: false, ttl_ms: 1000 }),
         Call::EndHttpKeys,
         Call::Snapshot,
+        Call::Change(ChangeCall::Freeze { for_ms: Some(7_200_000) }),
+        Call::Change(ChangeCall::Thaw),
+        Call::Decisions { node: "n1".into(), since_ms: Some(1), until_ms: None },
         Call::Read(ReadCall::Cell),
         Call::Change(ChangeCall::CellSet {
             domains: Default::default(),

@@ -116,6 +116,9 @@ verbs! {
     QuotaRm: "quota rm", Admin, AtEnd;
     QuotaBounds: "quota bounds", Admin, AtEnd;
     CellSet: "cell set", Admin, AtEnd;
+    Freeze: "freeze", Admin, AtEnd;
+    Thaw: "thaw", Admin, AtEnd;
+    ReplaySave: "replay --save", Admin, AtStart;
     Label: "label", Admin, AtEnd;
     Drain: "drain", Admin, AtEnd;
     Undrain: "undrain", Admin, AtEnd;

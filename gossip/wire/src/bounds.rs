@@ -113,6 +113,7 @@ impl Call {
             | Call::EndHttpKeys
             | Call::Snapshot
             | Call::Leave { deadline_ms: _ } => Ok(()),
+            Call::Decisions { node, since_ms: _, until_ms: _ } => text("node", node, MAX_NAME),
             Call::StopHere { job, index: _ } | Call::Watch { job } => job.check(),
             Call::Advise { job, risk: _, enough_ms: _ } | Call::Endpoints { job, follow: _ } => {
                 each(job, JobName::check)
@@ -199,6 +200,7 @@ impl ChangeCall {
                 secret_name(secret)?;
                 over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
             }
+            ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw => Ok(()),
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
             ChangeCall::Stop { job, index: _ }
             | ChangeCall::Delete { job }

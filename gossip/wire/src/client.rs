@@ -147,6 +147,13 @@ pub enum Call {
     EndHttpKeys,
     /// The ledger and the reports of all nodes: `Item`s with the `snapshot::SnapshotPart`s of a file.
     Snapshot,
+    /// The decisions that a node has recorded as the placer: `Item`s with the `documents::replay::RecordPart`s of a file. It has at least
+    /// those between the two times (milliseconds since 1970).
+    Decisions {
+        node: String,
+        since_ms: Option<u64>,
+        until_ms: Option<u64>,
+    },
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// The node that takes the request recovers the cell: a `documents::recovery::Recovered`.
@@ -309,6 +316,11 @@ pub enum ChangeCall {
         #[serde(default, skip_serializing_if = "placement::ledger::DomainSettings::is_empty")]
         domains: placement::ledger::DomainSettings,
     },
+    /// Freezes the cell, for so long or until `Thaw`. Both are answered by a `documents::freeze::FreezeChanged`.
+    Freeze {
+        for_ms: Option<u64>,
+    },
+    Thaw,
     /// Creates a token for nodes, or for a user or admin called `name`. The client generates the secret and sends only
     /// its hash, so that a repeated request creates one token. Answered by a
     /// `documents::cell::Token`.

@@ -10,11 +10,13 @@ pub mod change;
 pub mod diff;
 pub mod doctor;
 pub mod endpoint;
+pub mod freeze;
 pub mod image;
 pub mod job;
 pub mod node;
 mod open_enum;
 pub mod recovery;
+pub mod replay;
 pub mod schedule;
 pub mod secret;
 pub mod task;
@@ -68,6 +70,9 @@ pub struct Coverage {
     /// The node that answers was removed from its cell: it knows only itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// Present while the cell is frozen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<Box<freeze::Frozen>>,
 }
 
 impl Coverage {

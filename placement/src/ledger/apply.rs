@@ -70,7 +70,11 @@ impl Ledger {
         let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
         self.clock_ms = self.clock_ms.max(entry.at_ms);
         let jobs = growing_jobs(&entry.command);
-        let answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
+        let before = self.freeze.is_some().then(|| self.jobs.clone());
+        let mut answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
+        if let (Some(before), Ok(answer)) = (before, &mut answer) {
+            self.note_asked(&at, &entry.command, &before, answer);
+        }
         if self.level >= SUMMARY_LEVEL {
             // The jobs of one entry have one owner.
             match jobs.first() {
@@ -106,6 +110,8 @@ impl Ledger {
             Command::Set { lost_after_ms, host_network, node_loss, domains } => {
                 self.set(*lost_after_ms, *host_network, *node_loss, domains)
             }
+            Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
+            Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),
             Command::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
@@ -144,6 +150,7 @@ impl Ledger {
             Command::StepUpdate { uid, update, seq, step } => {
                 Ok(self.step_update(at, *uid, (*update, *seq), step))
             }
+            Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),
             Command::Trigger { job, time } => self.trigger(at, job, time),
             Command::Stop { job, index } => self.stop(at, job, *index),

@@ -294,6 +294,7 @@ impl JobRecord {
             revision: u64::from(at.level >= FIRST_REVISION_LEVEL),
             update: None,
             queued: at.level >= UPDATE_LEVEL && first_state(&document) == UpdateState::Queued,
+            asked: None,
             nodes: Default::default(),
             versions: Vec::new(),
             stopped: false,

@@ -17,6 +17,7 @@ use super::{
     UpdateStep,
     apply::{CHANGED, UNCHANGED},
     domains::DOMAIN_LEVEL,
+    freeze::FREEZE_LEVEL,
     recovery::RECOVERY_LEVEL,
 };
 use crate::{
@@ -85,6 +86,8 @@ impl Command {
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
                 LEASE_LEVEL
             }
+            Command::Freeze { .. } | Command::Thaw { .. } => FREEZE_LEVEL,
+            Command::StepUpdate { step: UpdateStep::Served { .. }, .. } => FREEZE_LEVEL,
             Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
             Command::StepTimed { .. } | Command::Trigger { .. } => 3,
             Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,

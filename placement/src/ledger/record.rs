@@ -5,6 +5,7 @@
 //! its keys.
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     string::String,
     vec::Vec,
@@ -13,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes, UnknownFields, Update,
+    Asked, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes, UnknownFields,
+    Update,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
@@ -38,6 +40,9 @@ pub struct JobRecord {
     /// It is new, and starts after other jobs (`after`).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub queued: bool,
+    /// What commands have asked of it while the cell is frozen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked: Option<Box<Asked>>,
     /// Of a system job.
     #[serde(default, skip_serializing_if = "SystemNodes::is_default")]
     pub nodes: SystemNodes,

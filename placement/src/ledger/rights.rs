@@ -195,6 +195,8 @@ fn may(
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)
+        | Command::Freeze { .. }
+        | Command::Thaw { .. }
         | Command::Recovery(_)
         | Command::Leases(_)
         | Command::Domain(..)

@@ -3,6 +3,7 @@
 //! An update is a list of indexes that have the new version; all others have the old one, wherever they start. The placer adds to
 //! the list step by step (`crate::update`), and to go back is to drop it: one entry, which nothing can hold up.
 
+mod deadlines;
 mod verbs;
 
 use alloc::{
@@ -34,9 +35,6 @@ pub use verbs::UpdateVerb;
 /// The ledger level at which jobs have updates with stages. Below it, all tasks get a new version one after the other.
 pub(crate) const UPDATE_LEVEL: u32 = 2;
 
-/// How often a new placer may extend the deadline without progress in between. More would keep an update open for ever in a
-/// cell whose placer changes all the time.
-const MAX_EXTENSIONS: u32 = 8;
 const MAX_REASON_BYTES: usize = 400;
 
 /// An update that is open, or the last one.
@@ -126,6 +124,10 @@ pub enum UpdateStep {
     Replaced {
         version: Version,
     },
+    /// All tasks run that were asked for during the freeze, up to the entry `at`.
+    Served {
+        at: u64,
+    },
     /// The jobs after which it was to start are ready.
     Begin,
     /// These indexes are to have the new version, and those not any more.
@@ -168,7 +170,7 @@ impl Ledger {
     ) -> Answer {
         let Some(key) = self.update_index().by_uid.get(&uid).cloned() else { return UNCHANGED };
         let Some(record) = self.jobs.get_mut(&key) else { return UNCHANGED };
-        if record.is_ended() {
+        if record.is_ended() || self.freeze.is_some() && record.step_waits_for_thaw(step) {
             return UNCHANGED;
         }
         let record = Arc::make_mut(record);
@@ -186,6 +188,7 @@ impl Ledger {
         update.seq = seq.saturating_add(1);
         match step {
             UpdateStep::Passed { .. } | UpdateStep::Replaced { .. } | UpdateStep::Nodes(_) => {}
+            UpdateStep::Served { .. } => {}
             UpdateStep::Begin => {
                 update.state = UpdateState::Moving;
                 update.progressed(at.ms);
@@ -228,21 +231,6 @@ impl Ledger {
             }
         }
         CHANGED
-    }
-
-    /// A new placer: deadlines begin anew, since nobody has acted meanwhile.
-    pub(super) fn extend_deadlines(&mut self, now_ms: u64) {
-        for (key, record) in &self.jobs.clone() {
-            let moving =
-                |update: &Update| update.state == UpdateState::Moving && update.extensions < MAX_EXTENSIONS;
-            if record.update.as_ref().is_some_and(moving)
-                && let Some(update) =
-                    self.jobs.get_mut(key).and_then(|record| Arc::make_mut(record).update.as_mut())
-            {
-                update.extensions += 1;
-                update.progress_ms = now_ms;
-            }
-        }
     }
 }
 
@@ -320,6 +308,7 @@ impl JobRecord {
             UpdateStep::Replaced { version } => {
                 self.version == version && !take(&mut self.earlier_limits).is_empty()
             }
+            UpdateStep::Served { at } => self.asked.take_if(|asked| asked.at == at).is_some(),
             UpdateStep::Begin if id == 0 => take(&mut self.queued).then(|| self.begin(at)).is_some(),
             _ => return None,
         })

@@ -3,8 +3,10 @@
 use alloc::{collections::BTreeSet, string::ToString};
 use core::ops::Range;
 
-use super::{Pending, Plan, disruption::DownCause, settle::JobProgress, strict, update_step::waits_for};
-use crate::obstacle::{Infeasible, Obstacle};
+use super::{
+    Pending, Plan, disruption::DownCause, freeze, settle::JobProgress, strict, update_step::waits_for,
+};
+use crate::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 /// Cuts the indexes into ranges in which all are alike, and adds each to those that need a place or to the pending ones.
 pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Plan) {
@@ -13,6 +15,11 @@ pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Pl
     for alike in ends.map(|end| core::mem::replace(&mut start, end)..end).filter(|alike| !alike.is_empty()) {
         match must_wait(now, alike.start) {
             Some(pending) => plan.pending.insert(now.wanted.uid(), alike, pending),
+            None if freeze::holds_placement(now.cell, now.wanted, alike.start) => {
+                now.down.add_all(alike.clone(), DownCause::Unplaced);
+                let frozen = Obstacle::everywhere(Infeasible::Frozen(FrozenStep::Placement));
+                plan.pending.insert(now.wanted.uid(), alike, Pending::because(frozen));
+            }
             None => now.missing.push(alike),
         }
     }
@@ -27,6 +34,10 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
     all.extend(view.completing.range(keys()).map(|key| key.index));
     all.extend(view.moving.range(keys()).map(|(key, _)| key.index));
     all.extend(directory.refusals.range(keys()).map(|(key, _)| key.index));
+    if let Some(asked) = &wanted.record.asked {
+        all.extend(asked.indexes.range(indexes.clone()));
+        all.extend(asked.from.filter(|from| indexes.contains(from)));
+    }
     if !view.leases.is_empty() {
         let leased = view.leases.range((wanted.key.clone(), first)..=(wanted.key.clone(), last));
         all.extend(leased.map(|((_, index), _)| *index));

@@ -15,7 +15,7 @@ use super::{
     choose,
     copies::Cell,
     directory::{Directory, Locations},
-    preempt, rebalance, replace,
+    freeze, preempt, rebalance, replace,
     settle::{self, JobProgress},
     slow_nodes,
     system::{self, SystemJobs},
@@ -62,6 +62,11 @@ impl Planner {
         self.changed_nodes.insert(id);
     }
 
+    /// The nodes of which the planner was told since the last plan.
+    pub fn changed_nodes(&self) -> &BTreeSet<NodeId> {
+        &self.changed_nodes
+    }
+
     /// The job was added to the intent, changed or removed.
     pub fn job_changed(&mut self, job: &JobKey) {
         self.open.entry(Arc::new(job.clone())).or_default().has_changed = true;
@@ -88,6 +93,9 @@ impl Planner {
             !open.indexes.is_empty() || !open.missing.is_empty() || wanted.is_some_and(is_busy)
         });
         let node_changes = self.system.changes(intent, view);
+        if intent.freeze.is_some() {
+            freeze::hold_copies(&mut jobs, &mut plan);
+        }
         if jobs.iter().any(JobProgress::needs_nodes) || !view.rebalancing.is_empty() {
             let nodes = self.nodes.get_or_insert_with(|| Nodes::new(view));
             system::reserve(&node_changes, view, &mut nodes.table);

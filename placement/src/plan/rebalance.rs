@@ -22,7 +22,7 @@ use crate::{
 
 pub(super) fn rebalance(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
     let cell = budgets.cell;
-    for name in cell.view.rebalancing.iter().filter(|_| cell.all_reported()) {
+    for name in cell.view.rebalancing.iter().filter(|_| cell.all_reported() && cell.intent.freeze.is_none()) {
         if budgets.position(name).is_none_or(|at| !improve(budgets, at, nodes, plan)) {
             plan.balanced.push(name.clone());
         }

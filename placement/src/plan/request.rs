@@ -12,7 +12,7 @@ use crate::{
     image::ARCH,
     job::{Job, Kind},
     ledger::{ALLOC_LEVEL, LEASE_LEVEL},
-    obstacle::{Infeasible, Obstacle},
+    obstacle::{FrozenStep, Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
     task::TaskSpec,
@@ -190,6 +190,10 @@ impl<'a> Request<'a> {
         });
         loop {
             let place = nodes.best(&mut self.search, spread)?;
+            if now.cell.intent.freeze.is_some() && !place.victims.is_empty() {
+                self.obstacles.push(Obstacle::everywhere(Infeasible::Frozen(FrozenStep::Preemption)));
+                return None;
+            }
             // Its older copies may still have a lower priority. They end only by the rules of its update.
             if place.victims.iter().all(|victim| victim.key.uid != now.wanted.uid()) {
                 return Some(place);

@@ -15,18 +15,19 @@ use super::{
     copies::{Cell, Copy},
     directory::Locations,
     earlier_limits::{has_earlier_limits, is_replaced},
+    freeze,
+    lost_nodes::lost_nodes,
     settle::JobProgress,
     start_first, system,
 };
 use crate::{
     change::Change,
-    ids::{Generation, NodeId, TaskKey},
+    ids::NodeId,
     intent::{DesiredJob, Intent, Verdict},
     job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
     ledger::{UPDATE_LEVEL, Update, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
-    task::{GateVerdict, Report, State},
-    view::{NodeStatus, NodeView, View},
+    task::{GateVerdict, State},
 };
 
 /// An update is given up when so many nodes were lost soon after a task of the new version had started on them. One may be chance.
@@ -63,6 +64,7 @@ pub(super) fn has_steps(intent: &Intent, wanted: &DesiredJob) -> bool {
         && (record.queued && !record.is_finished()
             || record.open_update().is_some()
             || is_unproven
+            || record.asked.is_some() && !record.is_finished()
             || has_earlier_limits(intent, wanted))
 }
 
@@ -73,7 +75,7 @@ pub(super) fn update_steps(
     plan: &mut Plan,
 ) {
     for (wanted, nodes) in node_changes.values() {
-        propose(wanted, (0, wanted.record.nodes.seq + 1), UpdateStep::Nodes(nodes.clone()), cell.view, plan);
+        propose(wanted, (0, wanted.record.nodes.seq + 1), UpdateStep::Nodes(nodes.clone()), cell, plan);
     }
     // Until all nodes have reported, tasks seem to be missing.
     if !cell.all_reported() {
@@ -83,18 +85,23 @@ pub(super) fn update_steps(
     for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(cell.intent, now.wanted))
     {
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
+        if let Some(at) = freeze::served(cell, wanted, locations) {
+            // No step of an update has these numbers.
+            propose(wanted, (at, u32::MAX), UpdateStep::Served { at }, cell, plan);
+            continue;
+        }
         let update = wanted.record.open_update();
         let queued = update.filter(|update| update.state == UpdateState::Queued);
         if wanted.record.queued || queued.is_some() {
             if waits_for(cell, wanted).is_none() {
                 let (id, seq) = queued.map_or((0, 0), |update| (update.id, update.seq));
-                propose(wanted, (id, seq), UpdateStep::Begin, view, plan);
+                propose(wanted, (id, seq), UpdateStep::Begin, cell, plan);
             }
             continue;
         }
         if update.is_none() && has_earlier_limits(cell.intent, wanted) && is_replaced(view, wanted, locations)
         {
-            propose(wanted, (0, 0), UpdateStep::Replaced { version: wanted.record.version }, view, plan);
+            propose(wanted, (0, 0), UpdateStep::Replaced { version: wanted.record.version }, cell, plan);
             continue;
         }
         if !job.kind.is_service() || update.is_none() && wanted.passed {
@@ -116,7 +123,7 @@ pub(super) fn update_steps(
             None => continue,
         };
         match next {
-            Next::Step(step) => propose(wanted, (id, seq), step, view, plan),
+            Next::Step(step) => propose(wanted, (id, seq), step, cell, plan),
             Next::At(ms) => plan.wake_at(ms),
             Next::Nothing => {}
         }
@@ -131,8 +138,17 @@ fn skip_full_nodes(wanted: &DesiredJob, seen: &mut Vec<Seen<'_>>, plan: &Plan) {
     }
 }
 
-fn propose(wanted: &DesiredJob, (update, seq): (u64, u32), step: UpdateStep, view: &View, plan: &mut Plan) {
-    let uid = wanted.uid();
+fn propose(
+    wanted: &DesiredJob,
+    (update, seq): (u64, u32),
+    step: UpdateStep,
+    cell: Cell<'_>,
+    plan: &mut Plan,
+) {
+    if cell.intent.freeze.is_some() && wanted.record.step_waits_for_thaw(&step) {
+        return;
+    }
+    let (uid, view) = (wanted.uid(), cell.view);
     let sent = view.sent_steps.get(&uid);
     if sent.is_none_or(|sent| (sent.update, sent.seq) != (update, seq) || sent.again_ms <= view.now_ms) {
         plan.steps.push(PlannedStep { uid, update, seq, step });
@@ -266,30 +282,6 @@ fn next_step(
     let open = open.or_else(|| seen.iter().find(|task| task.copy.is_none()));
     let why = open.map_or(String::new(), |task| format!(": {}", what_keeps(wanted, task, plan)));
     give_up(open.map(|task| task.index), format!("no progress for {for_ms}{why}"))
-}
-
-/// The nodes that were lost while a copy of the new version was in its watch there, and are not in the ledger yet. A node that
-/// has returned says so itself.
-fn lost_nodes(wanted: &DesiredJob, update: &Update, cell: Cell<'_>) -> BTreeMap<NodeId, Generation> {
-    let lost_copy = |node: &NodeView, key: &TaskKey, report: &Report| {
-        if wanted.update_change(key.index) != Some(Change::Restart) {
-            return None;
-        }
-        let is_gone = node.status == NodeStatus::Gone;
-        let next = report.successor.as_ref().filter(|next| next.state == State::Running);
-        let next = next.filter(|next| is_gone && next.version == update.to).map(|next| next.generation);
-        let in_watch = is_gone && report.state == State::Running && !report.watched;
-        let lost = report.version == update.to && (in_watch || report.machine_lost);
-        next.or(lost.then_some(report.generation))
-    };
-    let of_node = |id: &NodeId| {
-        let node = cell.view.nodes.get(id)?;
-        let copies = node.tasks.range(wanted.task(0)..=wanted.task(u32::MAX));
-        let newest = copies.filter_map(|(key, report)| lost_copy(node, key, report)).max()?;
-        (!update.knows_loss(*id, newest)).then_some((*id, newest))
-    };
-    let present = cell.directory.locations(&wanted.key).keys().map(|(.., id)| id);
-    present.chain(&cell.directory.gone).collect::<BTreeSet<_>>().into_iter().filter_map(of_node).collect()
 }
 
 /// Goes on within the stage, or to the next one. None: it waits for tasks.

@@ -12,6 +12,7 @@ mod document;
 mod domains;
 mod forecast;
 mod formats;
+mod freeze;
 mod gate;
 #[path = "../generated/mod.rs"]
 mod generated;

@@ -12,6 +12,7 @@ pub(crate) mod placer;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
+pub(crate) mod replay;
 pub(crate) mod secrets;
 pub(crate) mod strict;
 pub(crate) mod submissions;

@@ -146,6 +146,8 @@ const BENCHES: &[Bench] = &[
         cell::batch::pipeline,
     ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
+    ("replay", "decisions of N minutes with updates and faults, planned again", 60, cell::replay::on_hosts),
+    ("replay-sim", "the same for N hours in the simulation", 24, cell::replay::in_simulation),
     ("strict", "N random faults on the hosts of strict singletons", 100, cell::strict::run),
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
     ("allocs", "an alloc with two tasks, moved N times by drains", 50, cell::allocs::run),

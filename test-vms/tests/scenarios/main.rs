@@ -16,6 +16,7 @@ mod cut_off;
 mod disk_hangs;
 mod domains;
 mod free_task_evicted;
+mod freeze;
 mod history;
 mod image;
 mod install;

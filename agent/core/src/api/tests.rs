@@ -221,7 +221,7 @@ fn documents_keep_their_form() {
         addr: Some("10.0.0.9:7411"),
         ..About::default()
     };
-    let covered = Coverage { stale: true, missing: vec!["n2".into()], removed: false };
+    let covered = Coverage { stale: true, missing: vec!["n2".into()], ..Coverage::default() };
     let update = update_status();
     let whole = |kind, settled: Option<&RolloutStatus>| {
         let update = Some(&update).filter(|_| kind == Kind::Service);

@@ -20,10 +20,12 @@ impl Active {
     pub(super) fn replan(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
         self.repeat_stops(actions);
         for _ in 0..4 {
+            self.note_changed_nodes();
             self.plan = self.planner.plan(&self.intent, &self.view);
             if self.config.checks_plans {
                 assert_eq!(self.plan, plan(&self.intent, &self.view), "the planner has missed a change");
             }
+            self.record_plan();
             self.plan.balanced.iter().for_each(|job| _ = self.view.rebalancing.remove(job));
             if let Some(brake) = &mut self.view.brake {
                 brake.left = brake.left.saturating_sub(self.plan.braked_offers);
@@ -77,6 +79,7 @@ impl Active {
             self.update_view(node, |node| {
                 node.tasks.entry(key).and_modify(|report| report.gate = None);
             });
+            self.recording.note_task(node, key);
             self.send(node, PlacerCommand::EndGate { key, generation }, actions);
         }
         for restart in plan.restarts {

@@ -70,7 +70,8 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobPrev
     after.update = None;
     let mut jobs = cell.intent.jobs.clone();
     jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &Arc::new(after))));
-    let next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
+    let mut next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
+    next.freeze.clone_from(&ledger.freeze);
     Ok(JobPreview {
         job: job.clone(),
         from: before.map(|before| before.version),

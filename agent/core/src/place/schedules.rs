@@ -15,7 +15,7 @@ use wire::documents::{
 use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
 /// The wall clock may be set, so it is read at least so often while anything waits for it.
-const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
+pub(super) const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
 
 /// Times are monotonic.
 #[derive(Debug, Default)]
@@ -29,18 +29,19 @@ pub(super) struct Timers {
 
 impl Active {
     pub(super) fn propose_timed(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
-        let timers = &mut self.timers;
-        if timers.wake_ms.is_none_or(|wake_ms| wake_ms > now.mono_ms) {
+        if self.timers.wake_ms.is_none_or(|wake_ms| wake_ms > now.mono_ms) {
             return;
         }
         let timed::Due { steps, wake_ms } = timed::due(&self.intent, &self.view);
-        if !steps.is_empty() && (steps != timers.sent || timers.again_ms <= now.mono_ms) {
-            timers.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
+        if !steps.is_empty() && (steps != self.timers.sent || self.timers.again_ms <= now.mono_ms) {
+            self.timers.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
+            self.record_timed(&steps);
             actions.push(PlacerAction::Propose(Command::StepTimed { steps: steps.clone() }));
         }
         let next =
             wake_ms.map(|ms| now.mono_ms + ms.saturating_sub(now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
-        timers.wake_ms = next.into_iter().chain(steps.first().map(|_| timers.again_ms)).min();
+        let (thaw, timers) = (self.end_freeze(now, actions), &mut self.timers);
+        timers.wake_ms = next.into_iter().chain(thaw).chain(steps.first().map(|_| timers.again_ms)).min();
         timers.sent = steps;
     }
 
@@ -56,6 +57,9 @@ impl Active {
         let is_running = self.intent.runs(&wanted.key).any(|run| !run.record.is_ended());
         let usual = if is_running { JobState::Running } else { JobState::Waiting };
         Some(match wanted.next_run_ms {
+            Some(_) if self.intent.freeze.is_some() => {
+                (usual, "no runs start while the cell is frozen".into())
+            }
             Some(ms) => (usual, format!("next run at {}", calendar.format(ms))),
             None if state.paused => (JobState::Paused, "its schedule is paused".into()),
             None => (usual, "no runs start while its count is 0".into()),

@@ -4,7 +4,7 @@ use placement::{
     ids::{Generation, NodeId, TaskKey, Uid, Version},
     intent::Verdict,
     job::Kind,
-    task::{Report, State},
+    task::{Cause, Report, State},
     time::Now,
     view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView, OpenUpdate},
 };
@@ -112,6 +112,7 @@ impl Active {
         let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
             return Effect::Nothing;
         };
+        self.recording.note_report(id, node, &report);
         let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
@@ -198,6 +199,20 @@ impl Active {
                 self.view.moving.insert(key, id);
                 self.view.preempted.extend(report.preempted_by.is_some().then_some(key));
             }
+        }
+        // A freeze holds tasks that are not moving, and those that an earlier placer has stopped may have ended by now.
+        if self.intent.freeze.is_some() {
+            let was_stopped = |report: &&Report| {
+                report.state.is_final()
+                    && (node.draining
+                        || report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Stopped))
+                    && self.intent.verdict(report.key) == Verdict::Wanted
+                    && self
+                        .last
+                        .get(&report.key)
+                        .is_some_and(|(_, last)| last.generation == report.generation)
+            };
+            self.view.moving.extend(node.tasks.values().filter(was_stopped).map(|report| (report.key, id)));
         }
     }
 }

@@ -54,7 +54,7 @@ impl Active {
         let (Some(update), Ok(job)) = (&wanted.record.update, &wanted.job) else { return None };
         let stage = job.update.stages.get(update.stage as usize);
         let until_ms = match stage {
-            _ if update.state != UpdateState::Moving => None,
+            _ if update.state != UpdateState::Moving || self.waits_for_thaw(wanted) => None,
             Some(Stage::Approve) => None,
             Some(Stage::Wait(ms)) => Some(update.progress_ms.saturating_add(*ms)),
             _ => Some(update.progress_ms.saturating_add(job.update.deadline_ms)),
@@ -103,6 +103,9 @@ impl Active {
             (UpdateState::Moving, _) if wanted.indexes().next().is_none() => {
                 self.lacks_nodes(wanted).unwrap_or_else(|| "waits until the job has tasks again".to_string())
             }
+            (UpdateState::Moving, _) if self.waits_for_thaw(wanted) => {
+                format!("{progress}; the cell is frozen: `covey thaw` or `covey resume {name}` goes on")
+            }
             (UpdateState::Moving, Some(Stage::Approve)) => format!(
                 "{progress}; stage {} of {stages} waits for `covey promote {name}`; `covey abort {name}` goes back to version {from}",
                 stage + 1
@@ -124,6 +127,10 @@ impl Active {
                 }
             }
         }
+    }
+
+    fn waits_for_thaw(&self, wanted: &DesiredJob) -> bool {
+        self.intent.freeze.is_some() && wanted.record.update_waits_for_thaw()
     }
 
     /// Why a released task is not replaced yet.

@@ -60,6 +60,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.split_volumes());
     found.extend(cell.promised());
     found.extend(cell.brake());
+    found.extend(cell.freeze());
     found
 }
 
@@ -265,6 +266,25 @@ impl Cell<'_> {
         let mut found = Found::new(Waiting, ProblemKind::Finding, "brake".into(), doctor::brake_text(brake));
         found.problem.tasks = brake.waiting_tasks as u32;
         found.fix("covey cell set brake-rate=1000", "only if the nodes are really down, not just cut off");
+        Some(found)
+    }
+
+    fn freeze(&self) -> Option<Found> {
+        let waiting = self.core.waiting_for_thaw().filter(|waiting| !waiting.jobs.is_empty())?;
+        let (intent, _) = self.core.view()?;
+        let counts = [(waiting.tasks, "task"), (waiting.updates, "update"), (waiting.schedules, "schedule")];
+        let counts: Vec<_> =
+            counts.iter().filter(|(n, _)| *n > 0).map(|(n, noun)| counted(*n, noun)).collect();
+        let jobs = waiting.jobs.iter().filter_map(|uid| intent.by_uid(*uid)).take(MAX_SEPARATE);
+        let jobs: Vec<String> = jobs.map(|job| job.key.to_string()).collect();
+        let more = waiting.jobs.len() - jobs.len();
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        let cause = format!("waiting for its end: {}, of {}{more}", counts.join(", "), jobs.join(", "));
+        let mut found = Found::new(Waiting, ProblemKind::Finding, "freeze".into(), cause);
+        (found.problem.tasks, found.jobs) = (waiting.tasks as u32, waiting.jobs);
+        found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
+        found.fix("covey thaw", "ends the freeze");
+        found.fix(format!("covey why {}", jobs.first()?), "shows what waits, and how to let only that go on");
         Some(found)
     }
 

@@ -69,7 +69,12 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
     let rows = entries.iter().take(MAX_NODES).filter_map(|node| core.node(node.id));
     CellSummary {
         as_of: rfc3339(seen.now.wall_ms),
-        coverage: Coverage { stale: seen.stale, missing: missing.collect(), removed: false },
+        coverage: Coverage {
+            stale: seen.stale,
+            missing: missing.collect(),
+            removed: false,
+            frozen: api::frozen(&seen.ledger),
+        },
         cell: seen.ledger.cell.as_ref().map(|cell| cell.name.clone()).unwrap_or_default(),
         placer: seen.placer.as_ref().and_then(name),
         voters: seen.voters.iter().filter_map(name).collect(),

@@ -69,7 +69,11 @@ impl Placer {
         heard: ResponseTracker,
     ) -> Placer {
         Placer {
-            core: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
+            core: PlacerCore::new(PlacerConfig {
+                checks_plans: true,
+                records: true,
+                ..PlacerConfig::default()
+            }),
             lease: PlacerLease::new(id),
             liveness: NodeLiveness::default(),
             metrics: raft.metrics(),
@@ -272,7 +276,14 @@ impl World {
             self.log(|_| format!("n{} placer: {event:?}", id.0));
         }
         self.mislead_placer(id, &mut event);
-        let actions = self.agents.get_mut(&id).unwrap().placer.core.handle(now, event);
+        let core = &mut self.agents.get_mut(&id).unwrap().placer.core;
+        core.pause_recording(self.decisions.is_none());
+        let actions = core.handle(now, event);
+        if let Some(Err(text)) =
+            self.decisions.as_mut().map(|decisions| decisions.collect(id, core, &actions))
+        {
+            self.checks.fail("freeze", text);
+        }
         for action in actions {
             self.log(|_| format!("n{}     {action:?}", id.0));
             match action {

@@ -36,6 +36,8 @@ pub(super) struct World {
     pub(super) streams: Streams,
     pub(super) checks: Checks,
     pub(super) history: History,
+    /// None: the placers record no decisions.
+    pub(super) decisions: Option<super::decisions::Decisions>,
     pub(super) singletons: super::singletons::Singletons,
     /// The rule that is disabled, to prove that a check notices.
     pub(super) disabled_rule: Option<Rule>,
@@ -81,6 +83,7 @@ impl World {
                 streams: Streams::default(),
                 checks: Checks::default(),
                 history: History::default(),
+                decisions: None,
                 singletons: Default::default(),
                 disabled_rule: without,
                 sent_stops: BTreeSet::new(),

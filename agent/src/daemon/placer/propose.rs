@@ -8,7 +8,7 @@ use placement::{
 use wire::EventRecord;
 
 use super::PlacerLoop;
-use crate::journal::of_job;
+use crate::journal::{of_cell, of_job};
 
 impl PlacerLoop {
     /// Proposes an entry. If that fails, the core proposes it again.
@@ -18,7 +18,10 @@ impl PlacerLoop {
         {
             return;
         }
-        let event = self.failed_update(&command);
+        let event = match command {
+            Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has ended at its time".into())),
+            _ => self.failed_update(&command),
+        };
         let entry = Entry::new(None, clock::now().wall_ms, command);
         let (ledger, journal) = (self.cell.ledger.clone(), self.journal.clone());
         tokio::spawn(async move {

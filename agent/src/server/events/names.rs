@@ -11,7 +11,7 @@ const KINDS: &str = "\
     accepted adopted agent_failed agent_started agent_stopped cell_set certificate_failed \
     certificate_issued changed cp cpu_restored cpu_throttled declared_off deleted device_found \
     device_lost devices disk_full disk_short disk_well drain dropped duplicate_node evicted exec exited \
-    failed fetched file_changed gate_failed gave_way granted healthy held image_copied image_kept \
+    failed fetched file_changed frozen gate_failed gave_way granted healthy held image_copied image_kept \
     image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
     images_collected initializing killed labelled leased ledger_behind ledger_level log_lost moved \
     names_restored new_authority no_notice node_alive node_avoided node_drained node_gone node_removed \
@@ -19,7 +19,7 @@ const KINDS: &str = "\
     preempted quota_set readopted ready recovered refused registry_login reload_failed reloaded removed \
     restarted restarting rules_restored scaled schedule_paused schedule_resumed secret_removed \
     secret_set session start_failed started started_up stopped stopping store_failed submitted succeeded \
-    successor_failed taken_back token_made token_removed took_over triggered undrain unhealthy \
+    successor_failed taken_back thawed token_made token_removed took_over triggered undrain unhealthy \
     unknown_container unpacked update_halted update_paused update_promoted update_resumed user_removed \
     volume_lost volume_removed voter_added voter_removed warning";
 

@@ -1,6 +1,6 @@
 // What all views share: the top bar, notices about missing data, and the tab's title and icon.
 import { session } from '../data/api.js';
-import { ago, capital, someNodes } from '../lib/format.js';
+import { ago, at, capital, someNodes } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
 import { PAGES, link } from '../lib/route.js';
 import { errorText, icon } from './layout.js';
@@ -63,6 +63,13 @@ function notice(view, cell, error) {
     && box('unknown', `No answer from ${someNodes(silent)}. Logs and the latest events from there are missing.`);
 }
 
+function freezeNotice(cell) {
+  const frozen = cell?.frozen;
+  return frozen && html`<p class="notice wait" role="status">${glyph('suspect')}<span>The cell is frozen
+    since ${at(frozen.since)}${frozen.until && html`, until ${at(frozen.until)}`}: updates and schedules wait, and no task
+    is moved or replaced. Commands still work. <code>covey thaw</code> ends it.</span></p>`;
+}
+
 /** The second argument is the store's entry of the summary. */
 export function frame({ view, args }, { data: cell, error }, body) {
   const pages = PAGES.map(([page, title]) => html`<a href="${link.page(page)}"
@@ -75,7 +82,7 @@ export function frame({ view, args }, { data: cell, error }, body) {
         title="${session.user}${session.read_only && ', read-only'}"><i></i><span>${freshness(cell, error)}</span>
       </span>`}</header>
     <main tabindex="-1" class="${error && 'offline'}">
-      ${notice(view, cell, error)}<div data-key="${[view, ...args].join('/')}">${body}</div></main>`;
+      ${freezeNotice(cell)}${notice(view, cell, error)}<div data-key="${[view, ...args].join('/')}">${body}</div></main>`;
 }
 
 /** A tab in the background shows the number of problems, and the worst of them as a colour. */

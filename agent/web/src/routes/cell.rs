@@ -14,6 +14,7 @@ use wire::{
         List, Single,
         cell::Cell,
         doctor::Doctor,
+        freeze::FreezeChanged,
         image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
         node::{Drained, Labelled, Left, Node, Pruned, Removed},
         recovery::Recovered,
@@ -39,6 +40,11 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| Call::Doctor),
         route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", () -> SnapshotPart,
             |_| Call::Snapshot)
+        .streams()
+        .not_for_page(),
+        route!(GET "/v1/nodes/{node}/decisions", "Sends the decisions that a node has recorded as the placer, in parts",
+            (since_ms: Option<u64>, until_ms: Option<u64>) -> wire::documents::replay::RecordPart,
+            |c| Call::Decisions { node: c.path("node")?, since_ms, until_ms })
         .streams()
         .not_for_page(),
         route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| Call::Top),
@@ -117,6 +123,11 @@ pub(super) fn changes() -> Vec<Route> {
             let domains = DomainSettings { acme, acme_ca, proxy_image };
             ChangeCall::CellSet { lost_after_ms, host_network, node_loss, domains }
         }),
+        route!(POST "/v1/cell/freeze", "Stops all that the placer does by itself", (
+            /// Without it: until the thaw.
+            for_ms: Option<u64>,
+        ) -> FreezeChanged, |_| ChangeCall::Freeze { for_ms }),
+        route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| ChangeCall::Thaw),
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,

@@ -52,6 +52,7 @@ impl Action {
             Call::EndHttpKeys => by.asks(Verb::UiEnd),
             Call::Snapshot => by.asks(Verb::SnapshotSave),
             Call::Doctor => by.asks(Verb::Doctor),
+            Call::Decisions { node, .. } => by.asks(Verb::ReplaySave).with(node),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
             Call::Leave { .. } => by.asks(Verb::Leave),
@@ -171,6 +172,8 @@ impl Asker<'_> {
             ChangeCall::SetSecret { secret, .. } => self.on(Verb::SecretSet, secret, None),
             ChangeCall::RemoveSecret { secret } => self.on(Verb::SecretRm, secret, None),
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
+            ChangeCall::Freeze { for_ms } => self.asks(Verb::Freeze).each("for_ms=", for_ms),
+            ChangeCall::Thaw => self.asks(Verb::Thaw),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =
                     self.asks(Verb::Token).with(format_args!("{hash:.12} --role {role} --uses {uses}"));

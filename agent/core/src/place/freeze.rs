@@ -1,0 +1,62 @@
+//! Ends a freeze at its time, and says what waits for it. What a freeze stops is the planner's matter.
+
+use std::collections::BTreeSet;
+
+use placement::{
+    ids::Uid,
+    ledger::Command,
+    obstacle::{Infeasible, Obstacle},
+    time::Now,
+};
+
+use super::{Active, PlacerAction, PlacerCore, schedules::CLOCK_CHECK_INTERVAL_MS};
+
+/// An end that is not applied within this time is proposed again.
+const THAW_RETRY_INTERVAL_MS: u64 = 1_000;
+
+/// What would happen now if the cell were not frozen.
+#[derive(Debug, Default)]
+pub(crate) struct WaitingForThaw {
+    pub(crate) tasks: usize,
+    pub(crate) updates: usize,
+    pub(crate) schedules: usize,
+    pub(crate) jobs: BTreeSet<Uid>,
+}
+
+impl Active {
+    /// Returns the monotonic time at which to look again.
+    pub(super) fn end_freeze(&self, now: Now, actions: &mut Vec<PlacerAction>) -> Option<u64> {
+        let until_ms = self.intent.freeze.as_ref()?.until_ms?;
+        if now.wall_ms < until_ms {
+            return Some(now.mono_ms + (until_ms - now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
+        }
+        actions.push(PlacerAction::Propose(Command::Thaw { until_ms: Some(until_ms) }));
+        Some(now.mono_ms + THAW_RETRY_INTERVAL_MS)
+    }
+}
+
+impl PlacerCore {
+    /// None: the cell is not frozen, or this node is not the placer.
+    pub(crate) fn waiting_for_thaw(&self) -> Option<WaitingForThaw> {
+        let Active { intent, view, plan, .. } =
+            self.active.as_ref().filter(|active| active.intent.freeze.is_some())?;
+        let is_frozen = |all: &[Obstacle]| all.iter().any(|why| matches!(why.reason, Infeasible::Frozen(_)));
+        let pending = plan.pending.ranges().filter(|(.., pending)| is_frozen(&pending.obstacles));
+        let blocked = plan.blocked.iter().filter(|(_, obstacles)| is_frozen(obstacles));
+        let mut waiting = WaitingForThaw::default();
+        for (uid, tasks) in
+            pending.map(|(uid, all, _)| (uid, all.len())).chain(blocked.map(|(key, _)| (key.uid, 1)))
+        {
+            waiting.tasks += tasks;
+            waiting.jobs.insert(uid);
+        }
+        for wanted in intent.jobs.values() {
+            let has_update = wanted.record.update_waits_for_thaw();
+            let is_due = wanted.next_run_ms.is_some_and(|ms| ms <= view.wall_ms);
+            waiting.updates += usize::from(has_update);
+            waiting.schedules += usize::from(is_due);
+            waiting.jobs.extend((has_update || is_due).then(|| wanted.uid()));
+        }
+        Some(waiting)
+    }
+}

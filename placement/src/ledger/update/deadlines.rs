@@ -1,0 +1,27 @@
+//! The deadlines of updates when the placer changes.
+
+use alloc::sync::Arc;
+
+use super::{Update, UpdateState};
+use crate::ledger::Ledger;
+
+/// How often a new placer may extend the deadline without progress in between. More would keep an update open for ever in a
+/// cell whose placer changes all the time.
+const MAX_EXTENSIONS: u32 = 8;
+
+impl Ledger {
+    /// A new placer: deadlines begin anew, since nobody has acted meanwhile.
+    pub(in crate::ledger) fn extend_deadlines(&mut self, now_ms: u64) {
+        for (key, record) in &self.jobs.clone() {
+            let moving =
+                |update: &Update| update.state == UpdateState::Moving && update.extensions < MAX_EXTENSIONS;
+            if record.update.as_ref().is_some_and(moving)
+                && let Some(update) =
+                    self.jobs.get_mut(key).and_then(|record| Arc::make_mut(record).update.as_mut())
+            {
+                update.extensions += 1;
+                update.progress_ms = now_ms;
+            }
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! What a plan leaves undone while the cell is frozen: all that no command has asked for since (docs/freeze.md).
+
+use alloc::{sync::Arc, vec::Vec};
+
+use super::{
+    Plan,
+    copies::{Cell, Copy},
+    directory::Locations,
+    settle::JobProgress,
+    start_first,
+};
+use crate::{
+    change::Change,
+    intent::DesiredJob,
+    obstacle::{FrozenStep, Infeasible, Obstacle},
+    task::State,
+};
+
+fn is_asked(wanted: &DesiredJob, index: u32) -> bool {
+    wanted.record.asked.as_ref().is_some_and(|asked| asked.covers(index))
+}
+
+/// Whether an index without a copy waits for the thaw. One that was stopped for a move does not, nor one that has no choice of a node.
+pub(super) fn holds_placement(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
+    cell.intent.freeze.is_some()
+        && !is_asked(wanted, index)
+        && !cell.view.moving.contains_key(&wanted.task(index))
+        && !wanted.is_system()
+        && wanted.job_of(index).is_ok_and(|job| job.alloc.is_none())
+}
+
+/// Takes the copies out of the jobs' lists that must stay as they are.
+pub(super) fn hold_copies(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
+    for now in jobs {
+        let wanted = now.wanted;
+        let mut hold = |copies: &mut Vec<Copy<'_>>, step: FrozenStep, if_asked: bool| {
+            copies.retain(|copy| {
+                let goes_on = if_asked && is_asked(wanted, copy.report.key.index) || copy.is_drained();
+                if !goes_on {
+                    let obstacle = Obstacle::everywhere(Infeasible::Frozen(step));
+                    plan.blocked.insert(copy.report.key, Arc::new(Vec::from([obstacle])));
+                }
+                goes_on
+            });
+        };
+        hold(&mut now.update, FrozenStep::Update, true);
+        hold(&mut now.outdated, FrozenStep::Update, true);
+        hold(&mut now.restart, FrozenStep::Restart, true);
+        hold(&mut now.failing, FrozenStep::Move, true);
+        hold(&mut now.on_slow_nodes, FrozenStep::Move, false);
+        hold(&mut now.preempting, FrozenStep::Preemption, false);
+    }
+}
+
+/// `Asked::at` of the job, if all that was asked of it is done.
+pub(super) fn served(cell: Cell<'_>, wanted: &DesiredJob, locations: &Locations) -> Option<u64> {
+    let record = &wanted.record;
+    let asked = record.asked.as_ref().filter(|_| !record.queued)?;
+    let runs = |index: u32| {
+        cell.newest(locations, wanted.task(index)).is_some_and(|copy| {
+            copy.report.state == State::Running
+                && !copy.is_stopping()
+                && copy.report.restart_at >= wanted.restart_at(index)
+                && wanted.change(copy.report.version, index) == Change::None
+                && start_first::on_trial(&copy).is_none()
+        })
+    };
+    let is_updating = asked.update && record.open_update().is_some();
+    (!is_updating && wanted.indexes().filter(|index| asked.covers(*index)).all(runs)).then_some(asked.at)
+}

@@ -1,0 +1,41 @@
+//! The nodes whose loss counts against an update (PROTOCOL 73).
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::copies::Cell;
+use crate::{
+    change::Change,
+    ids::{Generation, NodeId, TaskKey},
+    intent::DesiredJob,
+    ledger::Update,
+    task::{Report, State},
+    view::{NodeStatus, NodeView},
+};
+
+/// The nodes that were lost while a copy of the new version was in its watch there, and are not in the ledger yet. A node that
+/// has returned says so itself.
+pub(super) fn lost_nodes(
+    wanted: &DesiredJob,
+    update: &Update,
+    cell: Cell<'_>,
+) -> BTreeMap<NodeId, Generation> {
+    let lost_copy = |node: &NodeView, key: &TaskKey, report: &Report| {
+        if wanted.update_change(key.index) != Some(Change::Restart) {
+            return None;
+        }
+        let is_gone = node.status == NodeStatus::Gone;
+        let next = report.successor.as_ref().filter(|next| next.state == State::Running);
+        let next = next.filter(|next| is_gone && next.version == update.to).map(|next| next.generation);
+        let in_watch = is_gone && report.state == State::Running && !report.watched;
+        let lost = report.version == update.to && (in_watch || report.machine_lost);
+        next.or(lost.then_some(report.generation))
+    };
+    let of_node = |id: &NodeId| {
+        let node = cell.view.nodes.get(id)?;
+        let copies = node.tasks.range(wanted.task(0)..=wanted.task(u32::MAX));
+        let newest = copies.filter_map(|(key, report)| lost_copy(node, key, report)).max()?;
+        (!update.knows_loss(*id, newest)).then_some((*id, newest))
+    };
+    let present = cell.directory.locations(&wanted.key).keys().map(|(.., id)| id);
+    present.chain(&cell.directory.gone).collect::<BTreeSet<_>>().into_iter().filter_map(of_node).collect()
+}

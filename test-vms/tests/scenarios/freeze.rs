@@ -1,0 +1,43 @@
+use crate::fixture::Cell;
+
+/// The placer's host loses power in a freeze. The next placer replaces nothing until the thaw, but obeys commands. Afterwards the
+/// decisions of both are replayed, and say why a task has moved.
+#[test]
+fn a_freeze_outlasts_its_placer_and_the_record_says_why_tasks_moved() {
+    let cell = Cell::new("freeze", 3);
+    let all = cell.hosts().unwrap();
+    cell.run("h1", &cell.web_job("web", 3));
+    let before = cell.wait_running("h1", "web", 3, &all);
+    let placer = cell.placer("h1");
+    let (rest, lost) =
+        (cell.others(&[&placer]), before.values().find(|task| task.node == placer).unwrap().index);
+    let covey = |args: &[&str]| cell.covey(&rest[0], args).unwrap();
+    covey(&["freeze"]);
+    let file = cell.file("record.zst", "");
+    // It writes what the placer has decided.
+    covey(&["replay", "--save", &file, "--from", &placer]);
+
+    cell.crash(&placer).unwrap();
+    cell.wait("the lost task waits for the thaw", || {
+        let why = covey(&["why", "web"]);
+        if why.contains("it gets no node while the cell is frozen") { Ok(()) } else { Err(why) }
+    });
+    covey(&["scale", "web", "4"]);
+    let tasks = cell.wait_tasks(&rest[1], "web", "the new task runs", |tasks| {
+        tasks.iter().any(|task| task.index == 3 && task.state == "running")
+    });
+    assert_ne!(tasks[&lost].state, "running");
+    let problems = covey(&["why"]);
+    assert!(problems.contains("waiting for its end: 1 task, of root/web"), "{problems}");
+    covey(&["thaw"]);
+    cell.wait_running(&rest[0], "web", 4, &rest);
+
+    cell.boot(&placer, None).unwrap();
+    cell.wait_settled(&rest[0], &all);
+    let saved = cell.json(&rest[0], &["replay", "--save", &file]).unwrap();
+    assert!(saved["placers"].as_array().unwrap().len() >= 2, "{saved}");
+    let story = covey(&["replay", &file, &format!("web/{lost}")]);
+    println!("{problems}\n{story}");
+    assert!(story.contains(&format!("start web/{lost} on {placer}")) && story.contains("gone"), "{story}");
+    assert!(story.contains("no difference"), "{story}");
+}
