@@ -52,7 +52,7 @@ pub(super) fn order(order: &Order, placer: &str, intent: &Intent, view: &View) -
     parts.extend(["reason", "remark", "alternatives"].into_iter().filter_map(sentence));
     parts
         .extend(field("to").and_then(|id| NodeId::deserialize(id).ok()).map(|id| format!("to {}", name(id))));
-    parts.extend(sentence("step").or_else(|| field("step").map(Value::to_string)));
+    parts.extend(field("step").map(words));
     if order.kind == "complete" {
         parts.push(if field("success").is_some() { "succeeded" } else { "failed" }.into());
     }
@@ -91,4 +91,19 @@ fn origin(key: TaskKey, to: Option<NodeId>, job: Option<&JobKey>, view: &View) -
         gone().filter(|node| node.info.is_none()).map(|node| &*node.name).take(MAX_NAMES).collect();
     (!unheard.is_empty() && view.older_jobs.contains(job?))
         .then(|| format!("no node had it; gone since before this placer: {}", unheard.join(", ")))
+}
+
+/// `{"release": {"indexes": [1, 2]}}` is `release indexes 1, 2`.
+fn words(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(words).collect::<Vec<_>>().join(", "),
+        Value::Object(fields) if let Some(number) = fields.get("number") => number.to_string(),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| format!("{name} {}", words(value)))
+            .collect::<Vec<_>>()
+            .join(", "),
+        other => other.to_string(),
+    }
 }

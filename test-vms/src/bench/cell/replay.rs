@@ -22,8 +22,8 @@ const JOBS: [(&str, &str); 4] = [
     ),
     ("api", "count = 2\nsingleton = 'strict'\n[task]\nmemory = '32MiB'"),
     // Together they need more than the cell has, so the second one preempts.
-    ("filler", "count = 3\npriority = 110\n[task]\nmemory = '32MiB'\ncpu = 2.5"),
-    ("urgent", "count = 0\npriority = 190\n[task]\nmemory = '32MiB'\ncpu = 2.5"),
+    ("filler", "count = 3\npriority = 110\n[task]\nmemory = '2560MiB'\nestimate = false"),
+    ("urgent", "count = 0\npriority = 190\n[task]\nmemory = '2560MiB'\nestimate = false"),
 ];
 const SERVER: &str =
     "image = 'hello:1'\nports = ['http']\ncommand = ['/hello', '--listen', ':${PORT_http}']\ngrace = '1s'";
