@@ -218,6 +218,16 @@ class Step1Reading(PageTest):
 
 
 class Step2Changing(PageTest):
+    def test_each_view_says_that_the_cell_is_frozen(self):
+        page = self.open()
+        notice = page.locator(".notice", has_text="The cell is frozen")
+        LAB.covey("freeze", "--for", "1h")
+        for view in VIEWS:
+            go(page, view)
+            expect(notice).to_contain_text("until")
+        LAB.covey("thaw")
+        expect(notice).to_have_count(0)
+
     def test_a_dialog_shows_the_dry_run_and_does_not_overwrite_another_change(self):
         page = self.open()
         dialog = page.locator("dialog")

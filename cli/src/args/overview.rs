@@ -21,9 +21,8 @@ See what runs
   ui, endpoints              the cell in a browser; where ready tasks listen
   why, whatif                what is wrong, and why; what a change would do
   logs, events               output of tasks; what has happened
-Work in a task
+Work in a task; images and data
   exec, cp, port-forward     run a command, copy files, reach its ports
-Images and data
   image, volume, secret      load, pull or set them; list and remove them
 Resources
   usage, top, advise         what tasks use; live; better limits

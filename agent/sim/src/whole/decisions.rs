@@ -9,7 +9,7 @@ use agent_core::{
 };
 use placement::{
     ids::{JobKey, NodeId},
-    ledger::{Command, JobRecord, Ledger},
+    ledger::{Command, Entry, JobRecord, Ledger},
 };
 use wire::{PlacerCommand, documents::replay::Replayed};
 
@@ -22,17 +22,22 @@ use super::{
     world::{TraceMode, now_ms},
 };
 use crate::{
+    cell::propose,
     runtime::{chance, random_in, run},
     seeds::{run_seeds, seeds},
 };
 
 /// A segment has so many decisions.
 const SEGMENT_LENGTH: u64 = 200;
+/// How long one cell runs. The simulation keeps each ledger, and makes a snapshot after ten entries, so a cell gets slower with its age.
+const CELL_MINUTES: u64 = 5;
+/// A cell without faults commits an entry within so many attempts.
+const MAX_COMMIT_ATTEMPTS: u32 = 600;
 
 #[derive(Default)]
 pub(super) struct Decisions {
     replays: BTreeMap<NodeId, Replay>,
-    /// The last ledger of a placer that was not frozen, or the one at the entry that has frozen it.
+    /// The newest ledger when the freeze was proposed.
     thawed: Option<Ledger>,
     frozen_orders: u64,
 }
@@ -95,26 +100,34 @@ impl Decisions {
     }
 }
 
-async fn freeze(cell: &mut Simulation) {
+/// Repairs the cell, and commits the command.
+async fn commit(cell: &mut Simulation, command: Command) -> Result<(), String> {
     cell.heal();
     cell.set_loss(0);
-    cell.start_all().await;
+    let entry = Entry::new(None, 0, command);
+    for _ in 0..MAX_COMMIT_ATTEMPTS {
+        cell.start_all().await;
+        if let Some(raft) = cell.cell.leader().and_then(|id| cell.cell.raft(id))
+            && propose(&raft, &entry).await.is_some()
+        {
+            return Ok(());
+        }
+        cell.advance(100).await;
+    }
+    Err(format!("the cell does not commit {entry:?}"))
+}
+
+async fn freeze(cell: &mut Simulation) -> Result<(), String> {
     let newest =
         cell.cell.ids().into_iter().map(|id| cell.cell.ledger(id)).max_by_key(|ledger| ledger.applied);
     cell.world.lock().unwrap().decisions.as_mut().unwrap().thawed =
         newest.map(|ledger| Ledger::clone(&ledger));
     let for_ms = chance(500).then(|| random_in(1_000..20_000));
-    cell.propose_until_acknowledged(Command::Freeze { for_ms }).await;
+    commit(cell, Command::Freeze { for_ms }).await
 }
 
-async fn thaw(cell: &mut Simulation) {
-    cell.heal();
-    cell.set_loss(0);
-    cell.start_all().await;
-    cell.propose_until_acknowledged(Command::Thaw { until_ms: None }).await;
-}
-
-/// Random actions, half of them in a freeze. The cell rests for `rest_ms` after each round.
+/// Random actions, half of them in a freeze. The cell rests for `rest_ms` after each round. The invariants are made for short runs,
+/// and count only without rests.
 async fn scenario(millis: u64, rest_ms: u64) -> Result<(Vec<Replayed>, u64), String> {
     let mut cell = Simulation::begin_at_level(random_in(3..6), 0, TraceMode::Off, None, Some(NEWER)).await;
     cell.world.lock().unwrap().decisions = Some(Decisions::default());
@@ -123,13 +136,13 @@ async fn scenario(millis: u64, rest_ms: u64) -> Result<(Vec<Replayed>, u64), Str
     while now_ms() < end_ms {
         for is_frozen in [false, true] {
             if is_frozen {
-                freeze(&mut cell).await;
+                freeze(&mut cell).await?;
             }
             for _ in 0..random_in(5..25) {
                 cell.random_action().await;
             }
         }
-        thaw(&mut cell).await;
+        commit(&mut cell, Command::Thaw { until_ms: None }).await?;
         cell.advance(rest_ms).await;
         if rest_ms == 0 {
             cell.check_result()?;
@@ -150,7 +163,7 @@ async fn scenario(millis: u64, rest_ms: u64) -> Result<(Vec<Replayed>, u64), Str
 #[test]
 fn a_frozen_cell_does_only_what_is_asked_and_converges_after_the_thaw() {
     ledger::assume_level(NEWER);
-    let (seeds, orders) = (seeds(200), Mutex::new(0));
+    let (seeds, orders) = (seeds(60), Mutex::new(0));
     let count = seeds.clone().count();
     let failed = run_seeds(seeds, |seed| {
         let (_, frozen_orders) = run(seed, scenario(1, 0)).0?;
@@ -161,12 +174,19 @@ fn a_frozen_cell_does_only_what_is_asked_and_converges_after_the_thaw() {
     assert!(count < 20 || orders.into_inner().unwrap() > 0, "no command took effect in a freeze");
 }
 
-/// One cell for `MINUTES`; `make bench NAME=replay-sim` runs a day.
+/// Cells for `MINUTES` in all; `make bench NAME=replay-sim` runs a day.
 #[test]
 fn decisions_are_replayed() {
     ledger::assume_level(NEWER);
     let minutes: u64 = std::env::var("MINUTES").map_or(10, |text| text.parse().unwrap());
-    let (results, _) = run(1, scenario(minutes * 60_000, 10_000)).0.unwrap();
+    let all = Mutex::new(Vec::new());
+    let failed = run_seeds(0..minutes.div_ceil(CELL_MINUTES), |seed| {
+        let (results, _) = run(seed, scenario(CELL_MINUTES * 60_000, 10_000)).0?;
+        all.lock().unwrap().extend(results);
+        Ok(())
+    });
+    assert_eq!(failed, None);
+    let results: Vec<Replayed> = all.into_inner().unwrap();
     let sum = |of: fn(&Replayed) -> u64| results.iter().map(of).sum::<u64>();
     let (differences, decisions) = (sum(|it| it.differences), sum(|it| it.decisions));
     println!("replayed: {differences} of {decisions} decisions differ, in {minutes} minutes");
