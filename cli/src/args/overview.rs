@@ -21,9 +21,8 @@ See what runs
   ui, endpoints              the cell in a browser; where ready tasks listen
   why, whatif                what is wrong, and why; what a change would do
   logs, events, sql, export  output of tasks; what has happened; its history
-Work in a task
+Work in a task; images and data
   exec, cp, port-forward     run a command, copy files, reach its ports
-Images and data
   image, volume, secret      load, pull or set them; list and remove them
 Resources
   usage, top, advise         what tasks use; live; better limits
@@ -34,6 +33,7 @@ Nodes and the cell
   token, agent, upgrade      a join token; run an agent; a new version on all
   drain, undrain, leave      empty a node; use it again; take it away
   label, node, cell          labels; removal of gone nodes; settings
+  freeze, thaw, replay       stop automatic steps; go on; past decisions
 Access from other machines
   login, context             log in to a cell; select one
   grant, user, quota, audit  rights; users; what they may ask for; who did what

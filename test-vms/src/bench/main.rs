@@ -147,6 +147,8 @@ const BENCHES: &[Bench] = &[
         cell::batch::pipeline,
     ),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
+    ("replay", "decisions of N minutes with updates and faults, planned again", 60, cell::replay::on_hosts),
+    ("replay-sim", "the same for N hours in the simulation", 24, cell::replay::in_simulation),
     ("strict", "N random faults on the hosts of strict singletons", 100, cell::strict::run),
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
     ("sql", "ten questions over N rows on five nodes, two of them dead", 1_000_000, cell::sql::run),

@@ -56,6 +56,7 @@ impl Action {
             Call::Doctor => by.asks(Verb::Doctor),
             Call::UpgradeUpload { digest, .. } => by.asks(Verb::Upgrade).with("upload").with(digest),
             Call::UpgradeStatus => by.asks(Verb::UpgradeStatus),
+            Call::Decisions { node, .. } => by.asks(Verb::ReplaySave).with(node),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
             Call::Leave { .. } => by.asks(Verb::Leave),
@@ -175,6 +176,8 @@ impl Asker<'_> {
             ChangeCall::SetSecret { secret, .. } => self.on(Verb::SecretSet, secret, None),
             ChangeCall::RemoveSecret { secret } => self.on(Verb::SecretRm, secret, None),
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
+            ChangeCall::Freeze { for_ms } => self.asks(Verb::Freeze).each("for_ms=", for_ms),
+            ChangeCall::Thaw => self.asks(Verb::Thaw),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =
                     self.asks(Verb::Token).with(format_args!("{hash:.12} --role {role} --uses {uses}"));
