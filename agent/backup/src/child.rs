@@ -1,0 +1,62 @@
+//! The process that carries out one request for the agent, so that its memory and its failures are not the agent's.
+//!
+//! Each message is a line of JSON. It reads a [`Request`], and writes [`Message`]s. The agent answers `Writers` with a list of paths.
+//! When its input ends, it thaws what it has frozen, and exits.
+
+use std::{
+    io::{Write as _, stdin, stdout},
+    path::PathBuf,
+    process::ExitCode,
+    sync::mpsc::{Receiver, channel},
+    thread,
+};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{Error, Moment, Outcome, Request, Result, Writers, pause};
+
+/// The first argument of the covey binary that selects this process.
+pub const SUBCOMMAND: &str = "backup-process";
+
+/// What the process tells the agent.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Message {
+    Writers(Moment),
+    /// The last message.
+    Done(Result<Outcome>),
+}
+
+/// The lines that the agent sends.
+struct Agent(Receiver<String>);
+
+impl Agent {
+    fn read<T: DeserializeOwned>(&self) -> Result<T> {
+        let line = self.0.recv().map_err(Error::local)?;
+        serde_json::from_str(&line).map_err(|_| Error::local("the agent's message cannot be read"))
+    }
+
+    fn write(&self, message: &Message) -> Result<()> {
+        let line = serde_json::to_string(message).map_err(Error::local)?;
+        writeln!(stdout(), "{line}").map_err(Error::local)
+    }
+}
+
+impl Writers for Agent {
+    fn cgroups(&mut self, moment: Moment) -> Result<Vec<PathBuf>> {
+        self.write(&Message::Writers(moment)).and_then(|()| self.read())
+    }
+}
+
+/// The process's `main`.
+pub fn main() -> ExitCode {
+    // If memory runs out, the kernel ends this process before any task.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    let (sender, lines) = channel();
+    thread::spawn(move || {
+        stdin().lines().map_while(|line| line.ok()).for_each(|line| drop(sender.send(line)));
+        pause::thaw_and_exit()
+    });
+    let mut agent = Agent(lines);
+    let outcome = agent.read::<Request>().and_then(|request| crate::run(&request, &mut agent));
+    if agent.write(&Message::Done(outcome)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

@@ -1,0 +1,159 @@
+//! Opens a repository, lists its backups, and deletes old ones.
+//!
+//! A backup is a snapshot of restic with the tag `covey`. Snapshots with the tag `covey-incomplete` are steps towards one. Others
+//! are never used or deleted.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use rustic_core::{
+    ConfigOptions, Credentials, FileType, IndexedFullStatus, KeyOptions, OpenStatus, PruneOptions,
+    ReadBackend as _, Repository, RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend as _,
+    repofile::{Chunker, SnapshotFile},
+};
+
+use crate::{Backup, Error, Fault, Result, Store, store::Backend};
+
+pub(crate) const COMPLETE: &str = "covey";
+pub(crate) const INCOMPLETE: &str = "covey-incomplete";
+/// Prefixes of tags.
+pub(crate) const ORIGIN: &str = "origin=";
+pub(crate) const PAUSE: &str = "pause_ms=";
+/// After this time no other node works on an incomplete snapshot any more.
+const MAX_INCOMPLETE_AGE_MS: u64 = 24 * 3_600_000;
+
+pub(crate) type Indexed = Repository<IndexedFullStatus>;
+
+/// An open repository.
+pub(crate) struct Repo {
+    pub(crate) open: Repository<OpenStatus>,
+    pub(crate) backend: Arc<Backend>,
+}
+
+fn closed(backend: &Arc<Backend>) -> Result<Repository<()>> {
+    let options = RepositoryOptions::default().no_cache(true);
+    let closed = Repository::new(&options, &RepositoryBackends::new(backend.clone(), None));
+    closed.map_err(|why| backend.explain(&why))
+}
+
+impl Repo {
+    /// None: it does not exist.
+    pub(crate) fn open(store: &Store, repository: &str) -> Result<Option<Repo>> {
+        let backend = Arc::new(Backend::new(store, repository)?);
+        let closed = closed(&backend)?;
+        let password = Credentials::password(&store.password);
+        let open = closed.config_id().and_then(|id| id.map(|_| closed.open(&password)).transpose());
+        Ok(open.map_err(|why| backend.explain(&why))?.map(|open| Repo { open, backend }))
+    }
+
+    pub(crate) fn open_or_create(store: &Store, repository: &str) -> Result<Repo> {
+        if let Some(repo) = Repo::open(store, repository)? {
+            return Ok(repo);
+        }
+        let backend = Arc::new(Backend::new(store, repository)?);
+        let closed = closed(&backend)?;
+        if !backend.list(FileType::Pack).map_err(|why| backend.explain(&why))?.is_empty() {
+            let text = format_args!("{}/{repository} has data, but has lost its file `config`", store.url);
+            return Err(Error::new(Fault::Store, text));
+        }
+        let create = || {
+            // The key of an interrupted creation has the same password, but would not fit the new repository.
+            backend.list(FileType::Key)?.iter().try_for_each(|key| backend.remove(FileType::Key, key, false))?;
+            // Databases change their files in place, and finding boundaries by content takes longer than all the rest.
+            let config = ConfigOptions::default().set_chunker(Chunker::FixedSize);
+            closed.init(&Credentials::password(&store.password), &KeyOptions::default(), &config)
+        };
+        Ok(Repo { open: create().map_err(|why| backend.explain(&why))?, backend })
+    }
+
+    /// Converts rustic's errors.
+    pub(crate) fn checked<T>(&self, result: RusticResult<T>) -> Result<T> {
+        result.map_err(|why| self.backend.explain(&why))
+    }
+
+    /// Reads the index as it is now.
+    pub(crate) fn indexed(&self) -> Result<Indexed> {
+        let key = Credentials::Masterkey(self.open.key());
+        self.checked(closed(&self.backend)?.open(&key).and_then(Repository::to_indexed))
+    }
+
+    /// Complete and incomplete ones, newest first.
+    pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotFile>> {
+        let is_ours = |snapshot: &SnapshotFile| is_complete(snapshot) || snapshot.tags.contains(INCOMPLETE);
+        let mut all = self.checked(self.open.get_matching_snapshots(is_ours))?;
+        all.sort_by_key(|snapshot| Reverse(snapshot.time.timestamp()));
+        Ok(all)
+    }
+
+    /// Newest first.
+    pub(crate) fn backups(&self) -> Result<Vec<Backup>> {
+        Ok(self.snapshots()?.iter().filter(|snapshot| is_complete(snapshot)).map(describe).collect())
+    }
+
+    /// The newest backup, or the one whose id begins with `id`.
+    pub(crate) fn find(&self, id: Option<&str>) -> Result<SnapshotFile> {
+        let fits = |snapshot: &SnapshotFile| id.is_none_or(|id| snapshot.id.to_hex().as_str().starts_with(id));
+        let mut found = self.snapshots()?.into_iter().filter(is_complete).filter(fits);
+        let text = match (found.next(), found.next(), id) {
+            (Some(one), None, _) | (Some(one), _, None) => return Ok(one),
+            (Some(_), Some(_), Some(id)) => format!("the ids of several backups begin with {id:?}"),
+            (None, _, Some(id)) => format!("the store has no backup {id:?} of it"),
+            (None, _, None) => "the store has no backup of it".into(),
+        };
+        Err(Error::new(Fault::NoBackup, text))
+    }
+
+    /// Deletes what the new backup has made unnecessary. `all`: as `snapshots` lists them.
+    ///
+    /// There are no locks. So data is only marked at first, and deleted by a call 23 hours later if no backup needs it then: one that
+    /// another node makes meanwhile may have relied on it.
+    pub(crate) fn tidy(&self, all: &[SnapshotFile], new: &Backup, keep: Option<u32>) -> Result<()> {
+        let (complete, incomplete): (Vec<_>, Vec<_>) = all.iter().partition(|snapshot| is_complete(snapshot));
+        let backups: Vec<Backup> = complete.iter().map(|snapshot| describe(snapshot)).collect();
+        let expired = keep.map(|keep| expired(&backups, &new.id, keep as usize)).unwrap_or_default();
+        let abandoned = incomplete.into_iter().filter(|snapshot| {
+            let step = describe(snapshot);
+            step.origin == new.origin || step.time_ms.saturating_add(MAX_INCOMPLETE_AGE_MS) < new.time_ms
+        });
+        let ids: Vec<_> = expired.iter().map(|at| complete[*at]).chain(abandoned).map(|old| old.id).collect();
+        self.checked(self.open.delete_snapshots(&ids))?;
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let options = PruneOptions::default().fast_repack(true);
+        self.checked(self.open.prune_plan(&options).and_then(|plan| self.open.prune(&options, plan)))
+    }
+}
+
+fn is_complete(snapshot: &SnapshotFile) -> bool {
+    snapshot.tags.contains(COMPLETE)
+}
+
+pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
+    let tag = |prefix: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(prefix));
+    let summary = snapshot.summary.as_ref();
+    Backup {
+        id: snapshot.id.to_hex().as_str().into(),
+        time_ms: u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or(0),
+        host: snapshot.hostname.clone(),
+        origin: tag(ORIGIN).unwrap_or_default().into(),
+        names: snapshot.paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect(),
+        bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
+        added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
+        pause_ms: tag(PAUSE).and_then(|ms| ms.parse().ok()),
+    }
+}
+
+/// The positions of the backups that are deleted. `backups`: newest first. `new` stays, whatever the clocks have said.
+///
+/// Beside the newest `keep`, the last backups of `keep` earlier origins stay: a task that has started with an empty volume must not
+/// push out the data that it has lost.
+pub(crate) fn expired(backups: &[Backup], new: &str, keep: usize) -> Vec<usize> {
+    let mut origins = Vec::new();
+    let mut stays = |at: usize| {
+        let Backup { id, origin, .. } = &backups[at];
+        let is_last_of_origin = !origins.contains(&origin) && origins.len() <= keep;
+        origins.extend(is_last_of_origin.then_some(origin));
+        at < keep || is_last_of_origin || id == new
+    };
+    (0..backups.len()).filter(|at| !stays(*at)).collect()
+}

@@ -1,0 +1,179 @@
+//! Writes a backup into an empty directory.
+//!
+//! Nothing outside of it can be written: each name is checked, each entry is created exclusively, and only directories that were
+//! created here have entries. Devices are not created.
+
+use std::{
+    collections::HashMap,
+    ffi::CString,
+    fs::{self, DirBuilder, File, Permissions},
+    io,
+    os::{
+        fd::AsRawFd as _,
+        unix::{
+            ffi::OsStrExt as _,
+            fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink},
+        },
+    },
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    sys::{
+        stat::{Mode, UtimensatFlags, utimensat},
+        time::TimeSpec,
+    },
+    unistd::{mkfifo, syncfs},
+};
+use rustic_core::{
+    DataId,
+    repofile::{BlobType, Node, NodeType},
+};
+
+use crate::{
+    Backup, Error, Restore, Result, nodes, parallel,
+    repository::{Indexed, Repo, describe},
+    scan::is_kept_attribute,
+    space,
+    stage::write_differences,
+};
+
+/// Most wait for the store.
+const THREADS: usize = 8;
+
+/// A part of a file.
+struct Piece<'a> {
+    path: &'a Path,
+    offset: u64,
+    blob: DataId,
+    /// The file has other data there, and not a hole.
+    overwrites: bool,
+}
+
+struct Writer<'a> {
+    repo: &'a Repo,
+    indexed: &'a Indexed,
+    into: &'a Path,
+    /// The files of the base that can be moved here, by their relative paths: where they are, and their nodes.
+    base: HashMap<PathBuf, (PathBuf, Node)>,
+    /// The first name of each file with several, by its device and inode.
+    linked: HashMap<(u64, u64), PathBuf>,
+    pieces: Vec<Piece<'a>>,
+}
+
+pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
+    let (snapshot, indexed, into) = (repo.find(restore.backup.as_deref())?, repo.indexed()?, &*restore.into);
+    let nodes = nodes::list(repo, &indexed, snapshot.tree)?;
+    let is_misplaced = |(path, node): &&(PathBuf, Node)| {
+        path.components().count() == 1 && (!node.is_dir() || path.as_os_str().as_bytes().starts_with(b"."))
+    };
+    if let Some((path, _)) = nodes.iter().find(is_misplaced) {
+        return Err(Error::local(format_args!("the backup is damaged: {path:?} is not a volume")));
+    }
+    let base = restore.base.iter().flat_map(|(id, dir)| base(repo, &indexed, id, dir)).flatten().collect();
+    let mut writer = Writer { repo, indexed: &indexed, into, base, linked: HashMap::new(), pieces: Vec::new() };
+    let mut created = Vec::new();
+    for (path, node) in &nodes {
+        created.extend(writer.create(path, node)?.then_some((path, node)));
+    }
+    parallel::map(&writer.pieces, THREADS, |piece| writer.write(piece))?;
+    // Directories last: they keep their times, and their default ACLs are not inherited.
+    for (path, node) in created.into_iter().rev() {
+        settle(&into.join(path), node).map_err(Error::file("restore", path))?;
+    }
+    File::open(into).and_then(|dir| Ok(syncfs(dir.as_raw_fd())?)).map_err(Error::file("flush", into))?;
+    Ok(describe(&snapshot))
+}
+
+/// Without it, all data is fetched.
+fn base(repo: &Repo, indexed: &Indexed, id: &str, dir: &Path) -> Option<HashMap<PathBuf, (PathBuf, Node)>> {
+    let nodes = nodes::list(repo, indexed, repo.find(Some(id)).ok()?.tree).ok()?;
+    let is_plain = |node: &Node| node.is_file() && node.meta.links <= 1 && node.meta.extended_attributes.is_empty();
+    let plain = nodes.into_iter().filter(|(_, node)| is_plain(node));
+    Some(plain.map(|(path, node)| (path.clone(), (dir.join(path), node))).collect())
+}
+
+impl<'a> Writer<'a> {
+    /// Creates an entry, a file without its data. Returns false if it is left out, or is a further name of a file.
+    fn create(&mut self, path: &'a Path, node: &Node) -> Result<bool> {
+        let (to, failed) = (self.into.join(path), Error::file("restore", path));
+        let id = (node.meta.device_id, node.meta.inode);
+        let created = match &node.node_type {
+            NodeType::File if node.meta.links > 1 && self.linked.contains_key(&id) => {
+                return fs::hard_link(&self.linked[&id], &to).map(|()| false).map_err(failed);
+            }
+            NodeType::File => {
+                self.linked.extend((node.meta.links > 1).then(|| (id, to.clone())));
+                return self.create_file(path, node).map(|()| true);
+            }
+            NodeType::Dir => DirBuilder::new().mode(0o700).create(&to),
+            NodeType::Symlink { .. } => symlink(node.node_type.to_link(), &to),
+            NodeType::Fifo => mkfifo(&to, Mode::S_IRUSR).map_err(Into::into),
+            NodeType::Dev { .. } | NodeType::Chardev { .. } | NodeType::Socket => return Ok(false),
+        };
+        created.map(|()| true).map_err(failed)
+    }
+
+    fn create_file(&mut self, path: &'a Path, node: &Node) -> Result<()> {
+        let (to, failed) = (self.into.join(path), || Error::file("restore", path));
+        let (blobs, size) = self.blobs(node)?;
+        File::options().write(true).create_new(true).mode(0o600).open(&to).map_err(failed())?;
+        let old = self.base.remove(path).and_then(|(from, old)| {
+            let blobs = self.blobs(&old).ok()?;
+            fs::rename(from, &to).ok().map(|()| blobs)
+        });
+        let (old, old_size) = old.unwrap_or_default();
+        File::options().write(true).open(&to).and_then(|file| file.set_len(size)).map_err(failed())?;
+        let new = blobs.into_iter().filter(|blob| old.binary_search(blob).is_err());
+        self.pieces.extend(new.map(|(offset, blob)| Piece { path, offset, blob, overwrites: offset < old_size }));
+        Ok(())
+    }
+
+    /// The blobs of a file with their offsets, and its size.
+    fn blobs(&self, node: &Node) -> Result<(Vec<(u64, DataId)>, u64)> {
+        let (mut blobs, mut size) = (Vec::new(), 0);
+        for blob in node.content.iter().flatten() {
+            blobs.push((size, *blob));
+            size += u64::from(self.repo.checked(self.indexed.get_index_entry(blob))?.data_length());
+        }
+        Ok((blobs, size))
+    }
+
+    fn write(&self, piece: &Piece<'_>) -> Result<()> {
+        let data = self.repo.checked(self.indexed.get_blob_cached(&(*piece.blob).into(), BlobType::Data))?;
+        space::check(self.into, data.len() as u64)?;
+        let write = || {
+            let file = File::options().write(true).open(self.into.join(piece.path))?;
+            match piece.overwrites {
+                true => file.write_all_at(&data, piece.offset)?,
+                false => drop(write_differences(&file, piece.offset, &data, &vec![0; data.len()])?),
+            }
+            // The disk begins now, and not with the flush at the end.
+            // SAFETY: the descriptor is open.
+            unsafe {
+                libc::sync_file_range(file.as_raw_fd(), piece.offset as i64, data.len() as i64, libc::SYNC_FILE_RANGE_WRITE)
+            };
+            Ok(())
+        };
+        write().map_err(Error::file("restore", piece.path))
+    }
+}
+
+/// Sets the owner first, since that clears the set-user-id bit.
+fn settle(path: &Path, node: &Node) -> io::Result<()> {
+    lchown(path, node.meta.uid, node.meta.gid)?;
+    if !node.is_symlink() {
+        let text = CString::new(path.as_os_str().as_bytes())?;
+        for attribute in node.meta.extended_attributes.iter().filter(|it| is_kept_attribute(&it.name)) {
+            let (name, value) = (CString::new(&*attribute.name)?, attribute.value.as_deref().unwrap_or_default());
+            // SAFETY: both texts end with a zero, and the value has that length.
+            if unsafe { libc::lsetxattr(text.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        fs::set_permissions(path, Permissions::from_mode(nodes::mode(node)))?;
+    }
+    let Some(nanoseconds) = node.meta.mtime.map(|time| time.as_nanosecond()) else { return Ok(()) };
+    let time = TimeSpec::new(nanoseconds.div_euclid(1_000_000_000) as i64, nanoseconds.rem_euclid(1_000_000_000) as i64);
+    Ok(utimensat(None, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+}

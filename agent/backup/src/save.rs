@@ -1,0 +1,253 @@
+//! Makes a backup that has what a power cut would have left.
+//!
+//! 1. Files that the last backup has are not read. If many others have not changed for long, they go to the store directly.
+//! 2. All other files are copied to the local disk while the writers run.
+//! 3. The writers are frozen, and the copies are compared with the files and patched.
+//! 4. The writers run again, and the copies go to the store.
+
+use std::{
+    collections::HashMap,
+    fs::File,
+    io::{self, Read as _, Take},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use rustic_core::{
+    BackupOptions, ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
+    jiff::{Timestamp, tz::TimeZone},
+    repofile::{Metadata, SnapshotFile},
+};
+
+use crate::{
+    Error, Outcome, Result, Save, Writers, nodes,
+    pause::paused,
+    repository::{COMPLETE, INCOMPLETE, Indexed, ORIGIN, PAUSE, Repo, describe},
+    scan::{Entry, Kind, Source, track_writes},
+    stage::Stage,
+};
+
+/// Pauses that are tried, and passes before each.
+const MAX_PAUSES: u32 = 4;
+const MAX_PASSES: u32 = 3;
+/// After a longer pass, so much may have changed that another one shortens the pause.
+const SHORT_PASS: Duration = Duration::from_secs(3);
+
+/// What counts as old, and as much.
+pub(crate) struct Thresholds {
+    /// A file that has changed within this time can change again and keep its times: file systems have coarse clocks.
+    pub(crate) min_age: Duration,
+    /// A file that has not changed for so long will probably not change during the backup.
+    pub(crate) cold_age: Duration,
+    /// So many bytes are copied in a moment.
+    pub(crate) few_bytes: u64,
+}
+
+pub(crate) const USUAL: Thresholds =
+    Thresholds { min_age: Duration::from_secs(2), cold_age: Duration::from_secs(600), few_bytes: 128 << 20 };
+
+/// The snapshot on which a new one builds.
+struct Parent {
+    indexed: Indexed,
+    id: Option<String>,
+    /// Its files, and whether the repository has all their data.
+    files: HashMap<PathBuf, (Metadata, bool)>,
+}
+
+impl Parent {
+    fn read(repo: &Repo, snapshot: Option<&SnapshotFile>) -> Result<Parent> {
+        let indexed = repo.indexed()?;
+        // A damaged snapshot must not prevent the next one.
+        let listed = snapshot.and_then(|it| Some((describe(it).id, nodes::list(repo, &indexed, it.tree).ok()?)));
+        let (id, nodes) = listed.unzip();
+        let files = nodes.into_iter().flatten().filter(|(_, node)| node.is_file()).map(|(path, node)| {
+            let has_data = node.content.iter().flatten().all(|blob| indexed.get_index_entry(blob).is_ok());
+            (path, (node.meta, has_data))
+        });
+        let files = files.collect();
+        Ok(Parent { indexed, id, files })
+    }
+
+    /// Its file with that path, size and times. rustic takes the content of such a file from it.
+    fn similar(&self, file: &Entry) -> Option<&(Metadata, bool)> {
+        let times = (nodes::timestamp(file.stamp.mtime), nodes::timestamp(file.stamp.ctime));
+        self.files.get(&file.path).filter(|(meta, _)| meta.size == file.stamp.size && (meta.mtime, meta.ctime) == times)
+    }
+
+    fn has(&self, file: &Entry) -> bool {
+        self.similar(file).is_some_and(|(meta, has_data)| *has_data && meta.inode == file.id.1)
+    }
+
+    /// The files that it does not have.
+    fn lacks<'a>(&self, entries: &'a [Entry]) -> Vec<&'a Entry> {
+        entries.iter().filter(|entry| entry.kind == Kind::File && !self.has(entry)).collect()
+    }
+
+    /// `is_trusted`: each write after `content` was read changes the file's times.
+    fn item(&self, entry: &Entry, content: Content, is_trusted: bool) -> ReadSourceEntry<Content> {
+        let (mut node, is_read) = (nodes::of(entry), entry.kind == Kind::File && !self.has(entry));
+        if is_read && (!is_trusted || self.similar(entry).is_some()) {
+            // No file has this time. So its content is neither taken from the parent now, nor from this snapshot later.
+            node.meta.ctime = Some(Timestamp::now());
+        }
+        ReadSourceEntry { path: entry.path.clone(), node, open: is_read.then_some(content) }
+    }
+}
+
+/// Where the bytes of a file are read.
+enum Content {
+    Copy(PathBuf),
+    /// The file itself. If it changes meanwhile, its times do too, and the result is not used.
+    Original(Arc<Source>, Box<Entry>),
+}
+
+impl ReadSourceOpen for Content {
+    type Reader = Take<File>;
+
+    fn open(self) -> RusticResult<Take<File>> {
+        let opened = match self {
+            Content::Copy(path) => File::open(path).map(|file| file.take(u64::MAX)),
+            Content::Original(source, entry) => source.read(&entry).and_then(|file| match track_writes(&file) {
+                true => Ok(file.take(entry.stamp.size)),
+                false => Err(io::ErrorKind::Unsupported.into()),
+            }),
+        };
+        opened.map_err(|why| RusticError::with_source(ErrorKind::InputOutput, "cannot open a file", why))
+    }
+}
+
+/// What rustic reads, once.
+struct Items(Mutex<Vec<ReadSourceEntry<Content>>>);
+
+impl ReadSource for Items {
+    type Open = Content;
+    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Content>>> + Send>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> Self::Iter {
+        Box::new(std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_iter().map(Ok))
+    }
+}
+
+/// The state of the source at one time. The stage and the parent together have the content of its files.
+struct Cut {
+    entries: Vec<Entry>,
+    time: Timestamp,
+    longest_pause: Option<Duration>,
+}
+
+pub(crate) fn save(repo: &Repo, save: &Save, thresholds: &Thresholds, writers: &mut dyn Writers) -> Result<Outcome> {
+    let source = Arc::new(Source::open(&save.source)?);
+    let last = repo.snapshots()?.into_iter().find(|snapshot| describe(snapshot).origin == save.origin);
+    let mut parent = Parent::read(repo, last.as_ref())?;
+    let mut added_bytes = 0;
+    if let Some(cold) = save_cold_files(repo, save, thresholds, &source, &parent)? {
+        (added_bytes, parent) = (describe(&cold).added_bytes, Parent::read(repo, Some(&cold))?);
+    }
+    let mut stage = Stage::new(save.stage.clone());
+    let cut = cut(save, thresholds, (&source, &parent), &mut stage, writers)?;
+    let item = |entry: &Entry| parent.item(entry, Content::Copy(stage.path(entry.id)), stage.is_current(entry));
+    let mut snapshot = archive(repo, save, &parent, cut.entries.iter().map(item).collect(), cut.time)?;
+
+    // rustic leaves out what it cannot read, and reports no error.
+    let files = cut.entries.iter().filter(|entry| entry.kind != Kind::Directory);
+    let expected = (files.clone().count() as u64, files.map(|file| file.stamp.size).sum::<u64>());
+    let is_whole = |it: &&mut rustic_core::repofile::SnapshotSummary| (it.total_files_processed, it.total_bytes_processed) == expected;
+    let unread = || repo.backend.failure().unwrap_or_else(|| Error::local("the copies of some files could not be read"));
+    snapshot.summary.as_mut().filter(is_whole).ok_or_else(unread)?.data_added_packed += added_bytes;
+
+    let pause = cut.longest_pause.map(|pause| format!("{PAUSE}{}", pause.as_micros().div_ceil(1000)));
+    snapshot.tags = Default::default();
+    [COMPLETE.into(), format!("{ORIGIN}{}", save.origin)].into_iter().chain(pause).for_each(|tag| snapshot.tags.add(tag));
+    (snapshot.parent, snapshot.parents) = (None, Vec::new());
+    repo.checked(repo.open.save_snapshots(vec![snapshot.clone()]))?;
+    let all = repo.snapshots()?;
+    let new = all.iter().find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, cut.time, &snapshot.tags));
+    let new = describe(new.ok_or_else(|| Error::new(crate::Fault::Store, "the store does not list the new backup"))?);
+    let warning = repo.tidy(&all, &new, save.keep).err().map(|why| format!("old backups were not deleted: {why}"));
+    Ok(Outcome { backups: vec![new], warning })
+}
+
+/// Sends old files directly, if there are many: copies of them might not fit on the disk. Returns the snapshot with them.
+fn save_cold_files(
+    repo: &Repo,
+    save: &Save,
+    thresholds: &Thresholds,
+    source: &Arc<Source>,
+    parent: &Parent,
+) -> Result<Option<SnapshotFile>> {
+    let mut entries = source.list()?;
+    entries.retain(|entry| entry.kind != Kind::File || entry.age >= thresholds.cold_age || parent.has(entry));
+    if parent.lacks(&entries).iter().map(|file| file.allocated).sum::<u64>() <= thresholds.few_bytes {
+        return Ok(None);
+    }
+    let item = |entry: &Entry| parent.item(entry, Content::Original(source.clone(), entry.clone().into()), true);
+    archive(repo, save, parent, entries.iter().map(item).collect(), Timestamp::now()).map(Some)
+}
+
+fn cut(
+    save: &Save,
+    thresholds: &Thresholds,
+    (source, parent): (&Source, &Parent),
+    stage: &mut Stage,
+    writers: &mut dyn Writers,
+) -> Result<Cut> {
+    let mut longest_pause = None;
+    for attempt in 1..=MAX_PAUSES {
+        for _ in 0..MAX_PASSES {
+            let (begun, entries) = (Instant::now(), source.list()?);
+            let files = parent.lacks(&entries);
+            stage.retain(&files);
+            let written = stage.update(source, &files, Some(thresholds.min_age))?;
+            if written <= thresholds.few_bytes || begun.elapsed() < SHORT_PASS {
+                break;
+            }
+        }
+        let pause = paused(writers, Duration::from_millis(save.max_pause_ms), || {
+            let (time, entries) = (Timestamp::now(), source.list()?);
+            let files = parent.lacks(&entries);
+            // A large file has changed just now, for the first time. It is copied while the writers run.
+            if attempt < MAX_PAUSES && stage.missing_bytes(&files) > thresholds.few_bytes {
+                return Ok(None);
+            }
+            stage.update(source, &files, None)?;
+            Ok(Some((time, entries)))
+        })?;
+        longest_pause = longest_pause.max(pause.length);
+        if let Some((time, entries)) = pause.result.flatten() {
+            return Ok(Cut { entries, time, longest_pause });
+        }
+    }
+    Err(Error::local(format_args!("in each of {MAX_PAUSES} pauses a task that uses the volumes has started or run")))
+}
+
+/// Writes an incomplete snapshot.
+fn archive(
+    repo: &Repo,
+    save: &Save,
+    parent: &Parent,
+    items: Vec<ReadSourceEntry<Content>>,
+    time: Timestamp,
+) -> Result<SnapshotFile> {
+    let tops = items.iter().filter(|item| item.path.parent() == Some(Path::new("")));
+    let paths: Vec<PathBuf> = tops.map(|item| Path::new("/").join(&item.path)).collect();
+    if paths.is_empty() {
+        return Err(Error::local("there is nothing to back up"));
+    }
+    let mut options = BackupOptions::default().no_scan(true);
+    options.parent_opts.force = parent.id.is_none();
+    options.parent_opts.parents.extend(parent.id.clone());
+    let mut snapshot = SnapshotFile {
+        time: time.to_zoned(TimeZone::UTC),
+        hostname: save.host.clone(),
+        program_version: concat!("covey ", env!("CARGO_PKG_VERSION")).into(),
+        ..SnapshotFile::default()
+    };
+    snapshot.tags.add(INCOMPLETE.into());
+    snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
+    repo.checked(parent.indexed.archive(&options, &Items(Mutex::new(items)), snapshot, &paths))
+}

@@ -1,0 +1,260 @@
+//! Lists and opens the files of a source while a hostile task changes them.
+//!
+//! The kernel resolves each path below the source and refuses symbolic links. A file is opened for reading only after it is known
+//! to be the regular file that was listed, so no device or pipe is ever opened.
+
+use std::{
+    ffi::{CStr, CString},
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind},
+    os::{
+        fd::{AsRawFd as _, FromRawFd as _},
+        unix::{
+            ffi::OsStrExt as _,
+            fs::{FileTypeExt as _, MetadataExt as _},
+        },
+    },
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use nix::{
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, fstatfs},
+};
+
+use crate::{Error, Result};
+
+/// Bounds of a source and of a backup.
+const MAX_ENTRIES: usize = 2_000_000;
+const MAX_PATH_BYTES: usize = 3_500;
+const MAX_DEPTH: usize = 200;
+/// Of all paths, targets of links and extended attributes together.
+const MAX_TEXT_BYTES: usize = 256 << 20;
+/// Holes take no space, but each byte of them takes time.
+const MAX_HOLE_BYTES: u64 = 256 << 30;
+
+/// The device and the inode.
+pub(crate) type FileId = (u64, u64);
+/// Seconds and nanoseconds since 1970.
+pub(crate) type Time = (i64, i64);
+
+/// What changes when a file is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub(crate) size: u64,
+    pub(crate) mtime: Time,
+    pub(crate) ctime: Time,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory,
+    File,
+    Link(PathBuf),
+    Pipe,
+}
+
+/// A file or directory, as it was listed.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    /// Relative to the source.
+    pub(crate) path: PathBuf,
+    pub(crate) kind: Kind,
+    pub(crate) id: FileId,
+    pub(crate) stamp: Stamp,
+    /// For how long it had not changed when the listing began.
+    pub(crate) age: Duration,
+    /// Its bytes on the disk, at most its size.
+    pub(crate) allocated: u64,
+    pub(crate) mode: u32,
+    pub(crate) owner: (u32, u32),
+    pub(crate) links: u64,
+    pub(crate) attributes: Vec<(String, Vec<u8>)>,
+}
+
+/// Counts a list of files against the bounds.
+#[derive(Default)]
+pub(crate) struct Bounds {
+    entries: usize,
+    text_bytes: usize,
+}
+
+impl Bounds {
+    /// `more`: the bytes that the entry has beside its path.
+    pub(crate) fn add(&mut self, path: &Path, more: usize) -> io::Result<()> {
+        let length = path.as_os_str().len();
+        (self.entries, self.text_bytes) = (self.entries + 1, self.text_bytes + length + more);
+        let why = if length > MAX_PATH_BYTES || path.components().count() > MAX_DEPTH {
+            format!("a path may have {MAX_PATH_BYTES} bytes and {MAX_DEPTH} directories")
+        } else if self.entries > MAX_ENTRIES || self.text_bytes > MAX_TEXT_BYTES {
+            format!("a backup may have {MAX_ENTRIES} files, with {} MiB of names", MAX_TEXT_BYTES >> 20)
+        } else {
+            return Ok(());
+        };
+        Err(io::Error::other(why))
+    }
+}
+
+/// Whether an extended attribute is part of a backup. Others belong to the node, or give privileges.
+pub(crate) fn is_kept_attribute(name: &str) -> bool {
+    name.starts_with("user.") || name.starts_with("system.posix_acl_")
+}
+
+/// Whether an error means that a file was removed or replaced after it was listed.
+pub(crate) fn is_gone(error: &io::Error) -> bool {
+    let codes = [libc::ENOTDIR, libc::ELOOP, libc::EINVAL, libc::EXDEV, libc::EAGAIN, libc::ENODATA];
+    error.kind() == ErrorKind::NotFound || error.raw_os_error().is_some_and(|code| codes.contains(&code))
+}
+
+/// Makes each later write to a file change its times. Returns false if that is not possible.
+///
+/// A write to a mapped page changes them only if the page was clean, so all pages are written to the disk.
+pub(crate) fn track_writes(file: &File) -> bool {
+    let known = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    fstatfs(file).is_ok_and(|stat| known.contains(&stat.filesystem_type()))
+        // SAFETY: the descriptor is open.
+        && unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0
+}
+
+/// The directory whose subdirectories are copied.
+pub(crate) struct Source(File);
+
+struct Listing {
+    entries: Vec<Entry>,
+    bounds: Bounds,
+    /// Since 1970.
+    begun: Duration,
+}
+
+impl Source {
+    pub(crate) fn open(path: &Path) -> Result<Source> {
+        File::open(path).map(Source).map_err(Error::file("open", path))
+    }
+
+    fn resolve(&self, path: &Path, flags: OFlag) -> io::Result<File> {
+        let rules = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+        let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(rules);
+        let fd = openat2(self.0.as_raw_fd(), &Path::new(".").join(path), how)?;
+        // SAFETY: the descriptor is new.
+        Ok(unsafe { File::from_raw_fd(fd) })
+    }
+
+    /// Opens the regular file that was listed.
+    pub(crate) fn read(&self, entry: &Entry) -> io::Result<File> {
+        let found = self.resolve(&entry.path, OFlag::empty())?;
+        let meta = found.metadata()?;
+        if !meta.is_file() || (meta.dev(), meta.ino()) != entry.id {
+            return Err(ErrorKind::NotFound.into());
+        }
+        File::open(path_of(&found))
+    }
+
+    /// All entries, sorted by name, each directory before its content. Devices and sockets are left out, and so is what disappears
+    /// meanwhile.
+    pub(crate) fn list(&self) -> Result<Vec<Entry>> {
+        let begun = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut listing = Listing { entries: Vec::new(), bounds: Bounds::default(), begun };
+        self.descend(Path::new(""), &mut listing)?;
+        let holes = listing.entries.iter().map(|entry| entry.stamp.size - entry.allocated);
+        if holes.fold(0, u64::saturating_add) > MAX_HOLE_BYTES {
+            return Err(Error::local(format_args!("sparse files have more than {} GiB of holes", MAX_HOLE_BYTES >> 30)));
+        }
+        Ok(listing.entries)
+    }
+
+    fn descend(&self, path: &Path, listing: &mut Listing) -> Result<()> {
+        let children = match self.children(path, listing) {
+            Err(why) if is_gone(&why) => return Ok(()),
+            children => children.map_err(Error::file("list", path))?,
+        };
+        for child in children {
+            let below = (child.kind == Kind::Directory).then(|| child.path.clone());
+            listing.entries.push(child);
+            below.iter().try_for_each(|path| self.descend(path, listing))?;
+        }
+        Ok(())
+    }
+
+    fn children(&self, path: &Path, listing: &mut Listing) -> io::Result<Vec<Entry>> {
+        let dir = self.resolve(path, OFlag::O_DIRECTORY)?;
+        let (is_top, mut children) = (path.as_os_str().is_empty(), Vec::new());
+        for child in fs::read_dir(path_of(&dir))? {
+            let child = child?;
+            let name = child.file_name();
+            let found = child.metadata().and_then(|meta| entry(path.join(&name), &child.path(), &meta, listing.begun));
+            let found = match found {
+                Err(why) if is_gone(&why) => None,
+                found => found?,
+            };
+            let is_wanted = |it: &Entry| !is_top || it.kind == Kind::Directory && !name.as_bytes().starts_with(b".");
+            let Some(found) = found.filter(is_wanted) else { continue };
+            let target = if let Kind::Link(target) = &found.kind { target.as_os_str().len() } else { 0 };
+            let attributes: usize = found.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+            listing.bounds.add(&found.path, target + attributes)?;
+            children.push(found);
+        }
+        children.sort_unstable_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
+        Ok(children)
+    }
+}
+
+/// A path by descriptor, which no symbolic link can redirect.
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// `at`: its name in a directory that is given by descriptor. That last part is never followed.
+fn entry(path: PathBuf, at: &Path, meta: &Metadata, now: Duration) -> io::Result<Option<Entry>> {
+    let (kind, attributes) = match meta.file_type() {
+        kind if kind.is_dir() => (Kind::Directory, attributes(at)?),
+        kind if kind.is_file() => (Kind::File, attributes(at)?),
+        kind if kind.is_symlink() => (Kind::Link(fs::read_link(at)?), Vec::new()),
+        kind if kind.is_fifo() => (Kind::Pipe, Vec::new()),
+        _ => return Ok(None),
+    };
+    let size = if kind == Kind::File { meta.len() } else { 0 };
+    let changed = Duration::new(meta.ctime().try_into().unwrap_or(0), meta.ctime_nsec().try_into().unwrap_or(0));
+    Ok(Some(Entry {
+        path,
+        kind,
+        id: (meta.dev(), meta.ino()),
+        stamp: Stamp { size, mtime: (meta.mtime(), meta.mtime_nsec()), ctime: (meta.ctime(), meta.ctime_nsec()) },
+        age: now.saturating_sub(changed),
+        allocated: size.min(meta.blocks().saturating_mul(512)),
+        mode: meta.mode() & 0o7777,
+        owner: (meta.uid(), meta.gid()),
+        links: meta.nlink(),
+        attributes,
+    }))
+}
+
+fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: the path ends with a zero, and the buffer has that length.
+    let names = match sized(|to| unsafe { libc::llistxattr(path.as_ptr(), to.as_mut_ptr().cast(), to.len()) }) {
+        Err(why) if why.raw_os_error() == Some(libc::ENOTSUP) => Vec::new(),
+        names => names?,
+    };
+    let mut all = Vec::new();
+    for name in names.split_inclusive(|byte| *byte == 0).flat_map(CStr::from_bytes_with_nul) {
+        let Some(text) = name.to_str().ok().filter(|name| is_kept_attribute(name)) else { continue };
+        // SAFETY: as above.
+        let get = |to: &mut [u8]| unsafe { libc::lgetxattr(path.as_ptr(), name.as_ptr(), to.as_mut_ptr().cast(), to.len()) };
+        all.push((text.to_owned(), sized(get)?));
+    }
+    Ok(all)
+}
+
+/// Makes a system call that tells the length of its result when it gets an empty buffer.
+fn sized(call: impl Fn(&mut [u8]) -> isize) -> io::Result<Vec<u8>> {
+    /// The limit of Linux.
+    const MAX_BYTES: usize = 64 << 10;
+    let length = |buffer: &mut [u8]| usize::try_from(call(buffer)).map_err(|_| io::Error::last_os_error());
+    if length(&mut [])? == 0 {
+        return Ok(Vec::new());
+    }
+    let mut buffer = vec![0; MAX_BYTES];
+    length(&mut buffer).map(|length| buffer[..length].to_vec())
+}

@@ -1,0 +1,24 @@
+//! Keeps copies from filling the node's disk.
+
+use std::path::Path;
+
+use nix::sys::statvfs::statvfs;
+
+use crate::{Error, Result};
+
+/// A twentieth of the file system stays free, but no more than this.
+const MAX_RESERVE_BYTES: u64 = 2 << 30;
+
+/// Checks that so many bytes can be written into a directory.
+pub(crate) fn check(dir: &Path, bytes: u64) -> Result<()> {
+    let stat = statvfs(dir).map_err(|why| Error::file("measure", dir)(why.into()))?;
+    let (free, size) = (stat.blocks_available() * stat.fragment_size(), stat.blocks() * stat.fragment_size());
+    let reserve = (size / 20).min(MAX_RESERVE_BYTES);
+    if free.saturating_sub(reserve) >= bytes.max(1) {
+        return Ok(());
+    }
+    let [needed, free, reserve] = [bytes, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
+    Err(Error::local(format_args!(
+        "the node's disk has no room for {needed} MiB more: {free} MiB are free, and {reserve} MiB must stay so"
+    )))
+}

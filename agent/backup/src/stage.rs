@@ -1,0 +1,148 @@
+//! Copies of changing files on the local disk. The last pass only compares with them, so it does not wait for the store.
+
+use std::{
+    collections::{HashMap, HashSet},
+    fs::{self, File},
+    io::{self, ErrorKind},
+    ops::Range,
+    os::{fd::AsRawFd as _, unix::fs::FileExt as _},
+    path::PathBuf,
+    thread::available_parallelism,
+    time::Duration,
+};
+
+use nix::{
+    errno::Errno,
+    unistd::{Whence, lseek},
+};
+
+use crate::{
+    Error, Result, parallel,
+    scan::{Entry, FileId, Source, Stamp, is_gone, track_writes},
+    space,
+};
+
+/// One thread works on so much of a file, reads so much at a time, and writes only the pages that differ.
+const PART_BYTES: u64 = 32 << 20;
+const BLOCK_BYTES: usize = 128 << 10;
+const PAGE_BYTES: usize = 4096;
+const MAX_THREADS: usize = 8;
+
+/// The directory with the copies.
+pub(crate) struct Stage {
+    dir: PathBuf,
+    /// For each copy the stamp that its file has as long as both are equal. None: only comparing them tells.
+    copies: HashMap<FileId, Option<Stamp>>,
+}
+
+impl Stage {
+    pub(crate) fn new(dir: PathBuf) -> Stage {
+        Stage { dir, copies: HashMap::new() }
+    }
+
+    pub(crate) fn path(&self, (device, inode): FileId) -> PathBuf {
+        self.dir.join(format!("{device}-{inode}"))
+    }
+
+    /// Whether the copy is known to be equal to the file.
+    pub(crate) fn is_current(&self, file: &Entry) -> bool {
+        self.copies.get(&file.id) == Some(&Some(file.stamp))
+    }
+
+    /// The bytes of those files that have no copy.
+    pub(crate) fn missing_bytes(&self, files: &[&Entry]) -> u64 {
+        files.iter().filter(|file| !self.copies.contains_key(&file.id)).map(|file| file.allocated).sum()
+    }
+
+    /// Deletes the copies of all other files.
+    pub(crate) fn retain(&mut self, files: &[&Entry]) {
+        let wanted: HashSet<FileId> = files.iter().map(|file| file.id).collect();
+        for id in self.copies.keys().filter(|id| !wanted.contains(id)) {
+            let _ = fs::remove_file(self.path(*id));
+        }
+        self.copies.retain(|id, _| wanted.contains(id));
+    }
+
+    /// Makes the copies equal to their files. Returns how many bytes it has written.
+    ///
+    /// `min_age`: the files may change meanwhile, and the stamps of those that have not changed for so long are trusted. None: their
+    /// writers are frozen.
+    pub(crate) fn update(&mut self, source: &Source, files: &[&Entry], min_age: Option<Duration>) -> Result<u64> {
+        let mut seen = HashSet::new();
+        let mut files = files.to_vec();
+        files.retain(|file| !self.is_current(file) && seen.insert(file.id));
+        space::check(&self.dir, self.missing_bytes(&files))?;
+        let threads = available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
+        let mut trusted = parallel::map(&files, threads, |file| {
+            let path = self.path(file.id);
+            let copy = File::options().write(true).create(true).truncate(false).open(&path);
+            copy.and_then(|copy| copy.set_len(file.stamp.size)).map_err(Error::file("copy", &file.path))?;
+            let is_old = min_age.is_some_and(|age| file.age >= age);
+            Ok(is_old && source.read(file).is_ok_and(|file| track_writes(&file)))
+        })?;
+        let parts_of = |(at, file): (usize, &&Entry)| {
+            let size = file.stamp.size;
+            (0..size).step_by(PART_BYTES as usize).map(move |start| (at, start..size.min(start + PART_BYTES)))
+        };
+        let parts: Vec<_> = files.iter().enumerate().flat_map(parts_of).collect();
+        let written = parallel::map(&parts, threads, |(at, range)| {
+            space::check(&self.dir, 0)?;
+            match self.update_part(source, files[*at], range.clone()) {
+                Err(why) if min_age.is_some() && (is_gone(&why) || why.kind() == ErrorKind::UnexpectedEof) => Ok(None),
+                written => written.map(Some).map_err(Error::file("copy", &files[*at].path)),
+            }
+        })?;
+        for ((at, _), written) in parts.iter().zip(&written) {
+            trusted[*at] &= written.is_some();
+        }
+        self.copies.extend(files.iter().zip(trusted).map(|(file, trusted)| (file.id, trusted.then_some(file.stamp))));
+        Ok(written.into_iter().flatten().sum())
+    }
+
+    fn update_part(&self, source: &Source, entry: &Entry, range: Range<u64>) -> io::Result<u64> {
+        let (file, copy) = (source.read(entry)?, File::options().read(true).write(true).open(self.path(entry.id))?);
+        let is_empty = !has_data(&copy, &range);
+        if !has_data(&file, &range) && is_empty {
+            return Ok(0);
+        }
+        let most = BLOCK_BYTES.min((range.end - range.start) as usize);
+        let (mut new, mut old, mut written) = (vec![0; most], vec![0; most], 0);
+        for offset in range.clone().step_by(BLOCK_BYTES) {
+            let length = most.min((range.end - offset) as usize);
+            let (new, old) = (&mut new[..length], &mut old[..length]);
+            file.read_exact_at(new, offset)?;
+            if !is_empty {
+                copy.read_exact_at(old, offset)?;
+            }
+            written += write_differences(&copy, offset, new, old)?;
+        }
+        Ok(written)
+    }
+}
+
+/// False: it has only a hole there.
+fn has_data(file: &File, range: &Range<u64>) -> bool {
+    match lseek(file.as_raw_fd(), range.start as i64, Whence::SeekData) {
+        Ok(offset) => (offset as u64) < range.end,
+        Err(why) => why != Errno::ENXIO,
+    }
+}
+
+/// Writes the pages of `new` that differ from `old`, which the file has at this offset. Returns their bytes.
+pub(crate) fn write_differences(file: &File, offset: u64, new: &[u8], old: &[u8]) -> io::Result<u64> {
+    if new == old {
+        return Ok(0);
+    }
+    let end_of = |at: usize| new.len().min(at + PAGE_BYTES);
+    let (mut at, mut written) = (0, 0);
+    while at < new.len() {
+        let start = at;
+        while at < new.len() && new[at..end_of(at)] != old[at..end_of(at)] {
+            at = end_of(at);
+        }
+        file.write_all_at(&new[start..at], offset + start as u64)?;
+        written += (at - start) as u64;
+        at = end_of(at);
+    }
+    Ok(written)
+}

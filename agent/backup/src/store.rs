@@ -1,0 +1,149 @@
+//! The files of a repository, in a directory or in a bucket.
+
+mod directory;
+mod s3;
+
+use std::{
+    io,
+    path::Path,
+    sync::{Mutex, PoisonError},
+};
+
+use bytes::Bytes;
+use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+
+use crate::{Error, FIRST_REPOSITORY, Fault, Result, Store};
+
+/// The most bytes that are read at a time. Packs are far smaller.
+const MAX_READ_BYTES: u64 = 512 << 20;
+/// The most files of one kind.
+const MAX_FILES: usize = 4_000_000;
+
+/// Files by their relative paths.
+trait Files: Send + Sync {
+    /// The last part of the path, and the size, of all files at or below a path.
+    fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>>;
+    /// `part`: an offset and a length.
+    fn read(&self, path: &str, part: Option<(u32, u32)>) -> io::Result<Vec<u8>>;
+    /// The file appears complete and durable, or not at all.
+    fn write(&self, path: &str, content: &[Bytes]) -> io::Result<()>;
+    /// A missing file is no error.
+    fn remove(&self, path: &str) -> io::Result<()>;
+}
+
+/// A repository's files as rustic wants them.
+pub(crate) struct Backend {
+    files: Box<dyn Files>,
+    url: String,
+    /// The first failure. rustic often reports only what has followed from it.
+    failure: Mutex<Option<String>>,
+}
+
+/// Refuses a directory that is not the store: backups must not go to the disk below a missing mount.
+pub(crate) fn check_mounted(store: &Store) -> Result<()> {
+    let url = &store.url;
+    if !url.starts_with('/') || Path::new(url).join(FIRST_REPOSITORY).join("config").exists() {
+        return Ok(());
+    }
+    let text = format_args!("the store {url} is not on this node: all nodes must have the same directory there");
+    Err(Error::new(Fault::Store, text))
+}
+
+impl Backend {
+    pub(crate) fn new(store: &Store, repository: &str) -> Result<Backend> {
+        let url = &store.url;
+        let files: io::Result<Box<dyn Files>> = match url.strip_prefix("s3:") {
+            Some(address) => s3::S3::new(store, address, repository).map(|files| Box::new(files) as _),
+            None if url.starts_with('/') => {
+                directory::Directory::new(Path::new(url), repository).map(|files| Box::new(files) as _)
+            }
+            None => Err(io::Error::other("a store is an absolute path, or s3:https://HOST/BUCKET")),
+        };
+        let unusable = |why| Error::new(Fault::Settings, format_args!("cannot use the store {url}: {why}"));
+        Ok(Backend { files: files.map_err(unusable)?, url: url.clone(), failure: Mutex::default() })
+    }
+
+    /// For people.
+    pub(crate) fn explain(&self, error: &RusticError) -> Error {
+        let url = &self.url;
+        match self.failure() {
+            Some(failure) => failure,
+            None if error.is_incorrect_password() => {
+                Error::new(Fault::Settings, format_args!("the store {url} has another password"))
+            }
+            None => Error::new(Fault::Store, format_args!("the store {url}: {}", error.display_log())),
+        }
+    }
+
+    /// The first read or write that has failed.
+    pub(crate) fn failure(&self) -> Option<Error> {
+        let failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        failure.as_ref().map(|text| Error::new(Fault::Store, text))
+    }
+
+    fn noted<T>(&self, what: &str, result: io::Result<T>) -> RusticResult<T> {
+        result.map_err(|why| {
+            let text = format!("cannot {what} the store {}: {why}", self.url);
+            self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| text.clone());
+            RusticError::new(ErrorKind::Backend, text)
+        })
+    }
+}
+
+fn path(kind: FileType, id: &Id) -> String {
+    let hex = id.to_hex();
+    let hex = hex.as_str();
+    match kind {
+        FileType::Config => kind.dirname().into(),
+        FileType::Pack => format!("data/{}/{hex}", &hex[..2]),
+        _ => format!("{}/{hex}", kind.dirname()),
+    }
+}
+
+fn too_much() -> io::Error {
+    io::Error::other("it has more data than a repository can have")
+}
+
+impl ReadBackend for Backend {
+    fn location(&self) -> String {
+        self.url.clone()
+    }
+
+    fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        let known = |(name, size): (String, u64)| {
+            let id = match kind {
+                FileType::Config => (name == kind.dirname()).then(Id::default),
+                _ => name.parse().ok(),
+            };
+            Some((id?, u32::try_from(size).ok()?))
+        };
+        Ok(self.noted("list", self.files.list(kind.dirname()))?.into_iter().filter_map(known).collect())
+    }
+
+    fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
+        self.noted("read from", self.files.read(&path(kind, id), None)).map(Bytes::from)
+    }
+
+    fn read_partial(&self, kind: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+        let read = self.files.read(&path(kind, id), Some((offset, length)));
+        let whole = read.and_then(|bytes| match bytes.len() == length as usize {
+            true => Ok(bytes.into()),
+            false => Err(io::Error::other(format!("{} is cut short", path(kind, id)))),
+        });
+        self.noted("read from", whole)
+    }
+
+    fn warmup_path(&self, kind: FileType, id: &Id) -> String {
+        path(kind, id)
+    }
+}
+
+impl WriteBackend for Backend {
+    fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        self.noted("write to", self.files.write(&path(kind, id), content.slice()))
+    }
+
+    fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
+        self.noted("delete from", self.files.remove(&path(kind, id)))
+    }
+}

@@ -1,0 +1,274 @@
+//! Backups into a directory. They need root, and the last one the unified hierarchy of cgroups.
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    fs::{self, File},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{FileExt as _, MetadataExt as _, symlink},
+    },
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Mutex,
+    time::Duration,
+};
+
+use rustic_core::{
+    BackupOptions, ReadSource, ReadSourceEntry, RusticResult,
+    repofile::{Metadata, Node, NodeType, SnapshotFile},
+};
+
+use super::*;
+use crate::{repository::expired, save::Thresholds, scan::Source};
+
+/// Calls a function at the last moment before each pause, and at the first after it.
+struct At<F>(F);
+
+impl<F: FnMut(Moment) -> Vec<PathBuf>> Writers for At<F> {
+    fn cgroups(&mut self, moment: Moment) -> Result<Vec<PathBuf>> {
+        Ok(self.0(moment))
+    }
+}
+
+struct Site {
+    dir: tempfile::TempDir,
+    repo: Repo,
+}
+
+/// All stamps are trusted. With the second, files go to the store directly.
+const TRUSTING: Thresholds = Thresholds { min_age: Duration::ZERO, ..save::USUAL };
+const DIRECT: Thresholds = Thresholds { min_age: Duration::ZERO, cold_age: Duration::ZERO, few_bytes: 0 };
+
+fn store(dir: &Path) -> Store {
+    Store { url: dir.join("store").display().to_string(), password: "pw".into(), ..Store::default() }
+}
+
+impl Site {
+    fn new() -> Site {
+        let dir = tempfile::tempdir().unwrap();
+        ["store", "source/data"].iter().for_each(|path| fs::create_dir_all(dir.path().join(path)).unwrap());
+        Site { repo: Repo::open_or_create(&store(dir.path()), FIRST_REPOSITORY).unwrap(), dir }
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.dir.path().join(path)
+    }
+
+    /// Runs a script in the volume.
+    fn shell(&self, script: &str) -> String {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(self.path("source/data"));
+        let output = shell.env("RESTIC_PASSWORD", "pw").env("RESTIC_REPOSITORY", self.path("store/cell")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn try_save(&self, thresholds: &Thresholds, max_pause_ms: u64, writers: &mut dyn Writers) -> Result<Backup> {
+        let stage = tempfile::tempdir().unwrap();
+        let (source, host, origin) = (self.path("source"), "n1".into(), "o".into());
+        let save = Save { source, stage: stage.path().into(), host, origin, keep: Some(2), max_pause_ms };
+        let mut outcome = save::save(&self.repo, &save, thresholds, writers)?;
+        assert_eq!(outcome.warning, None);
+        Ok(outcome.backups.remove(0))
+    }
+
+    fn save(&self, thresholds: &Thresholds, mut at: impl FnMut(Moment)) -> Backup {
+        let mut writers = At(|moment| {
+            at(moment);
+            Vec::new()
+        });
+        self.try_save(thresholds, 60_000, &mut writers).unwrap()
+    }
+
+    fn restore(&self, into: &str, base: Option<(String, PathBuf)>) -> Result<Backup> {
+        fs::create_dir(self.path(into)).unwrap();
+        restore::restore(&self.repo, &Restore { backup: None, into: self.path(into), base })
+    }
+
+    /// All that a backup keeps of a volume.
+    fn state(&self, dir: &str) -> String {
+        let list = "find . ! -type c -printf '%p %y %m %U %G %l %T@\\n' | sort; find . -type f -printf '%p %n\\n' -exec cksum {} + | sort";
+        self.shell(&format!("cd ../../{dir}/data; {list}; getfattr -Rhd . | sort"))
+    }
+}
+
+const FILES: &str = r#"mkdir -p a/b a.b empty; head -c 3000000 /dev/urandom > a/big; echo x > 'a/"odd\name'; : > a/b/none; echo 1 > gone
+    echo u > suid; chown 7:8 suid; chmod 4751 suid; ln suid a/same; ln -s /etc/passwd link; mkfifo pipe; mknod null c 1 3
+    truncate -s 40M sparse; echo end >> sparse; setfattr -n user.k -v v a/b; chmod 1777 empty; echo > ../.used"#;
+
+#[test]
+fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
+    let site = Site::new();
+    site.shell(FILES);
+    let changes = "echo y | dd of=a/big bs=1 seek=2000000 conv=notrunc; rm -f gone; echo z >> new; mv a.b c; mv c a.b";
+    let mut first = None;
+    for (round, thresholds) in [&DIRECT, &save::USUAL, &TRUSTING].into_iter().enumerate() {
+        let (mut state, mut pauses) = (String::new(), 0);
+        let backup = site.save(thresholds, |moment| match moment {
+            Moment::BeforePause if pauses == 0 => state = (site.shell(changes), site.state("source")).1,
+            Moment::BeforePause => state = site.state("source"),
+            Moment::AfterPause => pauses += (site.shell("echo later >> new; echo later >> a/big"), 1).1,
+        });
+        assert_eq!((pauses > 1, &backup.names[..]), (round == 0, &["data".to_owned()][..]));
+        assert_eq!(backup.added_bytes > 3_000_000, round == 0, "{backup:?}");
+        // The last one is made of the first.
+        let base = first.clone().filter(|_| round == 2).map(|id| (id, site.path("r0")));
+        assert_eq!(site.restore(&format!("r{round}"), base).unwrap(), backup);
+        assert_eq!(site.state(&format!("r{round}")), state);
+        if round == 2 {
+            site.shell("restic -q --no-cache check --read-data; restic -q --no-cache restore latest --target ../../restic");
+            assert_eq!(site.state("restic"), state);
+        }
+        first = Some(backup.id).filter(|_| round == 1).or(first);
+        if round == 1 {
+            fs::remove_dir_all(site.path("r0")).and_then(|()| fs::rename(site.path("r1"), site.path("r0"))).unwrap();
+        }
+    }
+    assert_eq!(site.repo.snapshots().unwrap().len(), 2);
+    assert!(!site.path("r0/data/sparse").exists() && !site.path("r2/data/null").exists() && !site.path("r2/.used").exists());
+    assert!(fs::metadata(site.path("r2/data/sparse")).unwrap().blocks() < 1000);
+}
+
+/// The second write to a page does not change the file's times, unless the page was written to the disk in between.
+#[test]
+fn writes_to_mapped_pages_are_found() {
+    let site = Site::new();
+    let file = File::options().read(true).write(true).create_new(true).open(site.path("source/data/mapped")).unwrap();
+    file.write_all_at(&[0; 4096], 0).unwrap();
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    // SAFETY: a new mapping of a file with that length.
+    let page = unsafe { libc::mmap(std::ptr::null_mut(), 4096, access, libc::MAP_SHARED, file.as_raw_fd(), 0) }.cast::<u8>();
+    // SAFETY: the page stays mapped.
+    let set = |value: u8| unsafe { page.write_volatile(value) };
+    let patient = Thresholds { min_age: Duration::from_millis(50), ..save::USUAL };
+    // Within one backup; and between two, after the first has read the file only in its pause.
+    for (round, before, at_pause, expected) in [("a", 1, Some(2), 2), ("b", 3, None, 3)] {
+        set(before);
+        while Source::open(&site.path("source")).unwrap().list().unwrap()[1].age < patient.min_age {
+            std::thread::sleep(patient.min_age);
+        }
+        site.save(&patient, |moment| at_pause.filter(|_| moment == Moment::BeforePause).into_iter().for_each(set));
+        site.restore(round, None).unwrap();
+        assert_eq!(fs::read(site.path(round).join("data/mapped")).unwrap()[0], expected);
+    }
+}
+
+#[test]
+fn nothing_outside_of_the_source_is_read_and_endless_holes_are_refused() {
+    let site = Site::new();
+    site.shell("mkdir d; echo > d/f; echo > g; echo > h");
+    let source = Source::open(&site.path("source")).unwrap();
+    let entries = source.list().unwrap();
+    site.shell("mv d g ../..; ln -s ../../d ../../g .; rm h; mkfifo h");
+    for file in entries.iter().filter(|entry| entry.kind == scan::Kind::File) {
+        assert!(scan::is_gone(&source.read(file).unwrap_err()), "{file:?}");
+    }
+    site.shell("truncate -s 1T holes");
+    assert!(source.list().unwrap_err().text.contains("holes"));
+}
+
+struct Forged(Mutex<Vec<(&'static str, Node)>>);
+
+impl ReadSource for Forged {
+    type Open = &'static [u8];
+    type Iter = std::vec::IntoIter<RusticResult<ReadSourceEntry<&'static [u8]>>>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> Self::Iter {
+        let entry = |(path, node): (&str, Node)| Ok(ReadSourceEntry { path: path.into(), node, open: Some(&b"evil"[..]) });
+        self.0.lock().unwrap().drain(..).map(entry).collect::<Vec<_>>().into_iter()
+    }
+}
+
+#[test]
+fn a_hostile_backup_writes_nothing_outside() {
+    let site = Site::new();
+    fs::create_dir(site.path("outside")).unwrap();
+    let node = |name: &str, kind| Node::new(name.into(), kind, Metadata::default(), None, None);
+    let link = |to: &str| node("x", NodeType::from_link(&site.path(to)));
+    let file = |name| node(name, NodeType::File);
+    let attacks = [
+        vec![("data/f", file("../../outside/f"))],
+        vec![("data/f", file(r"..\x2f..\x2foutside\x2ff"))],
+        vec![("data/x", link("outside")), ("data/x/f", file("f"))],
+        vec![("data/x", link("outside/f")), ("data/x", file("x"))],
+        vec![("x", link("outside"))],
+        vec![(".used", file(".used"))],
+    ];
+    for (number, attack) in attacks.into_iter().enumerate() {
+        let mut snapshot = SnapshotFile::default();
+        snapshot.tags.add(repository::COMPLETE.into());
+        let (options, paths) = (BackupOptions::default(), [number.to_string().into()]);
+        site.repo.indexed().unwrap().archive(&options, &Forged(Mutex::new(attack)), snapshot, &paths).unwrap();
+        assert_eq!(site.restore(&number.to_string(), None).unwrap_err().fault, Fault::Local, "{number}");
+        assert_eq!(fs::read_dir(site.path("outside")).unwrap().count(), 0, "{number}");
+    }
+}
+
+#[test]
+fn a_store_that_refuses_keeps_the_last_backup_and_errors_name_the_cause() {
+    let site = Site::new();
+    site.shell("echo 1 > f");
+    let good = site.save(&save::USUAL, |_| ());
+    site.shell("echo 2 > f");
+    let mut break_store = At(|_| {
+        if fs::rename(site.path("store/cell/data"), site.path("away")).is_ok() {
+            symlink("/proc/none", site.path("store/cell/data")).unwrap();
+        }
+        Vec::new()
+    });
+    assert_eq!(site.try_save(&save::USUAL, 60_000, &mut break_store).unwrap_err().fault, Fault::Store);
+    assert_eq!(site.repo.backups().unwrap(), [good]);
+    let fault = |store: Store| {
+        let request = Request { store, repository: FIRST_REPOSITORY.into(), work: Work::List };
+        run(&request, &mut At(|_| Vec::new())).unwrap_err().fault
+    };
+    assert_eq!(fault(Store { password: "other".into(), ..store(site.dir.path()) }), Fault::Settings);
+    assert_eq!(fault(store(&site.path("source"))), Fault::Store);
+}
+
+#[test]
+fn the_backups_of_an_empty_volume_do_not_push_out_those_of_the_lost_one() {
+    let backups = |origins: &str| -> Vec<Backup> {
+        let backup = |(at, origin): (usize, char)| Backup { id: at.to_string(), origin: origin.into(), ..Backup::default() };
+        origins.chars().enumerate().map(backup).collect()
+    };
+    assert_eq!(expired(&backups("aaaa"), "0", 2), [2, 3]);
+    assert_eq!(expired(&backups("bbbaa"), "0", 1), [1, 2, 4]);
+    assert_eq!(expired(&backups("edcba"), "0", 2), [3, 4]);
+    // The clock was set back.
+    assert_eq!(expired(&backups("aaa"), "2", 1), [1]);
+}
+
+/// An empty cgroup.
+fn cgroup(name: &str) -> PathBuf {
+    let roots = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"].map(Path::new);
+    let root = roots.into_iter().find(|root| root.join("cgroup.controllers").exists()).unwrap();
+    let dir = root.join(format!("covey-test-{name}-{}", std::process::id()));
+    fs::create_dir(&dir).map(|()| dir).unwrap()
+}
+
+#[test]
+fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() {
+    let (first, second) = (cgroup("first"), cgroup("second"));
+    let is_frozen = || fs::read_to_string(first.join("cgroup.freeze")).unwrap() == "1\n";
+    let (mut writers, long) = (At(|_| vec![first.clone()]), Duration::from_secs(60));
+    let held = pause::paused(&mut writers, long, || Ok(is_frozen())).unwrap();
+    assert_eq!((held.result, held.length.is_some(), is_frozen()), (Some(true), true, false));
+    let thaw = || Ok(fs::write(first.join("cgroup.freeze"), "0").is_ok());
+    assert_eq!(pause::paused(&mut writers, long, thaw).unwrap().result, None);
+    let mut joined = At(|moment| vec![if moment == Moment::BeforePause { first.clone() } else { second.clone() }]);
+    assert_eq!(pause::paused(&mut joined, long, || Ok(())).unwrap().result, None);
+    let hangs = || {
+        while is_frozen() {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    };
+    let late = pause::paused(&mut writers, Duration::from_millis(500), hangs).err().unwrap();
+    assert!(late.text.contains("max_pause"), "{late}");
+    [&first, &second].iter().for_each(|dir| fs::remove_dir(dir).unwrap());
+}
