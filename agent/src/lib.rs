@@ -46,4 +46,5 @@ pub mod store;
 mod task_dns;
 mod volumes;
 
-pub use server::snapshot::whatif_on_snapshot;
+pub use agent_core::domains::proxy::key as proxy_job;
+pub use server::snapshot::{is_unchanged_snapshot, whatif_on_snapshot};

@@ -95,6 +95,17 @@ pub async fn watch(
     }
 }
 
+/// Runs a command in a container once, as a check does. An error says how it has failed.
+pub(crate) async fn run_command(
+    exe: PathBuf,
+    bundle: Bundle,
+    words: Vec<String>,
+    timeout_ms: u64,
+) -> Result<(), String> {
+    let (ok, text) = Command::new(exe, bundle, words).await?.once(timeout_ms).await;
+    if ok { Ok(()) } else { Err(text) }
+}
+
 /// A command that is run in the container repeatedly.
 struct Command {
     exe: PathBuf,

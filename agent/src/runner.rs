@@ -8,6 +8,7 @@ mod fetch;
 mod files;
 mod leases;
 mod network;
+mod pauses;
 pub(crate) mod prepare;
 mod update;
 mod watch;
@@ -39,6 +40,7 @@ use tokio::{
 pub use self::containers::{Containers, Storage};
 pub use self::files::TaskFiles;
 pub use self::leases::Deadlines;
+pub use self::pauses::Pauses;
 pub(crate) use self::watch::oom_cause;
 use self::watch::{Watched, ended, main_begins};
 use crate::{
@@ -282,8 +284,11 @@ impl Runner {
                 bundle: Bundle::at(self.containers.bundles.join(run.to_string())),
             },
         };
+        let (containers, length) = (self.containers.clone(), Duration::from_millis(health.timeout_ms));
         let task = tokio::spawn(probe::watch(check, health, of, good, move |ok, text| {
-            node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
+            if ok || !containers.pauses.was_frozen_within(run, length) {
+                node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
+            }
             true
         }));
         if let Some(old) = self.probes.insert((run, check), task.abort_handle()) {

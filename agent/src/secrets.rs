@@ -2,6 +2,7 @@
 //! same nodes have it. `cache` gets values for the tasks of a node.
 
 mod cache;
+pub mod saved;
 
 use std::{fmt::Display, sync::Arc};
 

@@ -6,6 +6,7 @@ mod access;
 mod advise;
 mod attach;
 mod audit;
+pub(crate) mod backups;
 mod cell;
 mod change;
 mod compute;
@@ -112,6 +113,7 @@ pub(crate) struct Services {
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
     pub(crate) recovery: recover::State,
+    pub(crate) backups: backups::State,
     /// This node's last diagnosis for `covey doctor`.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,

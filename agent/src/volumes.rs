@@ -10,6 +10,7 @@
 //! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data.
 
 pub(crate) mod anonymous;
+mod copies;
 mod remove;
 mod retention;
 
@@ -38,6 +39,7 @@ use tokio::{
 };
 
 use crate::node_handle::NodeHandle;
+pub(crate) use copies::relative_path;
 pub(crate) use remove::VolumeList;
 pub(crate) use retention::remove_expired;
 

@@ -19,7 +19,7 @@ pub(crate) mod stack;
 mod ui;
 pub(crate) mod update;
 pub(crate) mod usage;
-mod volume;
+pub(crate) mod volume;
 pub(crate) mod whatif;
 
 use std::{path::PathBuf, str::FromStr};
@@ -226,7 +226,7 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         change: Option<whatif::WhatIf>,
     },
-    /// Save the state of the cell to a file
+    /// Save and restore the jobs and settings of the cell
     #[command(subcommand, after_help = "Example: covey snapshot save cell.json")]
     Snapshot(snapshot::Snapshot),
     Events(Events),
@@ -288,7 +288,7 @@ pub(crate) enum Verb {
     /// Load, pull, list and remove images; log in to registries
     #[command(subcommand)]
     Image(Image),
-    /// List and remove the volumes of tasks
+    /// List, back up, restore, move and remove the volumes of tasks
     #[command(subcommand, after_help = "Example: covey volume ls")]
     Volume(Volume),
     /// Set, list and delete the secrets that jobs use

@@ -151,7 +151,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Why { target: None, fit: false } => show::problems(session, out).await,
         Verb::Why { target: None, fit: true } => show::fit(session, out).await,
         Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session, out).await,
-        Verb::Snapshot(args::snapshot::Snapshot::Save { file }) => snapshot::save(&file, session, out).await,
+        Verb::Snapshot(args) => snapshot::snapshot(args, session, out).await,
         Verb::Set(args) => set::set(args, session, out).await,
         Verb::Diff(args) => update::diff(&args.files, &args.set, args.owner, session, out).await,
         Verb::Trigger(args) => trigger::trigger(args, session, out).await,
@@ -228,7 +228,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Set(args) => format!("change {}", JobDisplay(&args.job)),
         Verb::Why { target: None, fit: false } => "show the problems of the cell".into(),
         Verb::Why { target: None, fit: true } => "show what fits".into(),
-        Verb::Snapshot(_) => "save a snapshot".into(),
+        Verb::Snapshot(args) => snapshot::describe(args).into(),
         Verb::Whatif { .. } => "show what would happen".into(),
         Verb::Why { target: Some(target), .. } => format!("show why {target} does not run"),
         Verb::Events(_) => "list events".into(),
@@ -270,8 +270,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Simulate(args::simulate::Simulate::Placement(_)) => "simulate placement".into(),
         Verb::Image(args) => image::describe(args),
         Verb::Secret(args) => secret::describe(args),
-        Verb::Volume(args::Volume::Ls) => "list volumes".into(),
-        Verb::Volume(args::Volume::Rm { volume, .. }) => format!("delete {volume}"),
+        Verb::Volume(args) => volume::describe(args),
     }
 }
 

@@ -23,5 +23,8 @@ fn main() -> ExitCode {
     if env::args_os().nth(1).as_deref() == Some(OsStr::new(render::child::SUBCOMMAND)) {
         return render::child::main();
     }
+    if env::args_os().nth(1).as_deref() == Some(OsStr::new(backup::child::SUBCOMMAND)) {
+        return backup::child::main();
+    }
     cli::main(env::args_os())
 }

@@ -2,6 +2,7 @@
 
 mod advice;
 mod audit;
+mod backup;
 mod cell;
 mod context;
 mod copy;
@@ -42,6 +43,10 @@ use wire::documents::Coverage;
 pub(crate) use self::{
     advice::{advice, applied, nothing_to_apply},
     audit::{audit, audit_line},
+    backup::{
+        backed_up, backups, restore_plan, snapshot, snapshot_stored, store, taken, volumes_moved,
+        volumes_restored,
+    },
     cell::cell,
     context::{ContextCredentials, ContextItem, contexts},
     copy::copied,

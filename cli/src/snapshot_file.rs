@@ -10,12 +10,32 @@ use placement::{
 use serde::Deserialize;
 use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
 
+/// It may have been edited.
 pub(crate) fn read(path: &Path) -> Result<CellSnapshot, Refusal> {
+    parse(&bytes(path)?, path)
+}
+
+pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>, Refusal> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_SNAPSHOT_BYTES + 1).read_to_end(&mut bytes))
         .map_err(|why| Refusal::new("io", format_args!("cannot read {}: {why}", path.display()), None))?;
-    parse(&bytes, path)
+    Ok(bytes)
+}
+
+/// As `parse`, but refuses a file that was changed.
+pub(crate) fn parse_unchanged(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> {
+    let snapshot = parse(bytes, path)?;
+    if !agent::is_unchanged_snapshot(bytes) {
+        let message =
+            format_args!("{} was changed after it was saved: its checksum is wrong", path.display());
+        return Err(Refusal::new(
+            "invalid",
+            message,
+            Some("use the file as covey wrote it, and change jobs afterwards"),
+        ));
+    }
+    Ok(snapshot)
 }
 
 /// `path` is for errors.

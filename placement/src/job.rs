@@ -1,5 +1,6 @@
 //! A job, as its document describes it.
 
+pub mod backup;
 pub mod constraint;
 pub mod container;
 pub mod cron;
@@ -226,6 +227,7 @@ pub struct Job {
     pub lease_ms: Option<u64>,
     /// A node stops its tasks when no placer has answered for so long. None: they keep running.
     pub stop_after_ms: Option<u64>,
+    pub backup: backup::BackupPolicy,
     /// Its further names for the tasks of its stack, in lower case.
     pub aliases: Vec<String>,
     /// The ports of all nodes that lead to it.
@@ -275,6 +277,7 @@ impl Job {
     /// A service of one task without an image, for simulations.
     pub fn new(name: String, band: Band, limit: Resources) -> Job {
         Job {
+            backup: backup::BackupPolicy::default(),
             name,
             kind: Kind::Service,
             band,

@@ -9,6 +9,7 @@ mod access;
 mod allocs;
 mod answer;
 mod apply;
+mod backups;
 mod bounds;
 mod change;
 mod domains;
@@ -26,6 +27,7 @@ mod recovery;
 mod refusal;
 mod removal;
 mod requests;
+mod restore;
 mod rights;
 mod roster;
 mod schedule;
@@ -51,6 +53,7 @@ pub use crate::text::truncate;
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
+pub use backups::{BackupSettings, BackupStep, BackupStore, SnapshotSchedule};
 pub use bounds::{NewBounds, Share};
 pub use domains::{
     Certificate, DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, Order,
@@ -63,6 +66,7 @@ pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
 pub use recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep};
+pub use restore::{RestorePart, RestorePlan, RestoredCell, RestoredJob, RestoredUser};
 pub use roster::Member;
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
@@ -305,6 +309,8 @@ pub enum Command {
     Rebalancing(bool),
     /// What follows a recovery.
     Recovery(RecoveryStep),
+    /// An admin sets the store of backups, or restores a snapshot.
+    Backup(BackupStep),
     /// The placer ends and grants leases of strict singletons.
     Leases(LeaseChanges),
     /// The placer orders or stores the certificate of a name.
@@ -361,6 +367,9 @@ pub struct Ledger {
     /// Which copies of strict singletons may run.
     #[serde(default, skip_serializing_if = "Leases::is_empty")]
     pub leases: Leases,
+    /// Added to fencing tokens, so that they go on above those of a restored cell.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub fencing_offset: u64,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
     /// Orders and certificates, by name.
@@ -415,6 +424,7 @@ impl Default for Ledger {
             rebalancing: false,
             recoveries: Arc::default(),
             leases: Leases::default(),
+            fencing_offset: 0,
             secrets: Secrets::default(),
             domains: Arc::default(),
             tokens: BTreeMap::new(),

@@ -69,7 +69,8 @@ pub(crate) fn list(repo: &Repo, indexed: &Indexed, tree: TreeId) -> Result<Vec<(
     while let Some((dir, tree)) = trees.pop() {
         for node in repo.checked(indexed.get_tree(&tree))?.nodes {
             let path = child(&dir, &node, &mut bounds);
-            let path = path.map_err(|why| Error::local(format_args!("the backup is damaged in {dir:?}: {why}")))?;
+            let path =
+                path.map_err(|why| Error::local(format_args!("the backup is damaged in {dir:?}: {why}")))?;
             trees.extend(node.subtree.filter(|_| node.is_dir()).map(|tree| (path.clone(), tree)));
             all.push((path, node));
         }
@@ -84,7 +85,8 @@ fn child(dir: &Path, node: &Node, bounds: &mut Bounds) -> io::Result<PathBuf> {
         return Err(io::Error::other("a name leads out of its directory"));
     }
     let target = if node.is_symlink() { node.node_type.to_link().as_os_str().len() } else { 0 };
-    let attributes = node.meta.extended_attributes.iter().map(|it| it.name.len() + it.value.as_ref().map_or(0, Vec::len));
+    let attributes =
+        node.meta.extended_attributes.iter().map(|it| it.name.len() + it.value.as_ref().map_or(0, Vec::len));
     // A byte for each blob, which is a MiB.
     let more = target + attributes.sum::<usize>() + node.content.as_ref().map_or(0, Vec::len);
     let path = dir.join(&name);

@@ -88,7 +88,11 @@ fn freeze(cgroups: &[PathBuf], until: Instant) -> Result<()> {
 ///
 /// # Errors
 /// `work` has failed, or has not ended within `most`.
-pub(crate) fn paused<T>(writers: &mut dyn Writers, most: Duration, work: impl FnOnce() -> Result<T>) -> Result<Paused<T>> {
+pub(crate) fn paused<T>(
+    writers: &mut dyn Writers,
+    most: Duration,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<Paused<T>> {
     let mut cgroups = writers.cgroups(Moment::BeforePause)?;
     cgroups.retain(|cgroup| cgroup.exists());
     let (cgroups, begun) = (&cgroups, Instant::now());
@@ -111,7 +115,9 @@ pub(crate) fn paused<T>(writers: &mut dyn Writers, most: Duration, work: impl Fn
     let has_held = !writers.cgroups(Moment::AfterPause)?.iter().any(is_new) && has_held;
     let length = (!cgroups.is_empty()).then_some(length);
     if length.is_some_and(|length| length >= most) {
-        let text = format_args!("the last pass needs a pause of more than {most:?}, which is the job's `backup.max_pause`");
+        let text = format_args!(
+            "the last pass needs a pause of more than {most:?}, which is the job's `backup.max_pause`"
+        );
         return Err(Error::local(text));
     }
     Ok(Paused { result: has_held.then_some(result).transpose()?, length })

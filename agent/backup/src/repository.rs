@@ -57,7 +57,10 @@ impl Repo {
         }
         let create = || {
             // The key of an interrupted creation has the same password, but would not fit the new repository.
-            backend.list(FileType::Key)?.iter().try_for_each(|key| backend.remove(FileType::Key, key, false))?;
+            backend
+                .list(FileType::Key)?
+                .iter()
+                .try_for_each(|key| backend.remove(FileType::Key, key, false))?;
             // Databases change their files in place, and finding boundaries by content takes longer than all the rest.
             let config = ConfigOptions::default().set_chunker(Chunker::FixedSize);
             closed.init(&Credentials::password(&store.password), &KeyOptions::default(), &config)
@@ -91,7 +94,8 @@ impl Repo {
 
     /// The newest backup, or the one whose id begins with `id`.
     pub(crate) fn find(&self, id: Option<&str>) -> Result<SnapshotFile> {
-        let fits = |snapshot: &SnapshotFile| id.is_none_or(|id| snapshot.id.to_hex().as_str().starts_with(id));
+        let fits =
+            |snapshot: &SnapshotFile| id.is_none_or(|id| snapshot.id.to_hex().as_str().starts_with(id));
         let mut found = self.snapshots()?.into_iter().filter(is_complete).filter(fits);
         let text = match (found.next(), found.next(), id) {
             (Some(one), None, _) | (Some(one), _, None) => return Ok(one),

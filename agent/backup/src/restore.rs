@@ -12,7 +12,9 @@ use std::{
         fd::AsRawFd as _,
         unix::{
             ffi::OsStrExt as _,
-            fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink},
+            fs::{
+                DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink,
+            },
         },
     },
     path::{Path, PathBuf},
@@ -71,7 +73,8 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
         return Err(Error::local(format_args!("the backup is damaged: {path:?} is not a volume")));
     }
     let base = restore.base.iter().flat_map(|(id, dir)| base(repo, &indexed, id, dir)).flatten().collect();
-    let mut writer = Writer { repo, indexed: &indexed, into, base, linked: HashMap::new(), pieces: Vec::new() };
+    let mut writer =
+        Writer { repo, indexed: &indexed, into, base, linked: HashMap::new(), pieces: Vec::new() };
     let mut created = Vec::new();
     for (path, node) in &nodes {
         created.extend(writer.create(path, node)?.then_some((path, node)));
@@ -88,7 +91,8 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
 /// Without it, all data is fetched.
 fn base(repo: &Repo, indexed: &Indexed, id: &str, dir: &Path) -> Option<HashMap<PathBuf, (PathBuf, Node)>> {
     let nodes = nodes::list(repo, indexed, repo.find(Some(id)).ok()?.tree).ok()?;
-    let is_plain = |node: &Node| node.is_file() && node.meta.links <= 1 && node.meta.extended_attributes.is_empty();
+    let is_plain =
+        |node: &Node| node.is_file() && node.meta.links <= 1 && node.meta.extended_attributes.is_empty();
     let plain = nodes.into_iter().filter(|(_, node)| is_plain(node));
     Some(plain.map(|(path, node)| (path.clone(), (dir.join(path), node))).collect())
 }
@@ -125,7 +129,12 @@ impl<'a> Writer<'a> {
         let (old, old_size) = old.unwrap_or_default();
         File::options().write(true).open(&to).and_then(|file| file.set_len(size)).map_err(failed())?;
         let new = blobs.into_iter().filter(|blob| old.binary_search(blob).is_err());
-        self.pieces.extend(new.map(|(offset, blob)| Piece { path, offset, blob, overwrites: offset < old_size }));
+        self.pieces.extend(new.map(|(offset, blob)| Piece {
+            path,
+            offset,
+            blob,
+            overwrites: offset < old_size,
+        }));
         Ok(())
     }
 
@@ -151,7 +160,12 @@ impl<'a> Writer<'a> {
             // The disk begins now, and not with the flush at the end.
             // SAFETY: the descriptor is open.
             unsafe {
-                libc::sync_file_range(file.as_raw_fd(), piece.offset as i64, data.len() as i64, libc::SYNC_FILE_RANGE_WRITE)
+                libc::sync_file_range(
+                    file.as_raw_fd(),
+                    piece.offset as i64,
+                    data.len() as i64,
+                    libc::SYNC_FILE_RANGE_WRITE,
+                )
             };
             Ok(())
         };
@@ -165,15 +179,21 @@ fn settle(path: &Path, node: &Node) -> io::Result<()> {
     if !node.is_symlink() {
         let text = CString::new(path.as_os_str().as_bytes())?;
         for attribute in node.meta.extended_attributes.iter().filter(|it| is_kept_attribute(&it.name)) {
-            let (name, value) = (CString::new(&*attribute.name)?, attribute.value.as_deref().unwrap_or_default());
+            let (name, value) =
+                (CString::new(&*attribute.name)?, attribute.value.as_deref().unwrap_or_default());
             // SAFETY: both texts end with a zero, and the value has that length.
-            if unsafe { libc::lsetxattr(text.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) } != 0 {
+            if unsafe { libc::lsetxattr(text.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) }
+                != 0
+            {
                 return Err(io::Error::last_os_error());
             }
         }
         fs::set_permissions(path, Permissions::from_mode(nodes::mode(node)))?;
     }
     let Some(nanoseconds) = node.meta.mtime.map(|time| time.as_nanosecond()) else { return Ok(()) };
-    let time = TimeSpec::new(nanoseconds.div_euclid(1_000_000_000) as i64, nanoseconds.rem_euclid(1_000_000_000) as i64);
+    let time = TimeSpec::new(
+        nanoseconds.div_euclid(1_000_000_000) as i64,
+        nanoseconds.rem_euclid(1_000_000_000) as i64,
+    );
     Ok(utimensat(None, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
 }

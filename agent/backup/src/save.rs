@@ -59,7 +59,8 @@ impl Parent {
     fn read(repo: &Repo, snapshot: Option<&SnapshotFile>) -> Result<Parent> {
         let indexed = repo.indexed()?;
         // A damaged snapshot must not prevent the next one.
-        let listed = snapshot.and_then(|it| Some((describe(it).id, nodes::list(repo, &indexed, it.tree).ok()?)));
+        let listed =
+            snapshot.and_then(|it| Some((describe(it).id, nodes::list(repo, &indexed, it.tree).ok()?)));
         let (id, nodes) = listed.unzip();
         let files = nodes.into_iter().flatten().filter(|(_, node)| node.is_file()).map(|(path, node)| {
             let has_data = node.content.iter().flatten().all(|blob| indexed.get_index_entry(blob).is_ok());
@@ -72,7 +73,9 @@ impl Parent {
     /// Its file with that path, size and times. rustic takes the content of such a file from it.
     fn similar(&self, file: &Entry) -> Option<&(Metadata, bool)> {
         let times = (nodes::timestamp(file.stamp.mtime), nodes::timestamp(file.stamp.ctime));
-        self.files.get(&file.path).filter(|(meta, _)| meta.size == file.stamp.size && (meta.mtime, meta.ctime) == times)
+        self.files
+            .get(&file.path)
+            .filter(|(meta, _)| meta.size == file.stamp.size && (meta.mtime, meta.ctime) == times)
     }
 
     fn has(&self, file: &Entry) -> bool {
@@ -108,10 +111,12 @@ impl ReadSourceOpen for Content {
     fn open(self) -> RusticResult<Take<File>> {
         let opened = match self {
             Content::Copy(path) => File::open(path).map(|file| file.take(u64::MAX)),
-            Content::Original(source, entry) => source.read(&entry).and_then(|file| match track_writes(&file) {
-                true => Ok(file.take(entry.stamp.size)),
-                false => Err(io::ErrorKind::Unsupported.into()),
-            }),
+            Content::Original(source, entry) => {
+                source.read(&entry).and_then(|file| match track_writes(&file) {
+                    true => Ok(file.take(entry.stamp.size)),
+                    false => Err(io::ErrorKind::Unsupported.into()),
+                })
+            }
         };
         opened.map_err(|why| RusticError::with_source(ErrorKind::InputOutput, "cannot open a file", why))
     }
@@ -129,7 +134,9 @@ impl ReadSource for Items {
     }
 
     fn entries(&self) -> Self::Iter {
-        Box::new(std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_iter().map(Ok))
+        Box::new(
+            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_iter().map(Ok),
+        )
     }
 }
 
@@ -140,7 +147,12 @@ struct Cut {
     longest_pause: Option<Duration>,
 }
 
-pub(crate) fn save(repo: &Repo, save: &Save, thresholds: &Thresholds, writers: &mut dyn Writers) -> Result<Outcome> {
+pub(crate) fn save(
+    repo: &Repo,
+    save: &Save,
+    thresholds: &Thresholds,
+    writers: &mut dyn Writers,
+) -> Result<Outcome> {
     let source = Arc::new(Source::open(&save.source)?);
     let last = repo.snapshots()?.into_iter().find(|snapshot| describe(snapshot).origin == save.origin);
     let mut parent = Parent::read(repo, last.as_ref())?;
@@ -150,25 +162,38 @@ pub(crate) fn save(repo: &Repo, save: &Save, thresholds: &Thresholds, writers: &
     }
     let mut stage = Stage::new(save.stage.clone());
     let cut = cut(save, thresholds, (&source, &parent), &mut stage, writers)?;
-    let item = |entry: &Entry| parent.item(entry, Content::Copy(stage.path(entry.id)), stage.is_current(entry));
+    let item =
+        |entry: &Entry| parent.item(entry, Content::Copy(stage.path(entry.id)), stage.is_current(entry));
     let mut snapshot = archive(repo, save, &parent, cut.entries.iter().map(item).collect(), cut.time)?;
 
     // rustic leaves out what it cannot read, and reports no error.
     let files = cut.entries.iter().filter(|entry| entry.kind != Kind::Directory);
     let expected = (files.clone().count() as u64, files.map(|file| file.stamp.size).sum::<u64>());
-    let is_whole = |it: &&mut rustic_core::repofile::SnapshotSummary| (it.total_files_processed, it.total_bytes_processed) == expected;
-    let unread = || repo.backend.failure().unwrap_or_else(|| Error::local("the copies of some files could not be read"));
+    let is_whole = |it: &&mut rustic_core::repofile::SnapshotSummary| {
+        (it.total_files_processed, it.total_bytes_processed) == expected
+    };
+    let unread = || {
+        repo.backend.failure().unwrap_or_else(|| Error::local("the copies of some files could not be read"))
+    };
     snapshot.summary.as_mut().filter(is_whole).ok_or_else(unread)?.data_added_packed += added_bytes;
 
     let pause = cut.longest_pause.map(|pause| format!("{PAUSE}{}", pause.as_micros().div_ceil(1000)));
     snapshot.tags = Default::default();
-    [COMPLETE.into(), format!("{ORIGIN}{}", save.origin)].into_iter().chain(pause).for_each(|tag| snapshot.tags.add(tag));
+    [COMPLETE.into(), format!("{ORIGIN}{}", save.origin)]
+        .into_iter()
+        .chain(pause)
+        .for_each(|tag| snapshot.tags.add(tag));
     (snapshot.parent, snapshot.parents) = (None, Vec::new());
     repo.checked(repo.open.save_snapshots(vec![snapshot.clone()]))?;
     let all = repo.snapshots()?;
-    let new = all.iter().find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, cut.time, &snapshot.tags));
-    let new = describe(new.ok_or_else(|| Error::new(crate::Fault::Store, "the store does not list the new backup"))?);
-    let warning = repo.tidy(&all, &new, save.keep).err().map(|why| format!("old backups were not deleted: {why}"));
+    let new = all
+        .iter()
+        .find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, cut.time, &snapshot.tags));
+    let new = describe(
+        new.ok_or_else(|| Error::new(crate::Fault::Store, "the store does not list the new backup"))?,
+    );
+    let warning =
+        repo.tidy(&all, &new, save.keep).err().map(|why| format!("old backups were not deleted: {why}"));
     Ok(Outcome { backups: vec![new], warning })
 }
 
@@ -185,7 +210,8 @@ fn save_cold_files(
     if parent.lacks(&entries).iter().map(|file| file.allocated).sum::<u64>() <= thresholds.few_bytes {
         return Ok(None);
     }
-    let item = |entry: &Entry| parent.item(entry, Content::Original(source.clone(), entry.clone().into()), true);
+    let item =
+        |entry: &Entry| parent.item(entry, Content::Original(source.clone(), entry.clone().into()), true);
     archive(repo, save, parent, entries.iter().map(item).collect(), Timestamp::now()).map(Some)
 }
 
@@ -222,7 +248,9 @@ fn cut(
             return Ok(Cut { entries, time, longest_pause });
         }
     }
-    Err(Error::local(format_args!("in each of {MAX_PAUSES} pauses a task that uses the volumes has started or run")))
+    Err(Error::local(format_args!(
+        "in each of {MAX_PAUSES} pauses a task that uses the volumes has started or run"
+    )))
 }
 
 /// Writes an incomplete snapshot.

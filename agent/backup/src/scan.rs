@@ -112,7 +112,8 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 /// A write to a mapped page changes them only if the page was clean, so all pages are written to the disk.
 pub(crate) fn track_writes(file: &File) -> bool {
     let known = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    let flags =
+        libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     fstatfs(file).is_ok_and(|stat| known.contains(&stat.filesystem_type()))
         // SAFETY: the descriptor is open.
         && unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0
@@ -159,7 +160,10 @@ impl Source {
         self.descend(Path::new(""), &mut listing)?;
         let holes = listing.entries.iter().map(|entry| entry.stamp.size - entry.allocated);
         if holes.fold(0, u64::saturating_add) > MAX_HOLE_BYTES {
-            return Err(Error::local(format_args!("sparse files have more than {} GiB of holes", MAX_HOLE_BYTES >> 30)));
+            return Err(Error::local(format_args!(
+                "sparse files have more than {} GiB of holes",
+                MAX_HOLE_BYTES >> 30
+            )));
         }
         Ok(listing.entries)
     }
@@ -183,15 +187,19 @@ impl Source {
         for child in fs::read_dir(path_of(&dir))? {
             let child = child?;
             let name = child.file_name();
-            let found = child.metadata().and_then(|meta| entry(path.join(&name), &child.path(), &meta, listing.begun));
+            let found = child
+                .metadata()
+                .and_then(|meta| entry(path.join(&name), &child.path(), &meta, listing.begun));
             let found = match found {
                 Err(why) if is_gone(&why) => None,
                 found => found?,
             };
-            let is_wanted = |it: &Entry| !is_top || it.kind == Kind::Directory && !name.as_bytes().starts_with(b".");
+            let is_wanted =
+                |it: &Entry| !is_top || it.kind == Kind::Directory && !name.as_bytes().starts_with(b".");
             let Some(found) = found.filter(is_wanted) else { continue };
             let target = if let Kind::Link(target) = &found.kind { target.as_os_str().len() } else { 0 };
-            let attributes: usize = found.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+            let attributes: usize =
+                found.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
             listing.bounds.add(&found.path, target + attributes)?;
             children.push(found);
         }
@@ -215,12 +223,17 @@ fn entry(path: PathBuf, at: &Path, meta: &Metadata, now: Duration) -> io::Result
         _ => return Ok(None),
     };
     let size = if kind == Kind::File { meta.len() } else { 0 };
-    let changed = Duration::new(meta.ctime().try_into().unwrap_or(0), meta.ctime_nsec().try_into().unwrap_or(0));
+    let changed =
+        Duration::new(meta.ctime().try_into().unwrap_or(0), meta.ctime_nsec().try_into().unwrap_or(0));
     Ok(Some(Entry {
         path,
         kind,
         id: (meta.dev(), meta.ino()),
-        stamp: Stamp { size, mtime: (meta.mtime(), meta.mtime_nsec()), ctime: (meta.ctime(), meta.ctime_nsec()) },
+        stamp: Stamp {
+            size,
+            mtime: (meta.mtime(), meta.mtime_nsec()),
+            ctime: (meta.ctime(), meta.ctime_nsec()),
+        },
         age: now.saturating_sub(changed),
         allocated: size.min(meta.blocks().saturating_mul(512)),
         mode: meta.mode() & 0o7777,
@@ -233,7 +246,8 @@ fn entry(path: PathBuf, at: &Path, meta: &Metadata, now: Duration) -> io::Result
 fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: the path ends with a zero, and the buffer has that length.
-    let names = match sized(|to| unsafe { libc::llistxattr(path.as_ptr(), to.as_mut_ptr().cast(), to.len()) }) {
+    let names = match sized(|to| unsafe { libc::llistxattr(path.as_ptr(), to.as_mut_ptr().cast(), to.len()) })
+    {
         Err(why) if why.raw_os_error() == Some(libc::ENOTSUP) => Vec::new(),
         names => names?,
     };
@@ -241,7 +255,9 @@ fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     for name in names.split_inclusive(|byte| *byte == 0).flat_map(CStr::from_bytes_with_nul) {
         let Some(text) = name.to_str().ok().filter(|name| is_kept_attribute(name)) else { continue };
         // SAFETY: as above.
-        let get = |to: &mut [u8]| unsafe { libc::lgetxattr(path.as_ptr(), name.as_ptr(), to.as_mut_ptr().cast(), to.len()) };
+        let get = |to: &mut [u8]| unsafe {
+            libc::lgetxattr(path.as_ptr(), name.as_ptr(), to.as_mut_ptr().cast(), to.len())
+        };
         all.push((text.to_owned(), sized(get)?));
     }
     Ok(all)

@@ -67,7 +67,12 @@ impl Stage {
     ///
     /// `min_age`: the files may change meanwhile, and the stamps of those that have not changed for so long are trusted. None: their
     /// writers are frozen.
-    pub(crate) fn update(&mut self, source: &Source, files: &[&Entry], min_age: Option<Duration>) -> Result<u64> {
+    pub(crate) fn update(
+        &mut self,
+        source: &Source,
+        files: &[&Entry],
+        min_age: Option<Duration>,
+    ) -> Result<u64> {
         let mut seen = HashSet::new();
         let mut files = files.to_vec();
         files.retain(|file| !self.is_current(file) && seen.insert(file.id));
@@ -88,19 +93,26 @@ impl Stage {
         let written = parallel::map(&parts, threads, |(at, range)| {
             space::check(&self.dir, 0)?;
             match self.update_part(source, files[*at], range.clone()) {
-                Err(why) if min_age.is_some() && (is_gone(&why) || why.kind() == ErrorKind::UnexpectedEof) => Ok(None),
+                Err(why)
+                    if min_age.is_some() && (is_gone(&why) || why.kind() == ErrorKind::UnexpectedEof) =>
+                {
+                    Ok(None)
+                }
                 written => written.map(Some).map_err(Error::file("copy", &files[*at].path)),
             }
         })?;
         for ((at, _), written) in parts.iter().zip(&written) {
             trusted[*at] &= written.is_some();
         }
-        self.copies.extend(files.iter().zip(trusted).map(|(file, trusted)| (file.id, trusted.then_some(file.stamp))));
+        self.copies.extend(
+            files.iter().zip(trusted).map(|(file, trusted)| (file.id, trusted.then_some(file.stamp))),
+        );
         Ok(written.into_iter().flatten().sum())
     }
 
     fn update_part(&self, source: &Source, entry: &Entry, range: Range<u64>) -> io::Result<u64> {
-        let (file, copy) = (source.read(entry)?, File::options().read(true).write(true).open(self.path(entry.id))?);
+        let (file, copy) =
+            (source.read(entry)?, File::options().read(true).write(true).open(self.path(entry.id))?);
         let is_empty = !has_data(&copy, &range);
         if !has_data(&file, &range) && is_empty {
             return Ok(0);

@@ -45,7 +45,8 @@ pub(crate) fn check_mounted(store: &Store) -> Result<()> {
     if !url.starts_with('/') || Path::new(url).join(FIRST_REPOSITORY).join("config").exists() {
         return Ok(());
     }
-    let text = format_args!("the store {url} is not on this node: all nodes must have the same directory there");
+    let text =
+        format_args!("the store {url} is not on this node: all nodes must have the same directory there");
     Err(Error::new(Fault::Store, text))
 }
 
@@ -124,7 +125,14 @@ impl ReadBackend for Backend {
         self.noted("read from", self.files.read(&path(kind, id), None)).map(Bytes::from)
     }
 
-    fn read_partial(&self, kind: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+    fn read_partial(
+        &self,
+        kind: FileType,
+        id: &Id,
+        _: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
         let read = self.files.read(&path(kind, id), Some((offset, length)));
         let whole = read.and_then(|bytes| match bytes.len() == length as usize {
             true => Ok(bytes.into()),

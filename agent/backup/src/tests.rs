@@ -58,12 +58,21 @@ impl Site {
     fn shell(&self, script: &str) -> String {
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(self.path("source/data"));
-        let output = shell.env("RESTIC_PASSWORD", "pw").env("RESTIC_REPOSITORY", self.path("store/cell")).output().unwrap();
+        let output = shell
+            .env("RESTIC_PASSWORD", "pw")
+            .env("RESTIC_REPOSITORY", self.path("store/cell"))
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    fn try_save(&self, thresholds: &Thresholds, max_pause_ms: u64, writers: &mut dyn Writers) -> Result<Backup> {
+    fn try_save(
+        &self,
+        thresholds: &Thresholds,
+        max_pause_ms: u64,
+        writers: &mut dyn Writers,
+    ) -> Result<Backup> {
         let stage = tempfile::tempdir().unwrap();
         let (source, host, origin) = (self.path("source"), "n1".into(), "o".into());
         let save = Save { source, stage: stage.path().into(), host, origin, keep: Some(2), max_pause_ms };
@@ -100,7 +109,8 @@ const FILES: &str = r#"mkdir -p a/b a.b empty; head -c 3000000 /dev/urandom > a/
 fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
     let site = Site::new();
     site.shell(FILES);
-    let changes = "echo y | dd of=a/big bs=1 seek=2000000 conv=notrunc; rm -f gone; echo z >> new; mv a.b c; mv c a.b";
+    let changes =
+        "echo y | dd of=a/big bs=1 seek=2000000 conv=notrunc; rm -f gone; echo z >> new; mv a.b c; mv c a.b";
     let mut first = None;
     for (round, thresholds) in [&DIRECT, &save::USUAL, &TRUSTING].into_iter().enumerate() {
         let (mut state, mut pauses) = (String::new(), 0);
@@ -121,11 +131,17 @@ fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
         }
         first = Some(backup.id).filter(|_| round == 1).or(first);
         if round == 1 {
-            fs::remove_dir_all(site.path("r0")).and_then(|()| fs::rename(site.path("r1"), site.path("r0"))).unwrap();
+            fs::remove_dir_all(site.path("r0"))
+                .and_then(|()| fs::rename(site.path("r1"), site.path("r0")))
+                .unwrap();
         }
     }
     assert_eq!(site.repo.snapshots().unwrap().len(), 2);
-    assert!(!site.path("r0/data/sparse").exists() && !site.path("r2/data/null").exists() && !site.path("r2/.used").exists());
+    assert!(
+        !site.path("r0/data/sparse").exists()
+            && !site.path("r2/data/null").exists()
+            && !site.path("r2/.used").exists()
+    );
     assert!(fs::metadata(site.path("r2/data/sparse")).unwrap().blocks() < 1000);
 }
 
@@ -133,11 +149,18 @@ fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
 #[test]
 fn writes_to_mapped_pages_are_found() {
     let site = Site::new();
-    let file = File::options().read(true).write(true).create_new(true).open(site.path("source/data/mapped")).unwrap();
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .open(site.path("source/data/mapped"))
+        .unwrap();
     file.write_all_at(&[0; 4096], 0).unwrap();
     let access = libc::PROT_READ | libc::PROT_WRITE;
     // SAFETY: a new mapping of a file with that length.
-    let page = unsafe { libc::mmap(std::ptr::null_mut(), 4096, access, libc::MAP_SHARED, file.as_raw_fd(), 0) }.cast::<u8>();
+    let page =
+        unsafe { libc::mmap(std::ptr::null_mut(), 4096, access, libc::MAP_SHARED, file.as_raw_fd(), 0) }
+            .cast::<u8>();
     // SAFETY: the page stays mapped.
     let set = |value: u8| unsafe { page.write_volatile(value) };
     let patient = Thresholds { min_age: Duration::from_millis(50), ..save::USUAL };
@@ -147,7 +170,9 @@ fn writes_to_mapped_pages_are_found() {
         while Source::open(&site.path("source")).unwrap().list().unwrap()[1].age < patient.min_age {
             std::thread::sleep(patient.min_age);
         }
-        site.save(&patient, |moment| at_pause.filter(|_| moment == Moment::BeforePause).into_iter().for_each(set));
+        site.save(&patient, |moment| {
+            at_pause.filter(|_| moment == Moment::BeforePause).into_iter().for_each(set)
+        });
         site.restore(round, None).unwrap();
         assert_eq!(fs::read(site.path(round).join("data/mapped")).unwrap()[0], expected);
     }
@@ -178,7 +203,9 @@ impl ReadSource for Forged {
     }
 
     fn entries(&self) -> Self::Iter {
-        let entry = |(path, node): (&str, Node)| Ok(ReadSourceEntry { path: path.into(), node, open: Some(&b"evil"[..]) });
+        let entry = |(path, node): (&str, Node)| {
+            Ok(ReadSourceEntry { path: path.into(), node, open: Some(&b"evil"[..]) })
+        };
         self.0.lock().unwrap().drain(..).map(entry).collect::<Vec<_>>().into_iter()
     }
 }
@@ -202,7 +229,11 @@ fn a_hostile_backup_writes_nothing_outside() {
         let mut snapshot = SnapshotFile::default();
         snapshot.tags.add(repository::COMPLETE.into());
         let (options, paths) = (BackupOptions::default(), [number.to_string().into()]);
-        site.repo.indexed().unwrap().archive(&options, &Forged(Mutex::new(attack)), snapshot, &paths).unwrap();
+        site.repo
+            .indexed()
+            .unwrap()
+            .archive(&options, &Forged(Mutex::new(attack)), snapshot, &paths)
+            .unwrap();
         assert_eq!(site.restore(&number.to_string(), None).unwrap_err().fault, Fault::Local, "{number}");
         assert_eq!(fs::read_dir(site.path("outside")).unwrap().count(), 0, "{number}");
     }
@@ -233,7 +264,11 @@ fn a_store_that_refuses_keeps_the_last_backup_and_errors_name_the_cause() {
 #[test]
 fn the_backups_of_an_empty_volume_do_not_push_out_those_of_the_lost_one() {
     let backups = |origins: &str| -> Vec<Backup> {
-        let backup = |(at, origin): (usize, char)| Backup { id: at.to_string(), origin: origin.into(), ..Backup::default() };
+        let backup = |(at, origin): (usize, char)| Backup {
+            id: at.to_string(),
+            origin: origin.into(),
+            ..Backup::default()
+        };
         origins.chars().enumerate().map(backup).collect()
     };
     assert_eq!(expired(&backups("aaaa"), "0", 2), [2, 3]);
@@ -260,7 +295,8 @@ fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() 
     assert_eq!((held.result, held.length.is_some(), is_frozen()), (Some(true), true, false));
     let thaw = || Ok(fs::write(first.join("cgroup.freeze"), "0").is_ok());
     assert_eq!(pause::paused(&mut writers, long, thaw).unwrap().result, None);
-    let mut joined = At(|moment| vec![if moment == Moment::BeforePause { first.clone() } else { second.clone() }]);
+    let mut joined =
+        At(|moment| vec![if moment == Moment::BeforePause { first.clone() } else { second.clone() }]);
     assert_eq!(pause::paused(&mut joined, long, || Ok(())).unwrap().result, None);
     let hangs = || {
         while is_frozen() {

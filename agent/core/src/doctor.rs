@@ -1,6 +1,7 @@
 //! The checks of `covey doctor`: problems of a cell, from what its nodes report. No I/O. Each finding says what it means and
 //! what to do.
 
+mod backups;
 mod brake;
 mod domains;
 mod memory;
@@ -26,6 +27,7 @@ use placement::{ids::NodeId, ledger::Held, resources::Resources};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
+pub use self::backups::without_store;
 pub(crate) use self::brake::brake_text;
 pub use self::open_ports::open_jobs;
 pub use self::own::SelfCheck;
@@ -51,6 +53,8 @@ pub struct CellFacts {
     /// The voters, as far as this node knows.
     pub voters: BTreeSet<NodeId>,
     pub drained: BTreeSet<NodeId>,
+    /// What has a schedule of backups, if the cell has no store.
+    pub without_store: Vec<String>,
     /// The nodes that have not returned since a recovery.
     pub unheard: BTreeSet<NodeId>,
     /// The changes that wait for an operator, by name.
@@ -109,6 +113,8 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     brake::brake(facts, &mut found);
     recovery::recovery(facts, &mut found);
     memory::killed(facts, &mut found);
+    found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));
+    found.extend(backups::no_store(&facts.without_store));
     quota::promised(facts, &mut found);
     domains::domains(&facts.domains, facts.now_ms, &mut found);
     found.extend(open_ports::of_old_jobs(&facts.open_jobs));

@@ -73,6 +73,7 @@ impl Agent {
         start_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
+        supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
         start_evictors(supervisor, &services, tasks, config);
 
         let (node, store, journal) = (node.clone(), store.clone(), journal.clone());

@@ -130,6 +130,7 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         PeerRequest::Image(request) => {
             images::handle_request(request, stream, &services.storage.images).await
         }
+        PeerRequest::Backup(request) => server::backups::serve(services, from, request, stream).await,
         PeerRequest::Secret { task, name, recipient, have } => {
             let parts = (&services.cell, &services.identity, &services.placer);
             let answer = crate::secrets::answer(parts, (from, task), name, (&recipient, have)).await;

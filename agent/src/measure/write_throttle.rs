@@ -42,6 +42,11 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle) {
     let mut accounts: BTreeMap<RunId, Account> = BTreeMap::new();
     let mut before = Instant::now();
     loop {
+        if containers.pauses.is_any_frozen() {
+            // A backup relies on it that nobody thaws a task.
+            tick(CHECK_INTERVAL).await;
+            continue;
+        }
         let limited = |core: &agent_core::node::NodeCore| core.io_limits();
         let Some(limited) = node.read(limited).await else { break };
         let seconds = before.elapsed().as_secs_f64();

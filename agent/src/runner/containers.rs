@@ -55,6 +55,7 @@ pub struct Containers {
     /// Notified when a container with a block IO limit has started.
     pub limited_starts: Notify,
     pub deadlines: super::Deadlines,
+    pub pauses: super::Pauses,
     pub files: super::TaskFiles,
     /// An error says why containers cannot have a user namespace: their image layers need ID-mapped mounts.
     pub idmaps: Result<(), String>,

@@ -105,6 +105,7 @@ async fn execute(
         ChangeCall::RemoveSecret { secret } => {
             super::secret::remove(services, stamp, key(stamp, secret)).await
         }
+        ChangeCall::Backup(change) => super::backups::store::change(services, stamp, change).await,
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
             let (hash, name, role, uses, ttl_ms) = (hash.clone(), name.clone(), *role, *uses, *ttl_ms);
             cell::token(services, stamp, cell::Wanted { hash, role, name, uses, ttl_ms }).await

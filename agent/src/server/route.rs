@@ -5,14 +5,15 @@ use estimate::advice::AdviceOptions;
 use placement::ledger::RequestStamp;
 use serde_json::json;
 use wire::{
-    Call, ReadCall, Request,
+    Call, ChangeCall, ReadCall, Request,
+    backup::BackupChange,
     image::Login,
     peer_request::{ForwardTarget, ForwardedRequest, VolumeSelector},
 };
 
 use super::{
-    Out, Services, Stopped, access, advise, audit, change, doctor, endpoints, events, follow, forward,
-    gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
+    Out, Services, Stopped, access, advise, audit, backups, change, doctor, endpoints, events, follow,
+    forward, gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
     registries, snapshot, stop_here, usage, volume, watch,
 };
 use crate::removed;
@@ -33,6 +34,9 @@ pub(super) async fn route(
         // The placer answers these requests.
         Call::Read(call) => read(services, &forwarded, &stamp, &call, out).await,
         Call::Change(call) => {
+            if let ChangeCall::Backup(BackupChange::SetStore(new)) = &call {
+                backups::store::try_new(services, &stamp, new, out).await?;
+            }
             let here = || change::decide(services, &stamp, &call, forwarded.images.as_ref());
             out.item(forward::forward_with_retry(&services.cell, &forwarded, here).await?).await
         }
@@ -94,7 +98,8 @@ pub(super) async fn route(
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
-        Call::Snapshot => snapshot::save(services, &stamp, out).await,
+        Call::Snapshot => snapshot::save(services, &stamp, None, out).await,
+        Call::Backup(call) => Box::pin(backups::answer(services, (&forwarded, &stamp), call, out)).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.
         Call::Attach(_) | Call::ImageUpload { .. } => {

@@ -7,47 +7,88 @@ use host::clock;
 use placement::{
     ids::{Principal, RequestId},
     job::Job,
-    ledger::{ROOT, Refusal, RequestStamp},
+    ledger::{Item, ROOT, Refusal, RequestStamp},
     time::Now,
     view::NodeStatus,
     whatif::{self, Scenario},
 };
+use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use wire::{
     WhatIfCall,
     documents::Coverage,
-    snapshot::{CellSnapshot, FORMAT, SnapshotHeader, SnapshotPart},
+    snapshot::{CellSnapshot, FORMAT, SavedSecrets, SnapshotHeader, SnapshotPart},
 };
 
 use super::{
     Out, Services, Stopped,
-    compute::{self, Question, Topic},
+    compute::{self, Question, Topic, Turn},
     gather, invalid,
     read::one,
 };
+use crate::domains::is_own_secret;
 
 /// For the nodes' reports, and for the newest ledger. Longer than for lists: a file should be complete.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PART_BYTES: usize = 1 << 20;
 
-pub(super) async fn save(services: &Services, stamp: &RequestStamp, out: &mut Out) -> Result<(), Stopped> {
-    let turn = services.computations.take(&stamp.principal).await?;
+pub(super) async fn save(
+    services: &Services,
+    stamp: &RequestStamp,
+    secrets: Option<SavedSecrets>,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    let (text, _turn) = take(services, &stamp.principal, secrets).await?;
+    send(&text, out).await
+}
+
+/// The file, and the turn that limits how many are in memory.
+pub(super) async fn take(
+    services: &Services,
+    by: &Principal,
+    secrets: Option<SavedSecrets>,
+) -> Result<(String, Turn), Refusal> {
+    let turn = services.computations.take(by).await?;
     let reports = gather::parts_within(services, NODE_TIMEOUT).await?;
     let ledger = gather::newest(services, services.cell.state(), &reports, NODE_TIMEOUT).await;
     let mut voters = services.cell.ledger.voters();
     voters.extend(reports.iter().filter(|report| report.voter).map(|report| report.node.id));
     let written = spawn_blocking(move || {
         let mut ledger = Arc::unwrap_or_clone(ledger);
-        (ledger.tokens, ledger.requests) = Default::default();
+        let omitted_secrets =
+            ledger.secrets.iter().filter(|(key, _)| secrets.is_none() && !is_own_secret(key)).count();
+        (ledger.tokens, ledger.requests, ledger.secrets, ledger.domains) = Default::default();
+        (ledger.removals, ledger.settings.backups.store) = Default::default();
+        Arc::make_mut(&mut ledger.recoveries).held.retain(|_, held| matches!(held.item, Item::Job(..)));
         ledger.roster.values_mut().for_each(|member| member.token = None);
+        ledger.principals.values_mut().for_each(|user| user.logins.clear());
         let covey_snapshot = SnapshotHeader { format: FORMAT, version: env!("CARGO_PKG_VERSION").into() };
+        let taken_ms = clock::now().wall_ms;
         let snapshot =
-            CellSnapshot { covey_snapshot, taken_ms: clock::now().wall_ms, ledger, voters, reports };
-        (serde_json::to_string(&snapshot), turn)
+            CellSnapshot { covey_snapshot, taken_ms, ledger, voters, reports, secrets, omitted_secrets };
+        let mut text = serde_json::to_string(&snapshot).map_err(|error| invalid(error.to_string()))?;
+        text.pop();
+        text += &last_field(text.as_bytes());
+        Ok((text, turn))
     });
-    let (text, _turn) = written.await.map_err(|error| invalid(error.to_string()))?;
-    let text = text.map_err(|error| invalid(error.to_string()))?;
+    written.await.map_err(|error| invalid(error.to_string()))?
+}
+
+/// The end of a file that begins with these bytes.
+fn last_field(before: &[u8]) -> String {
+    format!(r#","sha256":"{}"}}"#, wire::hex(digest(&SHA256, before).as_ref()))
+}
+
+/// Whether a file has its checksum.
+pub fn is_unchanged_snapshot(file: &[u8]) -> bool {
+    let file = file.trim_ascii_end();
+    let (before, last) = file.split_at(file.len().saturating_sub(last_field(b"").len()));
+    last == last_field(before).as_bytes()
+}
+
+/// Sends a file in parts.
+pub(super) async fn send(text: &str, out: &mut Out) -> Result<(), Stopped> {
     let mut offset = 0;
     while offset < text.len() {
         let end = text.floor_char_boundary(offset + MAX_PART_BYTES);

@@ -1,6 +1,7 @@
 //! All routes. A test fails if a `wire::Call` has none.
 
 mod access;
+mod backups;
 mod cell;
 mod jobs;
 mod secrets;
@@ -25,6 +26,8 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         cell::images,
         access::routes,
         secrets::routes,
+        backups::volumes,
+        backups::snapshots,
         summary::routes,
     ];
     groups.iter().flat_map(|routes| routes()).collect()

@@ -2,18 +2,96 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use placement::job::backup::DEFAULT_KEPT_BACKUPS;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Write the ledger and the reports of all nodes to a file
+    /// Write the jobs, settings, quotas, rights and secrets of the cell to a file
     ///
-    /// `covey whatif` and `covey simulate placement` read it with --snapshot, without an agent. It contains the environment variables
-    /// of all jobs, so only admins may save one, and only its owner can read the file.
-    #[command(after_help = "Example: covey snapshot save cell.json")]
-    Save {
-        /// The file; an existing one is replaced
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
+    /// Secrets are left out unless they can be sealed to a passphrase or a key. No token, login or key of the cell is saved.
+    /// The file also has the reports of the nodes, for `covey whatif --snapshot` and `covey simulate placement --snapshot`.
+    /// It contains the environment variables of all jobs, so only admins may save one, and only its owner can read the file.
+    #[command(
+        after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --passphrase-file password\n  \
+                      covey snapshot save --stored"
+    )]
+    Save(Save),
+    /// Describe a snapshot, and check that it is unchanged
+    #[command(after_help = "Examples:\n  covey snapshot show cell.json\n  covey snapshot show --stored")]
+    Show(Source),
+    /// Give the cell the jobs, settings, quotas, rights and secrets of a snapshot
+    ///
+    /// It says what it will start, change and stop, and asks. Jobs that are as they were saved go on. The cell may be another
+    /// one: its nodes stay, and users have to log in again. Volumes are not in a snapshot: see `covey volume restore`.
+    #[command(after_help = "Examples:\n  covey snapshot restore cell.json --passphrase-file password\n  \
+                      covey snapshot restore --stored 4bba301e --passphrase-file password --dry-run")]
+    Restore(Restore),
+    /// List the snapshots in the cell's store
+    #[command(after_help = "Example: covey snapshot ls")]
+    Ls,
+    /// Save snapshots to the cell's store regularly
+    ///
+    /// Their secrets are sealed to the store's password. `covey volume store` sets the store.
+    #[command(
+        after_help = "Examples:\n  covey snapshot schedule @hourly --keep 48\n  covey snapshot schedule never"
+    )]
+    Schedule {
+        /// In UTC: @hourly, "30 2 * * *", "@every 10m"; or never
+        #[arg(value_name = "SCHEDULE")]
+        schedule: String,
+        /// How many stay
+        #[arg(long, value_name = "N", default_value_t = DEFAULT_KEPT_BACKUPS)]
+        keep: u32,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Save {
+    /// The file; an existing one is replaced
+    #[arg(value_name = "FILE", required_unless_present = "stored")]
+    pub(crate) file: Option<PathBuf>,
+    /// Seal the secrets to the first line of this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+    /// Seal the secrets to this public key of age
+    #[arg(long, value_name = "KEY", conflicts_with = "passphrase_file")]
+    pub(crate) key: Option<String>,
+    /// Save to the cell's store instead, with the secrets sealed to its password
+    #[arg(long, conflicts_with_all = ["file", "passphrase_file", "key"])]
+    pub(crate) stored: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Source {
+    /// The file of `covey snapshot save`
+    #[arg(value_name = "FILE", required_unless_present = "stored")]
+    pub(crate) file: Option<PathBuf>,
+    /// A snapshot in the cell's store instead; without an id the newest
+    #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "file")]
+    pub(crate) stored: Option<Option<String>>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    pub(crate) source: Source,
+    /// Open the secrets with the first line of this file; for --stored, the store's password
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+    /// Open the secrets with the private key in this file of age-keygen
+    #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
+    pub(crate) key_file: Option<PathBuf>,
+    /// Leave the secrets out
+    #[arg(long, conflicts_with_all = ["passphrase_file", "key_file"])]
+    pub(crate) without_secrets: bool,
+    /// Do not stop the jobs that the snapshot lacks
+    #[arg(long)]
+    pub(crate) keep_others: bool,
+    /// Only say what it would do
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask
+    #[arg(long, short, conflicts_with = "dry_run")]
+    pub(crate) yes: bool,
 }

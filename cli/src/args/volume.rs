@@ -1,8 +1,10 @@
 //! `covey volume`.
 
+use std::path::PathBuf;
+
 use clap::Subcommand;
 
-use crate::names::VolumeName;
+use crate::names::{TaskName, VolumeName};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Volume {
@@ -12,6 +14,62 @@ pub(crate) enum Volume {
     /// stopped.
     #[command(after_help = "Example: covey volume ls")]
     Ls,
+    /// Copy the volumes of a task to the cell's store
+    ///
+    /// The files are copied while the task runs. It is frozen for the last pass, so the backup has what a power cut would have
+    /// left. The job's `before_backup` runs first, and backups beyond its `backup.keep` are deleted afterwards.
+    #[command(after_help = "Example: covey volume backup db/0")]
+    Backup {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// List the backups of a task, newest first
+    ///
+    /// ORIGIN changes when the task gets other volumes, such as empty ones after the loss of its node.
+    #[command(after_help = "Example: covey volume backups db/0")]
+    Backups {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// Put a backup in the place of a task's volumes
+    ///
+    /// Fails while a task uses them. The task's next start is on the node with the restored volumes.
+    #[command(
+        after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
+                      covey volume restore db/0 4bba301e --on h2"
+    )]
+    Restore {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+        /// The beginning of the backup's id [default: the newest]
+        #[arg(value_name = "ID")]
+        backup: Option<String>,
+        /// Restore on this node [default: the one that has the volumes, else the one that is asked]
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Give up the data that the task's volumes have now
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Move a task with its volumes to another node
+    ///
+    /// The data goes through the cell's store while the task runs. Then it is stopped, the changes follow, and it starts on the
+    /// new node. The old volumes are deleted last. If anything fails, it stays where it was.
+    #[command(after_help = "Example: covey volume move db/0 h2")]
+    Move {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+        /// The new node
+        #[arg(value_name = "NODE")]
+        to: String,
+    },
+    /// Show or set where backups and scheduled snapshots go
+    #[command(subcommand, after_help = "Example: covey volume store show")]
+    Store(Store),
     /// Delete the volumes of a task, with their data
     ///
     /// Deletes them on every node that answers, or on one node with --on. Fails while a task uses them. The next start of the
@@ -28,4 +86,32 @@ pub(crate) enum Volume {
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Store {
+    /// Show the store, and the schedule of snapshots
+    #[command(after_help = "Example: covey volume store show")]
+    Show,
+    /// Set the store
+    ///
+    /// A directory must exist, and be the same on all nodes. A bucket must exist; its keys are read from the variables
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Keep the password outside of the cell: covey never shows it, and without it
+    /// nobody can read the backups. A store that was used before accepts only its first password.
+    #[command(after_help = "Examples:\n  covey volume store set /mnt/backups --password-file password\n  \
+                      covey volume store set s3:https://s3.example.org/backups --password-file password")]
+    Set {
+        /// An absolute path, or s3:https://HOST/BUCKET[/PREFIX]
+        #[arg(value_name = "URL")]
+        url: String,
+        /// The first line of this file is the password that encrypts the backups
+        #[arg(long, value_name = "FILE")]
+        password_file: PathBuf,
+        /// The region of the bucket
+        #[arg(long, value_name = "REGION", default_value = "us-east-1")]
+        region: String,
+    },
+    /// Forget the store; the backups stay in it
+    #[command(after_help = "Example: covey volume store rm")]
+    Rm,
 }

@@ -50,18 +50,18 @@ async fn recover_cell(
     if !yes {
         let planned = session.ask(Call::Recover(RecoverCall { dry_run: true, ..call.clone() })).await?;
         say!("{}", output::recovered(&document::read(&planned)?).trim_end());
-        confirm()?;
+        confirm("Recover the cell?")?;
     }
     out.print(&session.ask(Call::Recover(call)).await?, output::recovered)
 }
 
-fn confirm() -> Result<(), Failure> {
+pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() {
         let message = "this needs a confirmation, and there is no terminal to ask on";
         return Err(Refusal::new("invalid", message, Some("repeat the command with --yes")).into());
     }
     let mut answer = String::new();
-    write!(stderr(), "Recover the cell? [y/N] ")
+    write!(stderr(), "{question} [y/N] ")
         .and_then(|()| stdin().read_line(&mut answer))
         .map_err(|source| Failure::System { what: "ask for the confirmation", source })?;
     match answer.trim().to_lowercase().as_str() {

@@ -1,6 +1,10 @@
 //! `covey secret`.
 
-use std::io::{IsTerminal as _, Read as _, stdin};
+use std::{
+    fs::File,
+    io::{IsTerminal as _, Read as _, stdin},
+    path::Path,
+};
 
 use placement::ledger::{MAX_SECRET_BYTES, Refusal};
 use serde_json::Value;
@@ -51,6 +55,23 @@ fn read_value() -> Result<Vec<u8>, Failure> {
         return Err(Refusal::new("invalid", "there is no value on standard input", Some(hint)).into());
     }
     Ok(value)
+}
+
+/// The text of a file with a password or a key.
+pub(super) fn small_file(path: &Path) -> Result<String, Refusal> {
+    let mut text = String::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_SECRET_BYTES as u64).read_to_string(&mut text));
+    read.map(|_| text)
+        .map_err(|why| Refusal::new("io", format_args!("cannot read {}: {why}", path.display()), None))
+}
+
+/// The password in a file, without white space around it, as restic reads one.
+pub(super) fn first_line(path: &Path) -> Result<String, Refusal> {
+    let line =
+        small_file(path)?.lines().next().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty());
+    line.ok_or_else(|| {
+        Refusal::new("invalid", format_args!("the first line of {} is empty", path.display()), None)
+    })
 }
 
 /// What the verb does, for errors.

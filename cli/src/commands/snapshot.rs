@@ -1,4 +1,6 @@
-//! `covey snapshot save`.
+//! `covey snapshot`.
+
+mod restore;
 
 use std::{
     fs,
@@ -7,26 +9,73 @@ use std::{
     path::Path,
 };
 
-use placement::ledger::Refusal;
+use placement::{
+    job::backup::BackupSchedule,
+    ledger::{Refusal, SnapshotSchedule},
+};
 use serde_json::{Value, json};
 use wire::{
-    Call, Reply,
-    snapshot::{MAX_SNAPSHOT_BYTES, SnapshotPart},
+    Call, ChangeCall, Reply,
+    backup::{BackupCall, BackupChange},
+    snapshot::{CellSnapshot, MAX_SNAPSHOT_BYTES, SnapshotPart},
 };
 
+use super::secret::first_line;
 use crate::{
+    args::snapshot::{Save, Snapshot, Source},
     document,
     failure::Failure,
-    output::{Output, printable},
+    output::{self, Output, printable},
     session::{ReplyReader, Session},
     snapshot_file,
 };
 
-struct Download(Vec<u8>);
+pub(super) async fn snapshot(args: Snapshot, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    match args {
+        Snapshot::Save(Save { file: Some(file), passphrase_file, key, .. }) => {
+            let call = match (passphrase_file, key) {
+                (Some(path), _) => {
+                    let (recipient, key) = ::agent::secrets::saved::new_key(&first_line(&path)?)?;
+                    Call::Backup(BackupCall::SaveSnapshot { recipient, key: Some(key) })
+                }
+                (_, Some(recipient)) => Call::Backup(BackupCall::SaveSnapshot { recipient, key: None }),
+                (None, None) => Call::Snapshot,
+            };
+            save(&file, download(call, session).await?, out)
+        }
+        Snapshot::Save(_) => {
+            out.print(&session.ask(Call::Backup(BackupCall::StoreSnapshot)).await?, output::snapshot_stored)
+        }
+        Snapshot::Show(source) => show(&load(&source, session).await?, out),
+        Snapshot::Restore(args) => restore::restore(args, session, out).await,
+        Snapshot::Ls => {
+            out.print(&session.ask(Call::Backup(BackupCall::ListSnapshots)).await?, output::backups)
+        }
+        Snapshot::Schedule { schedule, keep } => {
+            let schedule = (schedule != "never")
+                .then_some(SnapshotSchedule { schedule: BackupSchedule(schedule), keep });
+            let call = Call::Change(ChangeCall::Backup(BackupChange::ScheduleSnapshots(schedule)));
+            out.print(&session.ask(call).await?, output::store)
+        }
+    }
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(args: &Snapshot) -> &'static str {
+    match args {
+        Snapshot::Save(_) => "save a snapshot",
+        Snapshot::Show(_) => "show the snapshot",
+        Snapshot::Restore(_) => "restore the snapshot",
+        Snapshot::Ls => "list snapshots",
+        Snapshot::Schedule { .. } => "schedule snapshots",
+    }
+}
+
+struct Download(Vec<u8>, Call);
 
 impl ReplyReader for Download {
     fn call(&self) -> Call {
-        Call::Snapshot
+        self.1.clone()
     }
 
     fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
@@ -44,11 +93,41 @@ impl ReplyReader for Download {
     }
 }
 
-pub(super) async fn save(path: &Path, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let mut download = Download(Vec::new());
-    session.follow(&mut download).await?;
-    let (snapshot, file) = (snapshot_file::parse(&download.0, path)?, path.display().to_string());
-    replace(path, &download.0)
+async fn download(call: Call, session: &Session) -> Result<Vec<u8>, Failure> {
+    let mut download = Download(Vec::new(), call);
+    session.follow(&mut download).await.map(|()| download.0)
+}
+
+/// A snapshot that is as it was saved.
+async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failure> {
+    let (bytes, name) = match &source.file {
+        Some(path) => (snapshot_file::bytes(path)?, path.as_path()),
+        None => {
+            let call = Call::Backup(BackupCall::FetchSnapshot { id: source.stored.clone().flatten() });
+            (download(call, session).await?, Path::new("the stored snapshot"))
+        }
+    };
+    Ok(snapshot_file::parse_unchanged(&bytes, name)?)
+}
+
+fn show(snapshot: &CellSnapshot, out: &mut Output) -> Result<(), Failure> {
+    let (ledger, secrets) = (&snapshot.ledger, snapshot.secrets.as_ref());
+    let live = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
+    let jobs =
+        live.map(|(job, record)| json!({"owner": job.owner, "name": job.name, "count": record.last_count()}));
+    let document = json!({
+        "cell": ledger.cell.as_ref().map(|cell| &cell.name), "taken": output::taken(snapshot),
+        "version": snapshot.covey_snapshot.version, "jobs": jobs.collect::<Vec<_>>(), "settings": ledger.settings,
+        "users": ledger.principals.keys().collect::<Vec<_>>(), "quotas": ledger.quotas.keys().collect::<Vec<_>>(),
+        "secrets": secrets.map_or(0, |it| it.count), "omitted_secrets": snapshot.omitted_secrets,
+        "sealed_to": secrets.map(|it| if it.key.is_some() { "passphrase" } else { "key" }),
+    });
+    out.print(&document, |_: &Value| output::snapshot(snapshot))
+}
+
+fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
+    let (snapshot, file) = (snapshot_file::parse(&bytes, path)?, path.display().to_string());
+    replace(path, &bytes)
         .map_err(|why| Refusal::new("io", format_args!("cannot write {file}: {why}"), None))?;
     let (jobs, nodes, missing) = (snapshot.ledger.jobs.len(), snapshot.reports.len(), snapshot.missing());
     let tasks: usize = snapshot.reports.iter().map(|report| report.tasks.len()).sum();
@@ -56,7 +135,15 @@ pub(super) async fn save(path: &Path, session: &Session, out: &mut Output) -> Re
     if !missing.is_empty() {
         text += &format!("\nwithout an answer, and so counted as gone: {}", printable(&missing.join(", ")));
     }
-    let saved = json!({"file": file, "bytes": download.0.len(), "nodes": nodes, "jobs": jobs, "tasks": tasks, "missing": missing});
+    let (secrets, omitted) = (snapshot.secrets.map_or(0, |it| it.count), snapshot.omitted_secrets);
+    if omitted > 0 {
+        text +=
+            &format!("\nsecrets that are left out: {omitted}; --passphrase-file or --key seals them into it");
+    }
+    let saved = json!({
+        "file": file, "bytes": bytes.len(), "nodes": nodes, "jobs": jobs, "tasks": tasks, "missing": missing,
+        "secrets": secrets, "omitted_secrets": omitted,
+    });
     out.print(&saved, |_: &Value| text)
 }
 

@@ -1,9 +1,15 @@
 //! `covey volume`.
 
-use wire::{Call, ReadCall, documents::volume::volumes_of};
+use placement::ledger::Refusal;
+use wire::{
+    Call, ChangeCall, ReadCall, Secret,
+    backup::{BackupCall, BackupChange, NewStore, VolumeVerb},
+    documents::volume::volumes_of,
+};
 
+use super::secret::first_line;
 use crate::{
-    args::Volume,
+    args::{Volume, volume::Store},
     failure::Failure,
     names::TaskName,
     output::{self, Output},
@@ -11,7 +17,17 @@ use crate::{
 };
 
 pub(super) async fn volume(args: Volume, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let ask =
+        |TaskName { job, index }, verb| session.ask(Call::Backup(BackupCall::Volumes { job, index, verb }));
     match args {
+        Volume::Backup { task } => out.print(&ask(task, VolumeVerb::Backup).await?, output::backed_up),
+        Volume::Backups { task } => out.print(&ask(task, VolumeVerb::List).await?, output::backups),
+        Volume::Restore { task, backup, on, replace } => out
+            .print(&ask(task, VolumeVerb::Restore { backup, on, replace }).await?, output::volumes_restored),
+        Volume::Move { task, to } => {
+            out.print(&ask(task, VolumeVerb::Move { to }).await?, output::volumes_moved)
+        }
+        Volume::Store(verb) => out.print(&session.ask(store_call(verb)?).await?, output::store),
         Volume::Ls => {
             out.print(&volumes_of(session.ask(Call::Read(ReadCall::Nodes)).await?), output::volumes)
         }
@@ -20,6 +36,45 @@ pub(super) async fn volume(args: Volume, session: &Session, out: &mut Output) ->
             let call = Call::VolumeRm { job, index, name: volume.name, on };
             out.print(&session.ask(call).await?, output::volumes_removed)
         }
+    }
+}
+
+fn store_call(verb: Store) -> Result<Call, Failure> {
+    let change = match verb {
+        Store::Show => return Ok(Call::Backup(BackupCall::Store)),
+        Store::Rm => BackupChange::RemoveStore,
+        Store::Set { url, password_file, region } => {
+            let variable = |name: &str| match std::env::var(name) {
+                _ if !url.starts_with("s3:") => Ok(String::new()),
+                value => value.map_err(|_| {
+                    Refusal::new("invalid", format_args!("a bucket needs the variable {name}"), None)
+                }),
+            };
+            let (key_id, secret_key) =
+                (variable("AWS_ACCESS_KEY_ID")?, Secret(variable("AWS_SECRET_ACCESS_KEY")?));
+            BackupChange::SetStore(NewStore {
+                url,
+                password: Secret(first_line(&password_file)?),
+                region,
+                key_id,
+                secret_key,
+            })
+        }
+    };
+    Ok(Call::Change(ChangeCall::Backup(change)))
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(args: &Volume) -> String {
+    match args {
+        Volume::Ls => "list volumes".into(),
+        Volume::Rm { volume, .. } => format!("delete {volume}"),
+        Volume::Backup { task } => format!("back up {task}"),
+        Volume::Backups { task } => format!("list the backups of {task}"),
+        Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
+        Volume::Move { task, to } => format!("move {task} to {to}"),
+        Volume::Store(Store::Show) => "show the store".into(),
+        Volume::Store(_) => "change the store".into(),
     }
 }
 

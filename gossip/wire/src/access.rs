@@ -86,6 +86,7 @@ verbs! {
     Diff: "diff", Read, IfDenied;
     WhatIfMore: "whatif more", Read, IfDenied;
     Logs: "logs", Read, IfDenied;
+    VolumeBackups: "volume backups", Read, IfDenied;
     Watch: "run --wait", Read, IfDenied;
     Run: "run", Change, AtEnd;
     WhatIfRun: "whatif run", Change, IfDenied;
@@ -103,10 +104,20 @@ verbs! {
     Cp: "cp", Change, AtStart;
     PortForward: "port-forward", Change, AtStart;
     VolumeRm: "volume rm", Change, AtEnd;
+    VolumeBackup: "volume backup", Change, AtStart;
+    VolumeRestore: "volume restore", Change, AtStart;
+    VolumeMove: "volume move", Change, AtStart;
     SecretSet: "secret set", Change, AtEnd;
     SecretRm: "secret rm", Change, AtEnd;
     Audit: "audit", Admin, IfDenied;
     SnapshotSave: "snapshot save", Admin, AtStart;
+    SnapshotLs: "snapshot ls", Admin, IfDenied;
+    SnapshotShow: "snapshot show", Admin, AtStart;
+    SnapshotRestore: "snapshot restore", Admin, AtEnd;
+    SnapshotSchedule: "snapshot schedule", Admin, AtEnd;
+    StoreShow: "volume store show", Admin, IfDenied;
+    StoreSet: "volume store set", Admin, AtEnd;
+    StoreRm: "volume store rm", Admin, AtEnd;
     TokenLs: "token ls", Admin, IfDenied;
     Token: "token", Admin, AtEnd;
     TokenRm: "token rm", Admin, AtEnd;

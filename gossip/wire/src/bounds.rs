@@ -2,6 +2,8 @@
 //!
 //! The patterns name every field and have no `..`: a new call or field does not compile until its limit is given here.
 
+mod backup;
+
 use std::collections::BTreeMap;
 
 use placement::{
@@ -102,6 +104,7 @@ impl Call {
             Call::Read(call) => call.check(),
             Call::Change(call) => call.check(),
             Call::Attach(call) => call.check(),
+            Call::Backup(call) => call.check(),
             Call::Usage { by: _ }
             | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
             | Call::Top
@@ -200,6 +203,7 @@ impl ChangeCall {
                 over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
             }
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
+            ChangeCall::Backup(change) => change.check(),
             ChangeCall::Stop { job, index: _ }
             | ChangeCall::Delete { job }
             | ChangeCall::Trigger { job }

@@ -147,6 +147,8 @@ pub enum Call {
     EndHttpKeys,
     /// The ledger and the reports of all nodes: `Item`s with the `snapshot::SnapshotPart`s of a file.
     Snapshot,
+    /// Backups of volumes, and snapshots with secrets.
+    Backup(crate::backup::BackupCall),
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// The node that takes the request recovers the cell: a `documents::recovery::Recovered`.
@@ -299,6 +301,8 @@ pub enum ChangeCall {
     RemoveSecret {
         secret: JobName,
     },
+    /// Sets the store of backups, or restores a snapshot.
+    Backup(crate::backup::BackupChange),
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {
         lost_after_ms: Option<u64>,

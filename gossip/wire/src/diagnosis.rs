@@ -66,6 +66,8 @@ pub struct NodeDiagnosis {
     /// Running tasks that lost processes to OOM kills in the last hour.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub oom_killed: Vec<OomKilled>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missed_backups: Vec<crate::backup::MissedBackup>,
     pub peers: Vec<Reachability>,
     /// Whether it was removed from the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

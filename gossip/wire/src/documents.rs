@@ -5,6 +5,7 @@
 
 pub mod advice;
 pub mod attach;
+pub mod backup;
 pub mod cell;
 pub mod change;
 pub mod diff;

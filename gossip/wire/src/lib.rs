@@ -5,6 +5,7 @@
 pub mod access;
 mod attach;
 pub mod audit;
+pub mod backup;
 mod bounds;
 mod client;
 pub mod diagnosis;

@@ -124,6 +124,7 @@ pub enum PeerRequest {
     /// Stop orphaned containers on the node's host. Answered by `Orphans`.
     EndOrphans,
     Image(ImageRequest),
+    Backup(crate::backup::BackupRequest),
     /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
     StoreAudit {
         entries: Vec<AuditEntry>,
@@ -220,6 +221,7 @@ pub enum PeerResponse {
     /// The orphaned containers that it has stopped.
     Orphans(Vec<Orphan>),
     Image(ImageResponse),
+    Backup(Box<crate::backup::BackupResponse>),
     /// How much of the audit log it has on its disk.
     AuditStored {
         positions: Positions,

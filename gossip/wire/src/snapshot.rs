@@ -1,4 +1,6 @@
 //! The file of `covey snapshot save`: one JSON document with the ledger and the nodes' reports.
+//!
+//! Its last field is `sha256`, the checksum of all bytes before that field's comma.
 
 use placement::ledger::Ledger;
 use schemars::JsonSchema;
@@ -25,11 +27,35 @@ pub struct CellSnapshot {
     pub covey_snapshot: SnapshotHeader,
     /// Milliseconds since 1970.
     pub taken_ms: u64,
-    /// Without tokens and remembered requests.
+    /// Without tokens, logins, remembered requests, and all that is sealed to the authority. A restore does not use its members.
     pub ledger: Ledger,
     pub voters: std::collections::BTreeSet<placement::ids::NodeId>,
     /// Of the nodes that answered.
     pub reports: Vec<NodeSnapshot>,
+    /// None: they were left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<SavedSecrets>,
+    /// The secrets that the cell had, and the file has not.
+    #[serde(default)]
+    pub omitted_secrets: usize,
+}
+
+/// The values of secrets, sealed to a key of age.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSecrets {
+    pub count: usize,
+    /// The private key, as a file of age with a passphrase, in base64. None: the user has it.
+    pub key: Option<String>,
+    /// Files of age, in base64. Each has a list of `SavedSecret` in JSON.
+    pub parts: Vec<String>,
+}
+
+/// A secret with its value in base64.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSecret {
+    pub owner: String,
+    pub name: String,
+    pub value: crate::Secret,
 }
 
 impl CellSnapshot {

@@ -5,6 +5,7 @@
 
 mod allocs;
 mod arguments;
+mod backup;
 mod consistency;
 mod container;
 mod cost;
@@ -76,6 +77,7 @@ impl Job {
         let job = Job::from_document(document)?;
         cost::check_job(&root, &job)?;
         arguments::check(&root)?;
+        backup::check(&root.table(&JOB)?, &job)?;
         labels::check_system(&root.table(&JOB)?, job.kind)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
         timing::check(&root.table(&JOB)?, &job)?;
@@ -138,6 +140,7 @@ impl Job {
             tolerate: table.get("tolerate").map_or(Ok(Vec::new()), |f| labels::tolerate(&f))?,
             max_per: table.get("max_per").map_or(Ok(BTreeMap::new()), |f| labels::max_per(&f))?,
             labels: labels::with_stack(&table)?,
+            backup: backup::read(&table)?,
             aliases: stack::aliases(&table)?,
             publish: stack::publish(&table)?,
             spread,
@@ -169,8 +172,10 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
 
 /// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
 /// update goes back.
-const JOB_SETTINGS: [&str; 10] = [
+const JOB_SETTINGS: &[&str] = &[
     "aliases",
+    "backup",
+    "before_backup",
     "publish",
     "public",
     "count",
@@ -198,7 +203,7 @@ pub fn is_same_version(a: &Value, b: &Value) -> bool {
 pub fn with_job_settings(version: &Value, now: &Value) -> Value {
     let mut document = version.clone();
     if let Some(map) = document.as_object_mut() {
-        for key in JOB_SETTINGS {
+        for &key in JOB_SETTINGS {
             match now.get(key) {
                 Some(value) => drop(map.insert(key.to_string(), value.clone())),
                 None => drop(map.remove(key)),

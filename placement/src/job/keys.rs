@@ -1,8 +1,10 @@
 //! All keys of a job file, with what they mean. A key that is not here is unknown to the readers in `document`; the schema
 //! (`covey schema`) and the reference in the documentation are made from here.
 
+mod backup;
 mod files;
 
+pub(super) use self::backup::BACKUP;
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
 
 mod stack;
@@ -189,6 +191,8 @@ pub static JOB: Keys = Keys {
             Form::Flag,
             "The ports of its tasks answer everybody. Default `false`: only the cell's nodes and the networks in their `trusted`.",
         ),
+        key("backup", Form::Table(&BACKUP), "When the named volumes of each task are copied to the store."),
+        backup::BEFORE,
         stack::STACK,
         stack::ALIASES,
         stack::PUBLISH,

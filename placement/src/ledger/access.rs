@@ -99,6 +99,9 @@ pub struct PrincipalRecord {
     /// certificate, since the login was before keys were stored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<Login>,
+    /// It comes from a snapshot, without its logins. No key is accepted until it logs in again.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub restored: bool,
     /// Granted rights beyond those of the role: see `grants`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub grants: BTreeSet<String>,
@@ -228,6 +231,7 @@ impl Ledger {
                 created_ms: at.ms,
                 by,
                 logins: Vec::new(),
+                restored: false,
                 grants: BTreeSet::new(),
                 unknown_fields: UnknownFields::new(),
             }
@@ -303,7 +307,7 @@ impl Ledger {
     }
 
     /// Checks that a principal of this name and role exists or may be created.
-    fn check_principal(&self, name: &str, role: Role) -> Result<(), Refusal> {
+    pub(super) fn check_principal(&self, name: &str, role: Role) -> Result<(), Refusal> {
         if !name::is_label(name) {
             let message = format_args!("`{name}` cannot be the name of a user");
             let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
@@ -326,7 +330,7 @@ impl Ledger {
     pub fn has_login(&self, principal: &Principal, key: &str) -> bool {
         let record = self.principals.get(principal);
         record.is_some_and(|record| {
-            record.logins.is_empty() || record.logins.iter().any(|login| login.key == key)
+            record.logins.is_empty() && !record.restored || record.logins.iter().any(|login| login.key == key)
         })
     }
 }

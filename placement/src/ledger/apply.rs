@@ -158,6 +158,7 @@ impl Ledger {
             Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
             Command::RemoveSecret { secret } => self.remove_secret(secret),
             Command::Recovery(step) => self.step_recovery(at, step),
+            Command::Backup(step) => self.step_backup(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),
             Command::Domain(name, step) => self.step_domain(at, name, step),
             Command::Complete { done } => Ok(self.complete(at, done)),

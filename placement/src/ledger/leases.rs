@@ -6,7 +6,7 @@ use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger,
+    Answer, Ledger, Refusal,
     apply::{CHANGED, Context, UNCHANGED},
 };
 use crate::ids::{Activation, Generation, JobKey, NodeId, TaskKey};
@@ -18,6 +18,8 @@ pub const LEASE_LEVEL: u32 = 5;
 const TOKENS_PER_CELL_GENERATION: u64 = 1_000_000_000_000;
 /// JSON parsers that use floating point numbers are exact below this.
 const TOKEN_LIMIT: u64 = 1 << 53;
+/// A restored cell skips the tokens of so many generations: the old cell may have been recovered after its snapshot.
+const SKIPPED_GENERATIONS: u64 = 10;
 
 /// An index by the name of its job. A lease outlives its job, so that a later job of the name waits for it (PROTOCOL 2).
 pub type IndexName = (JobKey, u32);
@@ -90,7 +92,32 @@ fn token(cell: u64, index: u64) -> Option<u64> {
     (index < TOKENS_PER_CELL_GENERATION && token < TOKEN_LIMIT).then_some(token)
 }
 
+fn raised(token: u64, offset: u64) -> Option<u64> {
+    token.checked_add(offset).filter(|token| *token < TOKEN_LIMIT)
+}
+
 impl Ledger {
+    /// No fencing token that it has given out is higher.
+    pub fn last_fencing_token(&self) -> u64 {
+        let generation = self.cell.as_ref().map_or(0, |cell| cell.generation);
+        token(generation, self.applied)
+            .and_then(|token| raised(token, self.fencing_offset))
+            .unwrap_or(TOKEN_LIMIT)
+    }
+
+    /// Makes all later tokens higher than those of a cell whose snapshot had `last`, and that went on after it. The time is added too,
+    /// so that they are also above those of a cell that was restored from that snapshot earlier.
+    pub(super) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Refusal> {
+        let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
+        let (Some(first), Some(next)) =
+            (token(generation, 0).and_then(|it| raised(it, at.ms)), token(at.cell, at.index))
+        else {
+            return Err(Refusal::invalid("the snapshot's cell has used up all fencing tokens"));
+        };
+        self.fencing_offset = self.fencing_offset.max(first.saturating_sub(next));
+        Ok(())
+    }
+
     pub(super) fn change_leases(&mut self, at: &Context<'_>, changes: &LeaseChanges) -> Answer {
         if changes.placer != self.activation {
             return UNCHANGED;
@@ -100,7 +127,7 @@ impl Ledger {
             let index = lease.holder.index();
             changed |= leases.get(&index) == Some(lease) && leases.remove(&index).is_some();
         }
-        if let Some(token) = token(at.cell, at.index) {
+        if let Some(token) = token(at.cell, at.index).and_then(|token| raised(token, self.fencing_offset)) {
             for holder in &changes.granted {
                 leases.entry(holder.index()).or_insert_with(|| {
                     changed = true;

@@ -16,6 +16,7 @@ use super::{
     Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, RecoveryStep, Refusal, RequestStamp,
     UpdateStep,
     apply::{CHANGED, UNCHANGED},
+    backups::BACKUP_LEVEL,
     domains::DOMAIN_LEVEL,
     recovery::RECOVERY_LEVEL,
 };
@@ -69,6 +70,8 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Backup(_) => BACKUP_LEVEL,
+            _ if self.has_backup_keys() => BACKUP_LEVEL,
             Command::Submit { document, images, .. } if needs_level_7(document, images) => 7,
             Command::SubmitAll { jobs, .. }
                 if jobs.iter().any(|new| needs_level_7(&new.document, &new.images)) =>

@@ -196,6 +196,7 @@ fn may(
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)
         | Command::Recovery(_)
+        | Command::Backup(_)
         | Command::Leases(_)
         | Command::Domain(..)
         | Command::StepTimed { .. }

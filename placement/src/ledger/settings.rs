@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, DomainSettings, Ledger, Refusal, UnknownFields,
+    Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, UNCHANGED},
 };
 
@@ -27,6 +27,8 @@ pub struct Settings {
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "DomainSettings::is_empty")]
     pub domains: DomainSettings,
+    #[serde(skip_serializing_if = "BackupSettings::is_empty")]
+    pub backups: BackupSettings,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -109,6 +111,7 @@ impl Default for Settings {
             host_network: HostNetwork::All,
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
+            backups: BackupSettings::default(),
             unknown_fields: UnknownFields::new(),
         }
     }

@@ -15,7 +15,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
 /// The pauses before a request is repeated.
-const RETRY_INTERVALS: [Duration; 3] = [Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(2)];
+const RETRY_INTERVALS: [Duration; 3] =
+    [Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(2)];
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 /// Of one list.
 const MAX_PAGES: usize = 100_000;
@@ -38,7 +39,11 @@ impl S3 {
         let path = url.path().to_owned();
         let mut parts = path.split('/').filter(|part| !part.is_empty());
         let name = parts.next().ok_or_else(wrong)?.to_owned();
-        if path.contains('%') || url.query().is_some() || !url.username().is_empty() || url.password().is_some() {
+        if path.contains('%')
+            || url.query().is_some()
+            || !url.username().is_empty()
+            || url.password().is_some()
+        {
             return Err(wrong());
         }
         let prefix = parts.chain([repository, ""]).collect::<Vec<_>>().join("/");
@@ -141,7 +146,8 @@ impl Files for S3 {
     fn write(&self, path: &str, content: &[Bytes]) -> io::Result<()> {
         let (key, body) = (self.key(path), Bytes::from(content.concat()));
         let put = self.bucket.put_object(Some(&self.credentials), &key);
-        self.send(body.len() as u64, || self.http.put(put.sign(SIGNATURE_LIFETIME)).body(body.clone())).map(drop)
+        self.send(body.len() as u64, || self.http.put(put.sign(SIGNATURE_LIFETIME)).body(body.clone()))
+            .map(drop)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {

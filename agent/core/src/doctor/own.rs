@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{ids::NodeId, ledger::truncate, node::NodeFinding};
 use wire::diagnosis::NodeDiagnosis;
 
-use super::{CellFacts, Finding, memory, network, node, services};
+use super::{CellFacts, Finding, backups, memory, network, node, services};
 
 const MAX_FINDINGS: usize = 16;
 const MAX_TEXT_BYTES: usize = 400;
@@ -92,6 +92,7 @@ fn about_itself(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = 
     node::node_findings(facts, own, &mut found);
     services::services(own, &mut found);
     memory::killed(facts, &mut found);
+    found.extend(backups::missed(own, facts.now_ms));
     node::warnings(facts, &mut found);
     node::disks(facts, &mut found);
     found.into_iter().filter(|finding| finding.nodes.contains(&own.name))

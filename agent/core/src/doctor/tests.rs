@@ -35,6 +35,7 @@ fn well() -> CellFacts {
         held_jobs: Vec::new(),
         warnings: Vec::new(),
         oom_killed: Vec::new(),
+        missed_backups: Vec::new(),
         peers: ids
             .into_iter()
             .filter(|other| *other != id)

@@ -21,6 +21,7 @@ const KINDS: &str = "\
     secret_set session start_failed started started_up stopped stopping store_failed submitted succeeded \
     successor_failed taken_back token_made token_removed took_over triggered undrain unhealthy \
     unknown_container unpacked update_halted update_paused update_promoted update_resumed user_removed \
+    backed_up backup_failed secrets_saved snapshot_restored snapshot_saved volume_moved volume_restored \
     volume_lost volume_removed voter_added voter_removed warning";
 
 /// Checks the names of a filter that has selected no event.

@@ -7,7 +7,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Verb;
-use crate::{AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall};
+use crate::{
+    AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall,
+    backup::{BackupCall, BackupChange, VolumeVerb},
+};
 
 /// A call as the access check and the audit log see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +54,7 @@ impl Action {
             Call::NewHttpKey(options) => by.asks(Verb::UiKey).fields(options),
             Call::EndHttpKeys => by.asks(Verb::UiEnd),
             Call::Snapshot => by.asks(Verb::SnapshotSave),
+            Call::Backup(call) => by.backup(call),
             Call::Doctor => by.asks(Verb::Doctor),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
@@ -170,6 +174,7 @@ impl Asker<'_> {
             ChangeCall::Scale { job, count, .. } => self.on(Verb::Scale, job, None).with(count),
             ChangeCall::SetSecret { secret, .. } => self.on(Verb::SecretSet, secret, None),
             ChangeCall::RemoveSecret { secret } => self.on(Verb::SecretRm, secret, None),
+            ChangeCall::Backup(change) => self.backup_change(change),
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =
@@ -206,6 +211,41 @@ impl Asker<'_> {
                 self.asks(Verb::Drain).with(node).each("deadline_ms=", deadline_ms)
             }
             ChangeCall::Drain { node, on: false, .. } => self.asks(Verb::Undrain).with(node),
+        }
+    }
+
+    fn backup(&self, call: &BackupCall) -> Action {
+        match call {
+            BackupCall::Store => self.asks(Verb::StoreShow),
+            BackupCall::Volumes { job, index, verb } => {
+                let on = |verb| self.on(verb, job, Some(*index));
+                match verb {
+                    VolumeVerb::Backup => on(Verb::VolumeBackup),
+                    VolumeVerb::List => on(Verb::VolumeBackups),
+                    VolumeVerb::Restore { backup, on: node, replace } => on(Verb::VolumeRestore)
+                        .each("", backup)
+                        .each("--on ", node)
+                        .flag("--replace", *replace),
+                    VolumeVerb::Move { to } => on(Verb::VolumeMove).with(to),
+                }
+            }
+            BackupCall::SaveSnapshot { .. } => self.asks(Verb::SnapshotSave).with("with secrets"),
+            BackupCall::StoreSnapshot => self.asks(Verb::SnapshotSave).with("--stored"),
+            BackupCall::ListSnapshots => self.asks(Verb::SnapshotLs),
+            BackupCall::FetchSnapshot { id } => self.asks(Verb::SnapshotShow).with("--stored").each("", id),
+        }
+    }
+
+    fn backup_change(&self, change: &BackupChange) -> Action {
+        match change {
+            // A URL that is refused may have a password before its host.
+            BackupChange::SetStore(store) => self.asks(Verb::StoreSet).each("", store.url.rsplit('@').next()),
+            BackupChange::RemoveStore => self.asks(Verb::StoreRm),
+            BackupChange::ScheduleSnapshots(schedule) => self.asks(Verb::SnapshotSchedule).fields(schedule),
+            BackupChange::Restore(part) => {
+                let counts = format_args!("submitted={} stopped={}", part.jobs.len(), part.stop.len());
+                self.asks(Verb::SnapshotRestore).flag("settings", part.cell.is_some()).with(counts)
+            }
         }
     }
 

@@ -1,0 +1,50 @@
+//! Scheduled backups and snapshots that are not made.
+
+use placement::ledger::Ledger;
+use wire::{backup::MissedBackup, diagnosis::NodeDiagnosis};
+
+use super::{Finding, approximate_duration, finding, list};
+
+const MEANS: &str = "the last good copy stays in the store; what was written since is lost if the disk fails";
+
+/// What has a schedule, although the cell has no store.
+pub fn without_store(ledger: &Ledger) -> Vec<String> {
+    let backups = &ledger.settings.backups;
+    let jobs = ledger
+        .jobs
+        .iter()
+        .filter(|(_, record)| backups.store.is_none() && !record.is_ended() && record.run.is_none());
+    let jobs = jobs.filter(|(_, record)| record.document["backup"].get("schedule").is_some());
+    let cell = (backups.store.is_none() && backups.snapshots.is_some()).then(|| "the cell".to_owned());
+    cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect()
+}
+
+pub(super) fn no_store(scheduled: &[String]) -> Option<Finding> {
+    let text = format!("backups of {} are scheduled, but the cell has no store", list(scheduled));
+    let hint = "covey volume store set URL --password-file FILE";
+    (!scheduled.is_empty()).then(|| finding("backup_store", Vec::new(), text, "no backup is made", hint))
+}
+
+/// One finding for all that a node has missed. It describes the first. `now_ms`: milliseconds since 1970.
+pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
+    let (MissedBackup { task, failure, last_ms }, others) = node.missed_backups.split_first()?;
+    let (what, hint) = match task {
+        Some((job, index)) => (
+            format!("backup of {job}/{index}"),
+            format!(
+                "covey events --job {job} has the details; covey volume backup {job}/{index} tries it now"
+            ),
+        ),
+        None => ("snapshot of the cell".into(), "covey snapshot save --stored tries it now".into()),
+    };
+    let how = failure
+        .as_ref()
+        .map_or_else(|| "is more than an hour late".into(), |why| format!("has failed: {why}"));
+    let mut text = format!("the scheduled {what} on {} {how}", node.name);
+    text.extend(
+        last_ms
+            .map(|ms| format!("; the last one is {} old", approximate_duration(now_ms.saturating_sub(ms)))),
+    );
+    text.extend((!others.is_empty()).then(|| format!(" (and so for {} more)", others.len())));
+    Some(finding("backup", vec![node.name.clone()], text, MEANS, &hint))
+}

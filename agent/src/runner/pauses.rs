@@ -1,0 +1,58 @@
+//! The runs that backups freeze. Their health checks cannot succeed meanwhile, and nobody else may thaw them.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use agent_core::event::RunId;
+
+/// For how long the end of a pause is remembered.
+const MAX_AGE: Duration = Duration::from_secs(3600);
+
+/// For each run the end of its last pause. None: it is frozen.
+#[derive(Default)]
+pub struct Pauses(Mutex<BTreeMap<RunId, Option<Instant>>>);
+
+impl Pauses {
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<RunId, Option<Instant>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn begin(&self, runs: impl Iterator<Item = RunId>) {
+        self.runs().extend(runs.map(|run| (run, None)));
+    }
+
+    pub(crate) fn end(&self, runs: impl Iterator<Item = RunId>) {
+        let mut all = self.runs();
+        all.retain(|_, ended| ended.is_none_or(|ended| ended.elapsed() < MAX_AGE));
+        all.extend(runs.map(|run| (run, Some(Instant::now()))));
+    }
+
+    pub(crate) fn is_any_frozen(&self) -> bool {
+        self.runs().values().any(Option::is_none)
+    }
+
+    /// Whether the run was frozen at some moment of the time that has just passed.
+    pub(crate) fn was_frozen_within(&self, run: RunId, time: Duration) -> bool {
+        self.runs().get(&run).is_some_and(|ended| ended.is_none_or(|ended| ended.elapsed() < time))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_check_is_excused_only_if_it_overlaps_a_pause_of_its_run() {
+        let [run, other] = ["1.7.0-1.2.3-0", "1.7.1-1.2.4-0"].map(|run| run.parse::<RunId>().unwrap());
+        let (pauses, no_time) = (Pauses::default(), Duration::ZERO);
+        pauses.begin([run].into_iter());
+        assert!(pauses.is_any_frozen() && pauses.was_frozen_within(run, no_time));
+        pauses.end([run].into_iter());
+        assert!(!pauses.is_any_frozen() && !pauses.was_frozen_within(run, no_time));
+        assert!(pauses.was_frozen_within(run, MAX_AGE) && !pauses.was_frozen_within(other, MAX_AGE));
+    }
+}

@@ -1,0 +1,302 @@
+//! Backups of volumes, and snapshots in the store (docs/backups.md).
+//!
+//! `volumes` and `moving` answer a client with steps on the nodes that have the volumes. `step` does one on this node, in a process
+//! that `process` runs. `store` gets what opens the store, `snapshots` keeps the cell's snapshots there, and `schedule` starts what is due.
+
+mod moving;
+mod process;
+pub(crate) mod schedule;
+mod snapshots;
+mod step;
+pub(super) mod store;
+mod volumes;
+
+use std::{
+    collections::BTreeSet,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use gossip::transport::Stream;
+use host::clock;
+use placement::{
+    ids::{JobKey, NodeId},
+    ledger::{Refusal, RequestStamp},
+};
+use serde_json::json;
+use tokio::{
+    sync::{Semaphore, watch},
+    time::timeout,
+};
+use wire::{
+    Reply,
+    backup::{BackupCall, BackupRequest, BackupResponse, VolumeVerb},
+    documents::{Coverage, List, backup::Backup},
+    peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
+};
+
+use super::{Out, Services, Stopped, change, snapshot};
+use crate::{api, peers::AskError};
+
+/// Work that takes long says so often that it goes on, and counts as lost after so long without a word.
+const WORKING_INTERVAL: Duration = Duration::from_secs(2);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Processes of each kind that run at a time.
+const MAX_PROCESSES: usize = 2;
+
+/// A job and one of its indexes.
+type Index = (JobKey, u32);
+
+/// What this node's backups share.
+pub(crate) struct State {
+    /// For work that outlives its request. Set when what an earlier agent has left is removed.
+    services: watch::Sender<Weak<Services>>,
+    /// What is being worked on: repositories, and moves.
+    busy: Arc<Mutex<BTreeSet<String>>>,
+    /// Neither lists nor scheduled backups wait for the copies that users ask for.
+    lists: Semaphore,
+    commands: Semaphore,
+    scheduled: Semaphore,
+    pub(super) statuses: schedule::Statuses,
+}
+
+impl Default for State {
+    fn default() -> State {
+        let [lists, commands, scheduled] = [MAX_PROCESSES; 3].map(Semaphore::new);
+        State {
+            services: Default::default(),
+            busy: Arc::default(),
+            lists,
+            commands,
+            scheduled,
+            statuses: Default::default(),
+        }
+    }
+}
+
+/// While it exists, nothing else works on that thing.
+struct Claim(Arc<Mutex<BTreeSet<String>>>, String);
+
+impl State {
+    fn claim(&self, what: &str) -> Result<Claim, Refusal> {
+        if self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(what.into()) {
+            return Ok(Claim(self.busy.clone(), what.into()));
+        }
+        let message = "another backup, restore or move of it has not ended";
+        Err(Refusal::new("conflict", message, Some("repeat the command later")))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+    }
+}
+
+/// Tells detached work that nobody waits for it any more.
+struct Cancel(watch::Receiver<()>);
+
+impl Cancel {
+    /// Drops `work` when that happens.
+    async fn or<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
+        let mut waiter = self.0.clone();
+        tokio::select! {
+            biased;
+            _ = waiter.changed() => Err(Refusal::new("interrupted", "it was cancelled", None)),
+            done = work => Ok(done),
+        }
+    }
+}
+
+/// Runs `work` to its end, also if this future is dropped: it has to thaw tasks and to delete copies.
+async fn detached<T, F>(
+    services: &Services,
+    work: impl FnOnce(Arc<Services>, Cancel) -> F,
+) -> Result<T, Refusal>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Refusal>> + Send + 'static,
+{
+    let mut shared = services.backups.services.subscribe();
+    let shared =
+        shared.wait_for(|shared| shared.strong_count() > 0).await.ok().and_then(|shared| shared.upgrade());
+    let (_waits, cancel) = watch::channel(());
+    tokio::spawn(work(shared.ok_or_else(|| failed("the agent is ending"))?, Cancel(cancel)))
+        .await
+        .map_err(failed)?
+}
+
+/// Runs work on the disk that may take long.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, Refusal> {
+    crate::own_thread::in_own_thread(work).await.flatten().map_err(failed)
+}
+
+fn failed(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new("failed", why, None)
+}
+
+fn unexpected() -> Refusal {
+    failed("a node has answered something else")
+}
+
+fn document(backup: backup::Backup) -> Backup {
+    let backup::Backup { id, time_ms, host, origin, names, bytes, added_bytes, pause_ms } = backup;
+    Backup { id, time: clock::rfc3339(time_ms), node: host, origin, names, bytes, added_bytes, pause_ms }
+}
+
+/// The backups in a repository, newest first.
+async fn list(services: &Services, repository: String) -> Result<List<Backup>, Refusal> {
+    let listed = detached(services, |services, cancel| async move {
+        let store = store::open(&services).await?;
+        let request = backup::Request { store, repository, work: backup::Work::List };
+        process::run(&services, &services.backups.lists, &request, &cancel).await
+    });
+    let items = listed.await?.backups.into_iter().map(document).collect();
+    Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
+}
+
+/// Waits for `work`, and shows the client that it goes on.
+async fn with_progress<T>(
+    out: &mut Out,
+    work: impl Future<Output = Result<T, Refusal>>,
+) -> Result<T, Stopped> {
+    let mut work = pin!(work);
+    loop {
+        match timeout(WORKING_INTERVAL, &mut work).await {
+            Ok(done) => return Ok(done?),
+            Err(_) => out.send(&Reply::Progress { what: "copying".into(), done: 0, total: 0 }).await?,
+        }
+    }
+}
+
+/// Answers a client of this node.
+pub(super) async fn answer(
+    services: &Services,
+    (forwarded, stamp): (&ForwardedRequest, &RequestStamp),
+    call: BackupCall,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    if !matches!(call, BackupCall::SaveSnapshot { .. }) {
+        // The store may have been set, or the task stopped, through another node just now.
+        services.cell.catch_up().await;
+    }
+    let by = &stamp.principal;
+    let document = match call {
+        BackupCall::Store => json!(store::describe(services, false)),
+        BackupCall::Volumes { job, index, verb } => {
+            let index = (change::key(stamp, &job).base(), index);
+            let copied = match verb {
+                VolumeVerb::List => {
+                    let listed = with_progress(out, list(services, step::repository(&index))).await?;
+                    return out.item(json!(listed)).await;
+                }
+                VolumeVerb::Backup => with_progress(out, volumes::save(services, by, &index)).await,
+                VolumeVerb::Restore { backup, on, replace } => {
+                    with_progress(out, volumes::restore(services, by, &index, (backup, on, replace))).await
+                }
+                VolumeVerb::Move { to } => {
+                    let (request, stamp) = (forwarded.clone(), stamp.clone());
+                    let moved =
+                        |services, cancel| moving::run(services, (request, stamp), (index, to), cancel);
+                    with_progress(out, detached(services, moved)).await
+                }
+            };
+            json!(copied?)
+        }
+        BackupCall::SaveSnapshot { recipient, key } => {
+            let secrets = snapshots::secrets(services, by, recipient, key).await?;
+            return snapshot::save(services, stamp, Some(secrets), out).await;
+        }
+        BackupCall::StoreSnapshot => {
+            json!(with_progress(out, snapshots::save(services, Some(by.clone()))).await?)
+        }
+        BackupCall::ListSnapshots => {
+            json!(with_progress(out, list(services, backup::FIRST_REPOSITORY.into())).await?)
+        }
+        BackupCall::FetchSnapshot { id } => {
+            let text = with_progress(out, snapshots::fetch(services, id)).await?;
+            return snapshot::send(&text, out).await;
+        }
+    };
+    out.item(document).await
+}
+
+/// Sends a request to a node, which may be this one.
+async fn ask(services: &Services, node: NodeId, request: BackupRequest) -> Result<BackupResponse, Refusal> {
+    if node == services.cell.me() {
+        return handle(services, node, request).await;
+    }
+    let explained = |error| match error {
+        AskError::Refused { refusal, .. } => refusal,
+        error => {
+            let message = format!("{} cannot be asked: {}", services.cell.name(node), error.of_it());
+            Refusal::new(
+                "unreachable",
+                message,
+                Some("`covey nodes` shows whether it is alive, and its version"),
+            )
+        }
+    };
+    let silent = |_| Err(AskError::Silent { node, after: SILENCE_TIMEOUT });
+    let request = PeerRequest::Backup(request);
+    let begun = timeout(SILENCE_TIMEOUT, services.cell.peers.begin(node, &request)).await;
+    let mut answers = begun.unwrap_or_else(silent).map_err(explained)?;
+    loop {
+        let next = timeout(SILENCE_TIMEOUT, answers.next()).await;
+        match next.unwrap_or(Err(AskError::Silent { node, after: SILENCE_TIMEOUT })).map_err(explained)? {
+            PeerResponse::Backup(answer) if *answer == BackupResponse::Working => {}
+            PeerResponse::Backup(answer) => return Ok(*answer),
+            _ => return Err(unexpected()),
+        }
+    }
+}
+
+async fn handle(
+    services: &Services,
+    from: NodeId,
+    request: BackupRequest,
+) -> Result<BackupResponse, Refusal> {
+    match request {
+        BackupRequest::Store => store::unseal(services).map(BackupResponse::Store),
+        BackupRequest::Secrets { recipient, after, by } => {
+            snapshots::seal(services, (from, by), recipient, after).await
+        }
+        BackupRequest::Holders { job, index } => volumes::holders_here(services, (job, index)).await,
+        BackupRequest::Step { job, index, step, by } => step::run(services, (job, index), step, by).await,
+    }
+}
+
+/// Answers another node.
+pub(crate) async fn serve(services: &Services, from: NodeId, request: BackupRequest, mut stream: Stream) {
+    let mut work = pin!(handle(services, from, request));
+    let answer = loop {
+        match timeout(WORKING_INTERVAL, &mut work).await {
+            Ok(answer) => break answer,
+            Err(_) if stream.write(&PeerResponse::Backup(BackupResponse::Working.into())).await.is_ok() => {}
+            Err(_) => return,
+        }
+    };
+    let answer = answer.map_or_else(PeerResponse::Refused, |answer| PeerResponse::Backup(answer.into()));
+    if stream.write(&answer).await.is_ok() {
+        stream.finish().await;
+    }
+}
+
+/// Asks the nodes that have the cell's authority, until one answers.
+async fn ask_authority(services: &Services, request: BackupRequest) -> Result<BackupResponse, Refusal> {
+    let cell = &services.cell;
+    let me = services.identity.authority_key().is_ok_and(|key| key.is_some()).then(|| cell.me());
+    let voters = cell.ledger.voters().into_iter().filter(|voter| cell.peers.is_alive(*voter));
+    let mut answer =
+        Err(super::no_quorum("no voter answers, and only voters can open what is sealed".into()));
+    for node in me.into_iter().chain(cell.placer()).chain(voters) {
+        answer = ask(services, node, request.clone()).await;
+        if answer.is_ok() {
+            break;
+        }
+    }
+    answer
+}

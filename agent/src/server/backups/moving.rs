@@ -1,0 +1,224 @@
+//! `covey volume move`. The data goes through the store twice: all of it while the task runs, and the changes while it is stopped.
+//!
+//! The old volumes are deleted last. If anything fails before, the task starts again where it was.
+
+use std::{sync::Arc, time::Duration};
+
+use host::clock;
+use placement::{
+    ids::{NodeId, RequestId},
+    ledger::{Answer, Command, Entry, JobRecord, Ledger, Refusal, RequestStamp},
+};
+use ring::digest::{SHA256, digest};
+use tokio::time::Instant;
+use wire::{
+    Call, ChangeCall, EventRecord, JobName,
+    backup::{BackupRequest, Step},
+    documents::backup::VolumesCopied,
+    peer_request::{ForwardedRequest, VolumeSelector},
+};
+
+use super::{
+    Cancel, Index, ask, failed, step,
+    volumes::{copy, holders, home, is_in_use, settle, until, wait_unused},
+};
+use crate::{
+    journal::of_job,
+    server::{Services, change, forward, invalid, member::find, volume},
+};
+
+/// How long the new node may take to accept the task.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Move<'a> {
+    services: &'a Services,
+    forwarded: ForwardedRequest,
+    stamp: RequestStamp,
+    of: Index,
+    from: NodeId,
+    to: NodeId,
+}
+
+/// It can be cancelled until the task is stopped.
+pub(super) async fn run(
+    services: Arc<Services>,
+    (forwarded, stamp): (ForwardedRequest, RequestStamp),
+    (of, to): (Index, String),
+    cancel: Cancel,
+) -> Result<VolumesCopied, Refusal> {
+    let (services, ledger) = (&*services, services.cell.state());
+    let _claim = services.backups.claim(&format!("move {}", step::repository(&of)))?;
+    let (from, to) = (home(services, &of).await?, find(&ledger, &to)?);
+    check(&ledger, &stamp, &of)?;
+    let moving = Move { services, forwarded, stamp, of, from, to };
+    moving.check_target(&ledger).await?;
+    let base = cancel.or(moving.prepare()).await.flatten();
+    let moved = match base {
+        Ok(base) => moving.switch(base).await,
+        Err(why) => Err(why),
+    };
+    let (job, index) = moving.of.clone();
+    match &moved {
+        Ok(moved) => {
+            let text = format!("its volumes were moved from {} to {}", services.cell.name(from), moved.node);
+            services.journal.by(
+                &moving.stamp.principal,
+                EventRecord { index: Some(index), ..of_job("volume_moved", &job, text) },
+            );
+        }
+        Err(_) => {
+            drop(ask(services, to, BackupRequest::Step { job, index, step: Step::Discard, by: None }).await)
+        }
+    }
+    moved
+}
+
+/// Refuses a task that cannot move, or that could not be started again after its stop.
+fn check(ledger: &Ledger, stamp: &RequestStamp, (key, index): &Index) -> Result<(), Refusal> {
+    let Some(record) = ledger.jobs.get(key) else { return Ok(()) };
+    let job = record.job()?;
+    let shares = |other: &JobRecord| {
+        other.job().is_ok_and(|it| it.task.container.volumes_of.as_ref() == Some(&key.name))
+    };
+    if record.is_system() || job.template(*index).container.volumes.iter().any(|volume| volume.stay) {
+        return Err(invalid(format!(
+            "{key}/{index} belongs to its node: it is of a system job, or has a path with `stay`"
+        )));
+    }
+    if let Some((other, _)) =
+        ledger.jobs_of(&key.owner).find(|(it, other)| *it != key && !other.is_ended() && shares(other))
+    {
+        let hint = format!("stop it for the move: covey stop {other}");
+        return Err(Refusal::new(
+            "conflict",
+            format_args!("the job {other} uses the volumes too"),
+            Some(&hint),
+        ));
+    }
+    if !record.desired_indexes().any(|desired| desired == *index) {
+        return Ok(());
+    }
+    let (mut tried, job, index) = (ledger.clone(), key.clone(), Some(*index));
+    for command in [Command::Stop { job: job.clone(), index }, Command::Restart { job, index }] {
+        tried.authorize(&stamp.principal, &command)?;
+        if let Answer::Refused(refusal) =
+            tried.apply(tried.applied + 1, &Entry::new(None, clock::now().wall_ms, command))
+        {
+            return Err(Refusal {
+                message: format!("the task could not be started again: {refusal}"),
+                ..refusal
+            });
+        }
+    }
+    Ok(())
+}
+
+impl Move<'_> {
+    async fn check_target(&self, ledger: &Ledger) -> Result<(), Refusal> {
+        let ((job, index), name) = (&self.of, self.services.cell.name(self.to));
+        let (why, hint) = if self.to == self.from {
+            (format!("the volumes of {job}/{index} are on {name} already"), None)
+        } else if ledger.roster.get(&self.to).is_some_and(|member| member.draining) {
+            (format!("{name} is drained"), Some(format!("covey undrain {name}")))
+        } else if holders(self.services, &self.of).await?.iter().any(|holder| holder.node == self.to) {
+            let hint = format!("covey volume rm {job}/{index} --on {name} deletes them");
+            (format!("{name} has older volumes of {job}/{index}"), Some(hint))
+        } else {
+            return is_in_use(self.services, &self.of, self.to).await.map(drop);
+        };
+        Err(Refusal::new("conflict", why, hint.as_deref()))
+    }
+
+    async fn copy(&self, node: NodeId, step: Step) -> Result<VolumesCopied, Refusal> {
+        copy(self.services, &self.stamp.principal, &self.of, node, step).await
+    }
+
+    /// Copies while the task runs. Returns the id of that backup.
+    async fn prepare(&self) -> Result<String, Refusal> {
+        let backup = self.copy(self.from, Step::SaveForMove).await?.backup.id;
+        self.copy(self.to, Step::Prepare { backup: backup.clone() }).await.map(|_| backup)
+    }
+
+    async fn switch(&self, base: String) -> Result<VolumesCopied, Refusal> {
+        let (services, (job, index)) = (self.services, &self.of);
+        let runs = |record: &Arc<JobRecord>| record.desired_indexes().any(|desired| desired == *index);
+        let (runs, begun) = (services.cell.state().jobs.get(job).is_some_and(runs), Instant::now());
+        let (name, task) = (JobName { owner: Some(job.owner.clone()), name: job.name.clone() }, Some(*index));
+        if runs {
+            self.change("stop", ChangeCall::Stop { job: name.clone(), index: task }).await?;
+        }
+        let copied = self.copy_rest(base).await;
+        if runs {
+            let hint = Some(format!("the task is stopped; covey restart {job}/{index} starts it"));
+            self.change("start", ChangeCall::Restart { job: name, index: task })
+                .await
+                .map_err(|why| Refusal { hint, ..why })?;
+        }
+        let mut moved = copied?;
+        if runs {
+            self.wait_accepted().await?;
+            moved.stopped_ms = u64::try_from(begun.elapsed().as_millis()).ok();
+        }
+        if let Err(why) = self.remove_old().await {
+            moved.warning =
+                Some(format!("the old volumes on {} were not deleted: {why}", services.cell.name(self.from)));
+        }
+        Ok(moved)
+    }
+
+    async fn copy_rest(&self, base: String) -> Result<VolumesCopied, Refusal> {
+        wait_unused(self.services, &self.of, self.from).await?;
+        let last = self.copy(self.from, Step::SaveForMove).await?.backup.id;
+        settle(self.services, (&self.stamp.principal, &self.of), self.to, (Some(last), Some(base), false))
+            .await
+    }
+
+    /// If the new node does not take the task, its volumes are deleted. Then the old ones count again.
+    async fn wait_accepted(&self) -> Result<(), Refusal> {
+        let (services, (job, index)) = (self.services, &self.of);
+        let is_done =
+            || services.cell.state().jobs.get(job).is_some_and(|record| record.finished.contains_key(index));
+        let is_accepted = || async { Ok(is_in_use(services, &self.of, self.to).await? || is_done()) };
+        if until(PLACEMENT_TIMEOUT, is_accepted).await? {
+            return Ok(());
+        }
+        // That is refused if it has accepted the task meanwhile.
+        match self.remove(self.to).await {
+            Err(in_use) if in_use.code == "conflict" => return Ok(()),
+            removed => removed?,
+        }
+        let (from, to) = (services.cell.name(self.from), services.cell.name(self.to));
+        let message = format_args!("the task was not placed on {to}, so it stays on {from} with its volumes");
+        Err(Refusal::new(
+            "conflict",
+            message,
+            Some("the node must fit the job's `require`, and have room for its limits"),
+        ))
+    }
+
+    async fn remove_old(&self) -> Result<(), Refusal> {
+        match holders(self.services, &self.of).await?.last() {
+            Some(newest) if newest.node == self.to => self.remove(self.from).await,
+            _ => Err(failed("a task has used them after the last copy")),
+        }
+    }
+
+    async fn remove(&self, node: NodeId) -> Result<(), Refusal> {
+        let of = VolumeSelector { job: self.of.0.clone(), index: self.of.1, name: None };
+        volume::remove(self.services, &self.stamp, of, Some(&self.services.cell.name(node))).await.map(drop)
+    }
+
+    /// Makes a change in the user's name, and waits until this node's ledger has it.
+    async fn change(&self, verb: &str, call: ChangeCall) -> Result<(), Refusal> {
+        // Not the same as that of another move, nor of a repetition of this one.
+        let unique = format!("{} {} {verb}", self.stamp.id.0, clock::now().wall_ms);
+        let id = RequestId(wire::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));
+        let (mut forwarded, stamp) =
+            (self.forwarded.clone(), RequestStamp { id: id.clone(), ..self.stamp.clone() });
+        (forwarded.request.id, forwarded.request.call) = (id, Call::Change(call.clone()));
+        let here = || change::decide(self.services, &stamp, &call, None);
+        forward::forward_with_retry(&self.services.cell, &forwarded, here).await?;
+        self.services.cell.catch_up().await;
+        Ok(())
+    }
+}

@@ -1,0 +1,216 @@
+//! Runs the process that copies (`backup::child`), and tells it which tasks to freeze. They are thawed whatever becomes of it.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use agent_core::event::RunId;
+use backup::{
+    Fault, Moment, Outcome, Request, Work,
+    child::{Message, SUBCOMMAND},
+};
+use oci::{
+    bundle::Bundle,
+    cgroup::{Band, Placement, Tree, UNIFIED},
+};
+use placement::ledger::Refusal;
+use serde::Serialize;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    process::{Child, ChildStdin, Command},
+    sync::Semaphore,
+    time::timeout,
+};
+
+use super::{Cancel, blocking, failed};
+use crate::{runner::Containers, server::Services};
+
+/// The names of the processes' cgroups begin with it.
+const CGROUP_PREFIX: &str = "backup-";
+/// The files with a cgroup's CPU weight. Beside production tasks a process has that of a task with a twentieth of a CPU, and in a
+/// pause the greatest.
+const WEIGHTS: [(&str, [&str; 2]); 2] = [("cpu.weight", ["2", "10000"]), ("cpu.shares", ["50", "262144"])];
+/// Shorter than the time for which a repository keeps data that only a running backup needs.
+const COPY_TIMEOUT: Duration = Duration::from_secs(20 * 3600);
+const LIST_TIMEOUT: Duration = Duration::from_secs(300);
+/// The process ends a pause itself. If it has not done so this long after the time, it is killed.
+const PAUSE_MARGIN: Duration = Duration::from_secs(2);
+const MAX_MESSAGE_BYTES: u64 = 4 << 20;
+
+/// A process with the tasks that it may have frozen.
+struct Process {
+    containers: Arc<Containers>,
+    cgroup: Placement,
+    frozen: Vec<(RunId, Placement)>,
+}
+
+/// Carries out a request, when `turns` has a permit. Only for detached work.
+pub(super) async fn run(
+    services: &Services,
+    turns: &Semaphore,
+    request: &Request,
+    cancel: &Cancel,
+) -> Result<Outcome, Refusal> {
+    let _turn = cancel.or(turns.acquire()).await?;
+    // Not the path of the binary: an upgrade may have replaced that.
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(&services.containers.exe).arg(SUBCOMMAND).current_dir("/").process_group(0);
+    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
+    let mut child =
+        child.map_err(|why| failed(format_args!("cannot start the process that copies: {why}")))?;
+    let pid = child.id().unwrap_or_default();
+    let cgroup = services.containers.tree.placement(Band::Production, &format!("{CGROUP_PREFIX}{pid}"));
+    let mut process = Process { containers: services.containers.clone(), cgroup, frozen: Vec::new() };
+    let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
+    let outcome = cancel.or(timeout(most, process.attend(&mut child, pid, request))).await;
+    let _ = child.start_kill();
+    // At once, since it may hang on a disk; and again, since it may have been about to freeze.
+    process.thaw();
+    let status = child.wait().await;
+    process.end_pause();
+    let _ = blocking(move || process.cgroup.remove().map_err(io::Error::other)).await;
+    let (node, url) = (services.cell.name(services.cell.me()), &request.store.url);
+    let (code, text) = match outcome? {
+        Ok(Ok(Some(Ok(outcome)))) => return Ok(outcome),
+        Ok(Ok(Some(Err(error)))) => (code(error.fault), error.text),
+        Ok(Ok(None)) => ("failed", format!("the process that copies has ended: {}", status.map_err(failed)?)),
+        Ok(Err(refusal)) => ("failed", refusal.message),
+        Err(_) => (
+            "unreachable",
+            format!("the store {url} is too slow: {} minutes were not enough", most.as_secs() / 60),
+        ),
+    };
+    let hint = match code {
+        "unreachable" => Some("earlier backups are unchanged; repair the store, and repeat the command"),
+        "invalid" => Some("covey volume store set --help"),
+        "not_found" => Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"),
+        _ => None,
+    };
+    Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
+}
+
+fn code(fault: Fault) -> &'static str {
+    match fault {
+        Fault::Store => "unreachable",
+        Fault::Settings => "invalid",
+        Fault::NoBackup => "not_found",
+        Fault::Local => "failed",
+    }
+}
+
+async fn send(to: &mut ChildStdin, message: &impl Serialize) -> Result<(), Refusal> {
+    let line = serde_json::to_string(message).map_err(failed)? + "\n";
+    // If it has ended, the next read shows that.
+    let _ = to.write_all(line.as_bytes()).await;
+    Ok(())
+}
+
+impl Process {
+    /// Returns the last message. None: it has ended without one.
+    async fn attend(
+        &mut self,
+        child: &mut Child,
+        pid: u32,
+        request: &Request,
+    ) -> Result<Option<Result<Outcome, backup::Error>>, Refusal> {
+        let (Some(mut input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
+            return Ok(None);
+        };
+        let cgroup = self.cgroup.clone();
+        // Where that fails, it runs in the agent's cgroup.
+        let join = move || {
+            cgroup.create().map_err(io::Error::other)?;
+            cgroup.dirs().iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), pid.to_string()))
+        };
+        let _ = blocking(join).await;
+        self.set_weight(false);
+        send(&mut input, request).await?;
+        let (mut output, mut patience) = (BufReader::new(output), COPY_TIMEOUT);
+        loop {
+            let (mut line, mut limited) = (String::new(), (&mut output).take(MAX_MESSAGE_BYTES));
+            let read = timeout(patience, limited.read_line(&mut line)).await;
+            read.map_err(|_| failed("the last pass takes longer than the job's `backup.max_pause`"))?
+                .map_err(failed)?;
+            let (moment, save) = match (serde_json::from_str(&line), &request.work) {
+                (Ok(Message::Done(outcome)), _) => return Ok(Some(outcome)),
+                (Ok(Message::Writers(moment)), Work::Save(save)) => (moment, save),
+                _ => return Ok(None),
+            };
+            self.end_pause();
+            let (bundles, source) = (self.containers.bundles.clone(), save.source.clone());
+            let writers = blocking(move || writers(&bundles, &source)).await?;
+            let cgroups: Option<Vec<PathBuf>> = writers.iter().map(|(_, cgroup)| unified(cgroup)).collect();
+            let cgroups = cgroups
+                .ok_or_else(|| failed("a running task cannot be frozen without cgroup v2; stop it first"))?;
+            patience = COPY_TIMEOUT;
+            if moment == Moment::BeforePause && !writers.is_empty() {
+                self.containers.pauses.begin(writers.iter().map(|(run, _)| *run));
+                (self.frozen, patience) = (writers, Duration::from_millis(save.max_pause_ms) + PAUSE_MARGIN);
+                self.set_weight(true);
+            }
+            send(&mut input, &cgroups).await?;
+        }
+    }
+
+    fn set_weight(&self, is_urgent: bool) {
+        for dir in self.cgroup.dirs() {
+            // A hierarchy has at most one of the files.
+            WEIGHTS
+                .iter()
+                .for_each(|(file, values)| drop(fs::write(dir.join(file), values[usize::from(is_urgent)])));
+        }
+    }
+
+    fn thaw(&self) {
+        for (_, cgroup) in &self.frozen {
+            cgroup.freeze(false);
+        }
+    }
+
+    fn end_pause(&mut self) {
+        if !self.frozen.is_empty() {
+            self.thaw();
+            self.containers.pauses.end(self.frozen.drain(..).map(|(run, _)| run));
+            self.set_weight(false);
+        }
+    }
+}
+
+fn unified(cgroup: &Placement) -> Option<PathBuf> {
+    Some(cgroup.trees.get(UNIFIED)?.join(cgroup.band.name()).join(&cgroup.run))
+}
+
+/// The runs that mount something below a directory, or are about to.
+fn writers(bundles: &Path, dir: &Path) -> io::Result<Vec<(RunId, Placement)>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(bundles)? {
+        // One without a configuration has no container yet, or no more.
+        let Ok(config) = Bundle::at(entry?.path()).config() else { continue };
+        if config.binds.iter().any(|bind| bind.source.starts_with(dir)) {
+            found.push((
+                config.run.parse().map_err(|_| io::Error::other("a run has a wrong name"))?,
+                config.cgroup,
+            ));
+        }
+    }
+    Ok(found)
+}
+
+/// Ends the processes of an earlier agent, and thaws what they may have frozen. Blocks.
+pub(super) fn end_leftovers(tree: &Tree) {
+    let (left, runs): (Vec<_>, Vec<_>) =
+        tree.list().into_iter().partition(|(_, name)| name.starts_with(CGROUP_PREFIX));
+    for (_, name) in &left {
+        let _ = tree.kill(name);
+    }
+    for (band, run) in runs {
+        tree.placement(band, &run).freeze(false);
+    }
+    for (_, name) in &left {
+        let _ = tree.remove(name);
+    }
+}

@@ -1,0 +1,242 @@
+//! Starts the backups of this node's volumes when they are due, and on the placer the snapshots of the cell. Keeps what `covey doctor`
+//! says about them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use host::clock;
+use placement::{
+    ids::JobKey,
+    job::cron::Calendar,
+    ledger::{Ledger, Refusal},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{task::spawn_blocking, time::sleep};
+use wire::backup::{MissedBackup, Step};
+
+use super::{Index, blocking, process, snapshots, step, volumes::holders};
+use crate::{server::Services, volumes::Volumes};
+
+/// The time between two looks, at least and at most.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// After a failure, unless the schedule has an earlier time.
+const RETRY_INTERVAL_MS: u64 = 300_000;
+/// A backup that has not ended so long after its time is reported.
+const MAX_DELAY_MS: u64 = 3_600_000;
+const MAX_REPORTED: usize = 100;
+
+/// The volumes of an index. None: the cell.
+type Target = Option<Index>;
+
+/// Of one schedule. Times are milliseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Status {
+    /// No time of the schedule up to this one is open.
+    since_ms: u64,
+    last_ms: Option<u64>,
+    /// When and why the last attempt has failed.
+    failure: Option<(u64, String)>,
+    is_late: bool,
+}
+
+impl Status {
+    /// When the next attempt is due.
+    fn advance(&mut self, calendar: &Calendar, now_ms: u64) -> u64 {
+        let next = |after_ms: u64| calendar.next(after_ms).unwrap_or(u64::MAX);
+        // The clock may have been set back.
+        self.since_ms = self.since_ms.min(now_ms);
+        self.is_late = now_ms.saturating_sub(next(self.since_ms)) > MAX_DELAY_MS;
+        match &mut self.failure {
+            Some((failed_ms, _)) => {
+                *failed_ms = now_ms.min(*failed_ms);
+                next(*failed_ms).min(*failed_ms + RETRY_INTERVAL_MS)
+            }
+            None => next(self.since_ms),
+        }
+    }
+}
+
+/// Of all schedules on this node.
+#[derive(Default)]
+pub(crate) struct Statuses {
+    all: Mutex<BTreeMap<Target, Status>>,
+    running: Mutex<BTreeSet<Target>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Statuses {
+    /// Also after a backup by command.
+    pub(super) fn succeeded(&self, target: &Target) {
+        let now_ms = clock::now().wall_ms;
+        self.change(target, |status| {
+            *status = Status { since_ms: now_ms, last_ms: Some(now_ms), ..Status::default() }
+        });
+    }
+
+    fn change(&self, target: &Target, change: impl FnOnce(&mut Status)) {
+        locked(&self.all).get_mut(target).map(change).unwrap_or_default();
+    }
+
+    pub(crate) fn missed(&self) -> Vec<MissedBackup> {
+        let all = locked(&self.all);
+        let missed = all.iter().filter(|(_, status)| status.is_late || status.failure.is_some());
+        let report = |(task, status): (&Target, &Status)| MissedBackup {
+            task: task.clone(),
+            failure: status.failure.clone().map(|(_, why)| why),
+            last_ms: status.last_ms,
+        };
+        missed.take(MAX_REPORTED).map(report).collect()
+    }
+
+    /// Makes these the schedules. Returns those to start now, and the next time of any other.
+    fn advance(&self, wanted: &BTreeMap<Target, Calendar>, now_ms: u64) -> (Vec<Target>, u64) {
+        let (mut all, mut running) = (locked(&self.all), locked(&self.running));
+        all.retain(|target, _| wanted.contains_key(target));
+        let (mut due, mut next_ms) = (Vec::new(), u64::MAX);
+        for (target, calendar) in wanted {
+            let status =
+                all.entry(target.clone()).or_insert_with(|| Status { since_ms: now_ms, ..Status::default() });
+            let at_ms = status.advance(calendar, now_ms);
+            next_ms = next_ms.min(at_ms);
+            due.extend((at_ms <= now_ms && running.insert(target.clone())).then(|| target.clone()));
+        }
+        (due, next_ms)
+    }
+}
+
+/// Runs as long as the agent. Without a store it only looks at changes of the ledger.
+pub(crate) async fn run(services: Arc<Services>) {
+    let (state, volumes, tree) =
+        (&services.backups, &services.storage.volumes, services.containers.tree.clone());
+    let here = volumes.clone();
+    let stored = spawn_blocking(move || {
+        process::end_leftovers(&tree);
+        here.delete_work()
+            .unwrap_or_else(|why| tracing::warn!("cannot delete the copies of interrupted backups: {why}"));
+        here.read_backup_state()
+    });
+    let mut stored: Vec<(Target, Status)> = stored.await.ok().flatten().unwrap_or_default();
+    locked(&state.statuses.all).extend(stored.clone());
+    state.services.send_replace(Arc::downgrade(&services));
+    let mut applied = services.cell.ledger.applied_index();
+    loop {
+        applied.mark_unchanged();
+        let (ledger, here) = (services.cell.state(), volumes.clone());
+        if ledger.settings.backups.store.is_none() {
+            // A node's copy of the ledger is empty at first.
+            locked(&state.statuses.all).retain(|_, _| ledger.cell.is_none());
+            drop(ledger);
+            let _ = applied.changed().await;
+            sleep(MIN_CHECK_INTERVAL).await;
+            continue;
+        }
+        let is_placer = services.cell.placer() == Some(services.cell.me());
+        let wanted = spawn_blocking(move || schedules(&ledger, &here, is_placer)).await.unwrap_or_default();
+        let now_ms = clock::now().wall_ms;
+        let (due, next_ms) = state.statuses.advance(&wanted, now_ms);
+        due.into_iter().for_each(|target| drop(tokio::spawn(attempt(services.clone(), target))));
+        let now: Vec<_> = locked(&state.statuses.all).clone().into_iter().collect();
+        if now != stored {
+            let (here, new) = (volumes.clone(), now.clone());
+            stored = now;
+            let written = blocking(move || here.write_backup_state(&new)).await;
+            written.unwrap_or_else(|why| tracing::warn!("cannot write the state of backups: {why}"));
+        }
+        sleep(
+            Duration::from_millis(next_ms.saturating_sub(now_ms))
+                .clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL),
+        )
+        .await;
+    }
+}
+
+fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Target, Calendar> {
+    let record = |job: &JobKey| {
+        ledger.jobs.get(job).filter(|it| !it.is_ended() && it.document.get("backup").is_some())
+    };
+    let of_index = |(job, index): Index| {
+        let schedule = record(&job).filter(|record| index < record.count())?.job().ok()?.backup.schedule?;
+        Some((Some((job, index)), schedule))
+    };
+    let of_cell =
+        ledger.settings.backups.snapshots.clone().filter(|_| is_placer).map(|it| (None, it.schedule));
+    let all = volumes.indexes(|job| record(job).is_some()).into_iter().filter_map(of_index).chain(of_cell);
+    all.filter_map(|(target, schedule)| Some((target, schedule.calendar().ok()?))).collect()
+}
+
+async fn attempt(services: Arc<Services>, target: Target) {
+    let made = match &target {
+        Some(index) => back_up(&services, index).await,
+        None => snapshots::save(&services, None).await.map(|_| true),
+    };
+    let (statuses, now_ms) = (&services.backups.statuses, clock::now().wall_ms);
+    match made {
+        Ok(true) => {}
+        Ok(false) => {
+            statuses.change(&target, |status| *status = Status { since_ms: now_ms, ..Status::default() })
+        }
+        // A command works on the same volumes.
+        Err(why) if why.code == "conflict" => {}
+        Err(why) => {
+            // All users read it. These errors may name files in a volume, or quote a task.
+            let is_private = why.code == "failed" && target.is_some();
+            let why = if is_private { "the volumes could not be copied".into() } else { why.message };
+            statuses.change(&target, |status| status.failure = Some((now_ms, why)));
+        }
+    }
+    locked(&statuses.running).remove(&target);
+}
+
+/// Returns false if the volumes here are not the newest: their backup would look newer than the right one.
+async fn back_up(services: &Services, index: &Index) -> Result<bool, Refusal> {
+    let is_newest = match holders(services, index).await {
+        Ok(all) => all.last().is_some_and(|newest| newest.node == services.cell.me()),
+        Err(_) if step::is_in_use(services, index).await? => true,
+        Err(why) => return Err(why),
+    };
+    if is_newest {
+        step::run(services, index.clone(), Step::Save, None).await?;
+    }
+    Ok(is_newest)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use placement::job::backup::BackupSchedule;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_is_started_once_retried_after_a_failure_and_reported_when_it_is_late() {
+        const HOUR: u64 = 3_600_000;
+        let (statuses, wanted) =
+            (Statuses::default(), [(None, BackupSchedule("@daily".into()).calendar().unwrap())].into());
+        assert_eq!(statuses.advance(&wanted, HOUR), (vec![], 24 * HOUR));
+        assert_eq!((statuses.advance(&wanted, 24 * HOUR).0, statuses.missed()), (vec![None], vec![]));
+        // The store is slow.
+        assert_eq!(statuses.advance(&wanted, 26 * HOUR).0, []);
+        assert_eq!(statuses.missed(), [MissedBackup { task: None, failure: None, last_ms: None }]);
+        statuses.change(&None, |status| status.failure = Some((44 * HOUR, "full".into())));
+        locked(&statuses.running).clear();
+        assert_eq!(statuses.advance(&wanted, 44 * HOUR), (vec![], 44 * HOUR + RETRY_INTERVAL_MS));
+        assert_eq!(statuses.advance(&wanted, 45 * HOUR).0, [None]);
+        assert_eq!(statuses.missed()[0].failure.as_deref(), Some("full"));
+        statuses.succeeded(&None);
+        assert_eq!(statuses.missed(), []);
+        // The file `.backups`.
+        let golden = r#"[[null,{"since_ms":1,"last_ms":2,"failure":[3,"full"],"is_late":true}]]"#;
+        assert_eq!(
+            serde_json::to_string(&serde_json::from_str::<Vec<(Target, Status)>>(golden).unwrap()).unwrap(),
+            golden
+        );
+    }
+}

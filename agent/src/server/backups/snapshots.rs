@@ -1,0 +1,159 @@
+//! The secrets of a snapshot, and snapshots in the store. There the secrets are sealed to the store's password.
+
+use std::{fs, io::Read as _, path::Path, sync::Arc};
+
+use backup::{FIRST_REPOSITORY, Outcome, Request, Restore, Save, Work};
+use oci::container::delete_tree;
+use placement::{
+    ids::{NodeId, Principal},
+    job::backup::DEFAULT_KEPT_BACKUPS,
+    ledger::{ROOT, Refusal, SecretKey},
+};
+use wire::{
+    backup::{BackupRequest, BackupResponse},
+    documents::backup::Backup,
+    snapshot::{MAX_SNAPSHOT_BYTES, SavedSecrets},
+};
+
+use super::{
+    Cancel, ask_authority, blocking, detached, document, process, step::empty_dir, store, unexpected,
+};
+use crate::{
+    domains::is_own_secret,
+    journal::of_cell,
+    secrets::{is_lost, saved},
+    server::{Services, snapshot},
+};
+
+/// Where a backup of the cell has the snapshot.
+const DIRECTORY: &str = "cell";
+const FILE: &str = "cell/snapshot.json";
+
+/// Answers `BackupRequest::Secrets` of the node `from`.
+pub(super) async fn seal(
+    services: &Services,
+    (from, by): (NodeId, Principal),
+    recipient: String,
+    after: Option<SecretKey>,
+) -> Result<BackupResponse, Refusal> {
+    if after.is_none() && from != services.cell.me() {
+        let text = format!(
+            "all secrets were sealed for a snapshot that {} saves on {}",
+            by.0,
+            services.cell.name(from)
+        );
+        services.journal.by(&by, of_cell("secrets_saved", text));
+    }
+    let (ledger, who) = (services.cell.state(), services.identity.clone());
+    blocking(move || {
+        let rest = ledger.secrets.iter().filter(|(key, _)| after.as_ref().is_none_or(|after| key > after));
+        let wanted = rest.filter(|(key, record)| !is_own_secret(key) && !is_lost(&who, record));
+        Ok(saved::seal_part(&who, &recipient, wanted.map(|(key, record)| (key, &**record))))
+    })
+    .await?
+}
+
+/// All secrets, sealed to `recipient`. `key`: its private key under a passphrase.
+pub(super) async fn secrets(
+    services: &Services,
+    by: &Principal,
+    recipient: String,
+    key: Option<String>,
+) -> Result<SavedSecrets, Refusal> {
+    saved::parse_recipient(&recipient)?;
+    let (mut all, mut after, mut bytes) = (SavedSecrets { count: 0, key, parts: Vec::new() }, None, 0);
+    while bytes <= MAX_SNAPSHOT_BYTES {
+        let request = BackupRequest::Secrets { recipient: recipient.clone(), after, by: by.clone() };
+        let BackupResponse::Secrets { sealed, count, last } = ask_authority(services, request).await? else {
+            break;
+        };
+        if last.is_none() {
+            return Ok(all);
+        }
+        (all.count, after, bytes) = (all.count.saturating_add(count), last, bytes + 1 + sealed.len() as u64);
+        all.parts.push(sealed);
+    }
+    Err(unexpected())
+}
+
+/// Saves a snapshot to the store. `by`: none for a scheduled one.
+pub(super) async fn save(services: &Services, by: Option<Principal>) -> Result<Backup, Refusal> {
+    detached(services, |services, cancel| async move {
+        let _claim = services.backups.claim(FIRST_REPOSITORY)?;
+        let work = services.storage.volumes.work_dir(FIRST_REPOSITORY);
+        let saved = write(&services, by.as_ref(), &work, &cancel).await;
+        let _ = blocking(move || delete_tree(&work)).await;
+        let Outcome { backups, warning } = saved.inspect_err(|why| {
+            services
+                .journal
+                .add(of_cell("backup_failed", format!("no snapshot was saved to the store: {why}")));
+        })?;
+        let backup = document(backups.into_iter().next().ok_or_else(unexpected)?);
+        let mut text = format!("snapshot {:.8} was saved to the store", backup.id);
+        text.extend(warning.map(|warning| format!("; {warning}")));
+        services.journal.add(wire::EventRecord { by: by.map(|by| by.0), ..of_cell("snapshot_saved", text) });
+        services.backups.statuses.succeeded(&None);
+        Ok(backup)
+    })
+    .await
+}
+
+async fn write(
+    services: &Arc<Services>,
+    by: Option<&Principal>,
+    work: &Path,
+    cancel: &Cancel,
+) -> Result<Outcome, Refusal> {
+    let (store, ledger) = (store::open(services).await?, services.cell.state());
+    let (password, user) = (store.password.clone(), by.cloned().unwrap_or_else(|| Principal(ROOT.into())));
+    let secrets = match ledger.secrets.is_empty() {
+        true => None,
+        false => {
+            let (recipient, key) = blocking(move || Ok(saved::new_key(&password))).await??;
+            Some(secrets(services, &user, recipient, Some(key)).await?)
+        }
+    };
+    let (text, turn) = snapshot::take(services, &user, secrets).await?;
+    let (source, stage) = (work.join("source"), work.join("stage"));
+    empty_dir(&source.join(DIRECTORY)).await?;
+    empty_dir(&stage).await?;
+    let file = source.join(FILE);
+    blocking(move || fs::write(file, text)).await?;
+    drop(turn);
+    let origin = ledger.cell.as_ref().map(|cell| format!("{:.8}", cell.id.0)).unwrap_or_default();
+    let keep = Some(ledger.settings.backups.snapshots.as_ref().map_or(DEFAULT_KEPT_BACKUPS, |it| it.keep));
+    let save =
+        Save { source, stage, host: services.cell.name(services.cell.me()), origin, keep, max_pause_ms: 0 };
+    let turns = if by.is_some() { &services.backups.commands } else { &services.backups.scheduled };
+    process::run(
+        services,
+        turns,
+        &Request { store, repository: FIRST_REPOSITORY.into(), work: Work::Save(save) },
+        cancel,
+    )
+    .await
+}
+
+/// The file of a snapshot in the store.
+pub(super) async fn fetch(services: &Services, backup: Option<String>) -> Result<String, Refusal> {
+    detached(services, |services, cancel| async move {
+        let (_claim, store) = (services.backups.claim("fetched")?, store::open(&services).await?);
+        let into = services.storage.volumes.work_dir("fetched");
+        empty_dir(&into).await?;
+        let work = Work::Restore(Restore { backup, into: into.clone(), base: None });
+        let request = Request { store, repository: FIRST_REPOSITORY.into(), work };
+        let restored = process::run(&services, &services.backups.lists, &request, &cancel).await;
+        let text = blocking(move || (read(&into.join(FILE)), delete_tree(&into)).0).await;
+        restored.and(text)
+    })
+    .await
+}
+
+/// A hostile backup could have a link or a pipe there.
+fn read(path: &Path) -> std::io::Result<String> {
+    if !fs::symlink_metadata(path)?.is_file() {
+        return Err(std::io::Error::other("the backup has no snapshot"));
+    }
+    let mut text = String::new();
+    fs::File::open(path)?.take(MAX_SNAPSHOT_BYTES).read_to_string(&mut text).map(|_| text)
+}

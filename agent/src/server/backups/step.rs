@@ -1,0 +1,226 @@
+//! What this node does with the volumes of an index.
+
+use std::{path::Path, sync::Arc};
+
+use backup::{Outcome, Request, Restore, Save, Work};
+use host::private_files;
+use oci::{bundle::Bundle, container::delete_tree};
+use placement::{
+    ids::{Generation, Principal, TaskKey},
+    job::backup::BackupPolicy,
+    ledger::Refusal,
+};
+use wire::{
+    EventRecord,
+    backup::{BackupResponse, Step},
+};
+
+use super::{Cancel, Index, blocking, detached, document, failed, process, store, unexpected};
+use crate::{journal::of_job, probe, server::Services, volumes::relative_path};
+
+/// Of `before_backup`.
+const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
+
+/// The path of an index's repository in the store.
+pub(super) fn repository((job, index): &Index) -> String {
+    format!("volumes/{}", relative_path(job, *index))
+}
+
+/// `by`: none for a scheduled backup.
+pub(super) async fn run(
+    services: &Services,
+    index: Index,
+    step: Step,
+    by: Option<Principal>,
+) -> Result<BackupResponse, Refusal> {
+    if step == Step::Look {
+        return is_in_use(services, &index).await.map(BackupResponse::InUse);
+    }
+    detached(services, |services, cancel| async move {
+        let _claim = services.backups.claim(&repository(&index))?;
+        let here = Here { services, index, by, cancel };
+        let work = here.services.storage.volumes.work_dir(&repository(&here.index));
+        let done = here.step(&step, &work).await;
+        if done.is_err() || !matches!(step, Step::Prepare { .. }) {
+            let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
+        }
+        here.record(&step, &done);
+        done
+    })
+    .await
+}
+
+/// Whether a task here uses the volumes, from its acceptance until its container is removed.
+pub(super) async fn is_in_use(services: &Services, (job, index): &Index) -> Result<bool, Refusal> {
+    let (of, index) = (job.clone(), *index);
+    let user = services.node.read(move |core| core.uses_volume(&of, index, None)).await;
+    let (volumes, bundles, job) =
+        (services.storage.volumes.clone(), services.containers.bundles.clone(), job.clone());
+    let is_mounted = move || Ok(volumes.are_mounted(&job, index, None, &bundles));
+    Ok(user.ok_or_else(|| failed("the agent is ending"))?.is_some() || blocking(is_mounted).await?)
+}
+
+/// The refusal of a restore. `node`: its name.
+pub(super) fn in_use((job, index): &Index, node: &str) -> Refusal {
+    let hint =
+        format!("covey stop {job}/{index} ends the task; after the restore: covey restart {job}/{index}");
+    Refusal::new("conflict", format_args!("a task on {node} uses the volumes of {job}/{index}"), Some(&hint))
+}
+
+/// The same if it would delete data.
+pub(super) fn exists((job, index): &Index, node: &str) -> Refusal {
+    let hint = "--replace gives up what they contain; `covey volume backup` saves it first";
+    Refusal::new("conflict", format_args!("{job}/{index} has volumes on {node}"), Some(hint))
+}
+
+/// Creates a directory, and deletes what it had.
+pub(super) async fn empty_dir(dir: &Path) -> Result<(), Refusal> {
+    let dir = dir.to_owned();
+    blocking(move || delete_tree(&dir).and_then(|()| private_files::create_directory(&dir))).await
+}
+
+struct Here {
+    services: Arc<Services>,
+    index: Index,
+    by: Option<Principal>,
+    cancel: Cancel,
+}
+
+impl Here {
+    async fn step(&self, step: &Step, work: &Path) -> Result<BackupResponse, Refusal> {
+        // Ids come from other nodes, and become names of directories.
+        let base_dir = |id: &str| work.join(id.replace(|c: char| !c.is_ascii_hexdigit(), "_") + ".base");
+        let Outcome { backups, warning } = match step {
+            Step::Look | Step::Discard => {
+                return is_in_use(&self.services, &self.index).await.map(BackupResponse::InUse);
+            }
+            Step::Save | Step::SaveForMove => self.save(work, *step == Step::Save).await?,
+            Step::Prepare { backup } => {
+                empty_dir(work).await?;
+                self.fetch(Restore { backup: Some(backup.clone()), into: base_dir(backup), base: None })
+                    .await?
+            }
+            Step::Restore { backup, base, generation, replace } => {
+                self.check_replaceable(*replace).await?;
+                let (into, base) = (work.join("new"), base.as_ref().map(|id| (id.clone(), base_dir(id))));
+                let outcome =
+                    self.fetch(Restore { backup: backup.clone(), into: into.clone(), base }).await?;
+                self.replace(&into, *generation, *replace).await?;
+                outcome
+            }
+        };
+        Ok(BackupResponse::Copied {
+            backup: document(backups.into_iter().next().ok_or_else(unexpected)?),
+            warning,
+        })
+    }
+
+    fn name(&self) -> String {
+        self.services.cell.name(self.services.cell.me())
+    }
+
+    async fn origin(&self) -> Result<Option<String>, Refusal> {
+        let (volumes, (job, index), me) =
+            (self.services.storage.volumes.clone(), self.index.clone(), self.services.cell.me());
+        blocking(move || Ok(volumes.origin(&job, index, me))).await
+    }
+
+    async fn process(&self, store: backup::Store, work: Work) -> Result<Outcome, Refusal> {
+        let state = &self.services.backups;
+        let turns = if self.by.is_some() { &state.commands } else { &state.scheduled };
+        process::run(
+            &self.services,
+            turns,
+            &Request { store, repository: repository(&self.index), work },
+            &self.cancel,
+        )
+        .await
+    }
+
+    async fn save(&self, work: &Path, is_backup: bool) -> Result<Outcome, Refusal> {
+        let (services, (job, index)) = (&*self.services, &self.index);
+        let nothing = || {
+            Refusal::new("not_found", format_args!("{job}/{index} has no volumes on {}", self.name()), None)
+        };
+        let (origin, store) = (self.origin().await?.ok_or_else(nothing)?, store::open(services).await?);
+        let record = services.cell.state().jobs.get(job).cloned();
+        let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
+        // Of a job that was deleted it is not known how many are wanted.
+        let keep = policy.as_ref().map(|policy| policy.keep).filter(|_| is_backup);
+        let BackupPolicy { before, max_pause_ms, .. } = policy.unwrap_or_default();
+        if let Some(record) = record.filter(|_| is_backup && !before.is_empty()) {
+            self.cancel.or(self.run_before(TaskKey { uid: record.uid, index: *index }, before)).await??;
+        }
+        empty_dir(work).await?;
+        let source = services.storage.volumes.index_dir(job, *index);
+        self.process(
+            store,
+            Work::Save(Save { source, stage: work.into(), host: self.name(), origin, keep, max_pause_ms }),
+        )
+        .await
+    }
+
+    /// Runs `before_backup`, if the task runs.
+    async fn run_before(&self, task: TaskKey, command: Vec<String>) -> Result<(), Refusal> {
+        let Services { node, containers, .. } = &*self.services;
+        let Some((run, _)) = node.read(move |core| core.running_container(task)).await.flatten() else {
+            return Ok(());
+        };
+        let bundle = Bundle::at(containers.bundles.join(run.to_string()));
+        let ran = probe::run_command(containers.exe.clone(), bundle, command, COMMAND_TIMEOUT_MS).await;
+        ran.map_err(|why| failed(format_args!("before_backup has failed: {why}")))
+    }
+
+    async fn fetch(&self, restore: Restore) -> Result<Outcome, Refusal> {
+        let store = store::open(&self.services).await?;
+        empty_dir(&restore.into).await?;
+        self.process(store, Work::Restore(restore)).await
+    }
+
+    async fn check_replaceable(&self, replace: bool) -> Result<(), Refusal> {
+        if is_in_use(&self.services, &self.index).await? {
+            return Err(in_use(&self.index, &self.name()));
+        }
+        if !replace && self.origin().await?.is_some() {
+            Err(exists(&self.index, &self.name()))
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn replace(&self, new: &Path, generation: Generation, replace: bool) -> Result<(), Refusal> {
+        let (volumes, (job, index), new) =
+            (self.services.storage.volumes.clone(), self.index.clone(), new.to_owned());
+        let _quiet = volumes.block_starts().await;
+        self.check_replaceable(replace).await?;
+        blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))
+            .await
+    }
+
+    fn record(&self, step: &Step, done: &Result<BackupResponse, Refusal>) {
+        let (job, index) = &self.index;
+        let mut event = match (step, done) {
+            (Step::Save, Ok(BackupResponse::Copied { backup, warning })) => {
+                self.services.backups.statuses.succeeded(&Some(self.index.clone()));
+                let mut text = format!("backup {:.8} was made", backup.id);
+                text.extend(backup.pause_ms.map(|ms| format!(", with a pause of {ms} ms")));
+                text.extend(warning.iter().map(|warning| format!("; {warning}")));
+                let mut event = of_job("backed_up", job, text);
+                event.detail.extend([
+                    ("bytes".into(), backup.bytes.into()),
+                    ("pause_ms".into(), backup.pause_ms.into()),
+                ]);
+                event
+            }
+            (Step::Save, Err(why)) => of_job("backup_failed", job, format!("no backup was made: {why}")),
+            (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => of_job(
+                "volume_restored",
+                job,
+                format!("its volumes have the state of {} (backup {:.8})", backup.time, backup.id),
+            ),
+            _ => return,
+        };
+        event.by = self.by.clone().map(|by| by.0);
+        self.services.journal.add(EventRecord { index: Some(*index), ..event });
+    }
+}

@@ -1,0 +1,128 @@
+//! The cell's store, and the changes of admins. The ledger has the password and the keys only sealed; a node gets them for each
+//! backup, and never writes them to its disk.
+
+use placement::ledger::{BackupStep, BackupStore, Command, Entry, Refusal, RequestStamp};
+use serde_json::{Value, json};
+use wire::{
+    backup::{BackupChange, BackupRequest, BackupResponse, NewStore},
+    documents::backup::{PartRestored, Store},
+};
+
+use super::{ask_authority, detached, failed, process, unexpected, with_progress};
+use crate::{
+    journal::of_cell,
+    secrets,
+    server::{Out, Services, Stopped, change::propose, forward::ForwardError, invalid},
+};
+
+const MIN_PASSWORD_BYTES: usize = 8;
+const SET_HINT: &str = "an admin sets one: covey volume store set URL --password-file FILE";
+
+pub(super) fn describe(services: &Services, changed: bool) -> Store {
+    let backups = services.cell.state().settings.backups.clone();
+    Store { url: backups.store.map(|store| store.url), snapshots: backups.snapshots, changed }
+}
+
+fn stored(services: &Services) -> Result<BackupStore, Refusal> {
+    let store = services.cell.state().settings.backups.store.clone();
+    store.ok_or_else(|| Refusal::new("not_found", "the cell has no store for backups", Some(SET_HINT)))
+}
+
+/// On a node with the authority.
+pub(super) fn unseal(services: &Services) -> Result<NewStore, Refusal> {
+    let sealed = stored(services)?.sealed;
+    if sealed.authority != services.identity.identity().cell {
+        return Err(Refusal::new(
+            "invalid",
+            "the store's password was lost with the cell's earlier authority",
+            Some(SET_HINT),
+        ));
+    }
+    serde_json::from_slice(&secrets::open(&services.identity, &sealed)?)
+        .map_err(|_| failed("the store's settings are damaged"))
+}
+
+/// On any node.
+pub(super) async fn open(services: &Services) -> Result<backup::Store, Refusal> {
+    match ask_authority(services, BackupRequest::Store).await? {
+        BackupResponse::Store(store) => Ok(for_process(store)),
+        _ => Err(unexpected()),
+    }
+}
+
+fn for_process(NewStore { url, password, region, key_id, secret_key }: NewStore) -> backup::Store {
+    backup::Store { url, region, key_id, secret_key: secret_key.0, password: password.0 }
+}
+
+/// Tries a new store from this node, and creates its first repository. From then on it accepts only that password.
+pub(in crate::server) async fn try_new(
+    services: &Services,
+    stamp: &RequestStamp,
+    new: &NewStore,
+    out: &mut Out,
+) -> Result<(), Stopped> {
+    // For other changes only the placer checks the rights.
+    let (ledger, command) = (services.cell.state(), Command::Backup(BackupStep::Store(None)));
+    ledger.authorize(&stamp.principal, &command)?;
+    ledger.supports(&Entry::new(None, 0, command))?;
+    if new.password.0.len() < MIN_PASSWORD_BYTES {
+        return Err(
+            invalid(format!("the password must have at least {MIN_PASSWORD_BYTES} characters")).into()
+        );
+    }
+    let (store, repository) = (for_process(new.clone()), backup::FIRST_REPOSITORY.into());
+    let request = backup::Request { store, repository, work: backup::Work::Prepare };
+    let prepared = detached(services, |services, cancel| async move {
+        process::run(&services, &services.backups.lists, &request, &cancel).await
+    });
+    with_progress(out, prepared).await.map(drop)
+}
+
+/// On the placer.
+pub(in crate::server) async fn change(
+    services: &Services,
+    stamp: &RequestStamp,
+    change: &BackupChange,
+) -> Result<Value, ForwardError> {
+    let (step, kind, text) = match change {
+        BackupChange::SetStore(new) => {
+            let same = stored(services).ok().filter(|_| unseal(services).is_ok_and(|old| old == *new));
+            let sealed = secrets::seal(&services.identity, &serde_json::to_vec(new).map_err(failed)?)?;
+            let store = same.unwrap_or(BackupStore { url: new.url.clone(), sealed });
+            (BackupStep::Store(Some(store)), "cell_set", format!("set the store of backups to {}", new.url))
+        }
+        BackupChange::RemoveStore => {
+            (BackupStep::Store(None), "cell_set", "removed the store of backups".into())
+        }
+        BackupChange::ScheduleSnapshots(new) => {
+            new.iter().try_for_each(|_| stored(services).map(drop))?;
+            let text = new.as_ref().map_or("never", |new| &new.schedule.0);
+            (
+                BackupStep::Snapshots(new.clone()),
+                "cell_set",
+                format!("set the schedule of snapshots to {text}"),
+            )
+        }
+        BackupChange::Restore(part) => {
+            let what = match part.cell {
+                Some(_) => "settings, quotas and rights".into(),
+                None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
+            };
+            (
+                BackupStep::Restore(part.clone()),
+                "snapshot_restored",
+                format!("restored a part of a snapshot: {what}"),
+            )
+        }
+    };
+    let (_, changed) = propose(services, stamp, Command::Backup(step)).await?;
+    if changed {
+        services.journal.by(&stamp.principal, of_cell(kind, format!("{} {text}", stamp.principal.0)));
+    }
+    Ok(match change {
+        BackupChange::Restore(part) => {
+            json!(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
+        }
+        _ => json!(describe(services, changed)),
+    })
+}

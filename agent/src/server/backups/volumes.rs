@@ -1,0 +1,188 @@
+//! `covey volume backup` and `restore`, on the node that takes the request.
+
+use std::time::Duration;
+
+use placement::{
+    ids::{Generation, NodeId, Principal},
+    job::Job,
+    ledger::Refusal,
+};
+use tokio::time::{Instant, sleep};
+use wire::{
+    backup::{BackupRequest, BackupResponse, Holder, Step},
+    documents::backup::VolumesCopied,
+};
+
+use super::{Index, ask, step, unexpected};
+use crate::server::{Services, member::find, no_quorum};
+
+/// How long the placer may take to learn of a change of volumes.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for volumes that a task has created just now.
+const NEW_VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stop may take beyond the task's grace period.
+const STOP_MARGIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Waits until `look` says yes. Returns false if the time is over before.
+pub(super) async fn until<F>(patience: Duration, look: impl Fn() -> F) -> Result<bool, Refusal>
+where
+    F: Future<Output = Result<bool, Refusal>>,
+{
+    let deadline = Instant::now() + patience;
+    while !look().await? {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(true)
+}
+
+/// The placer's answer.
+pub(super) async fn holders_here(
+    services: &Services,
+    (job, index): Index,
+) -> Result<BackupResponse, Refusal> {
+    let job = job.to_string();
+    let holders = services.placer.read(move |core| {
+        let nodes = core.view()?.1.nodes.iter();
+        let holders = nodes.filter_map(|(node, seen)| {
+            Some(Holder {
+                generation: seen.info.as_ref()?.volumes.get(&job)?.get(&index)?.generation,
+                node: *node,
+            })
+        });
+        Some(holders.collect::<Vec<_>>())
+    });
+    let mut holders = holders.await.flatten().ok_or_else(no_placer)?;
+    holders.sort();
+    Ok(BackupResponse::Holders(holders))
+}
+
+fn no_placer() -> Refusal {
+    no_quorum("no placer answers, and only it knows which node has the newest volumes".into())
+}
+
+/// The nodes with volumes of the index, also those that are gone; the newest data last.
+pub(super) async fn holders(services: &Services, (job, index): &Index) -> Result<Vec<Holder>, Refusal> {
+    let request = BackupRequest::Holders { job: job.clone(), index: *index };
+    match ask(services, services.cell.placer().ok_or_else(no_placer)?, request).await? {
+        BackupResponse::Holders(holders) => Ok(holders),
+        _ => Err(unexpected()),
+    }
+}
+
+/// The node with the newest volumes.
+pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refusal> {
+    until(NEW_VOLUME_TIMEOUT, || async { Ok(!holders(services, of).await?.is_empty()) }).await?;
+    let (job, index) = of;
+    match holders(services, of).await?.last() {
+        Some(holder) if services.cell.peers.is_alive(holder.node) => Ok(holder.node),
+        Some(holder) => {
+            let message = format!(
+                "the volumes of {job}/{index} are on {}, which is gone",
+                services.cell.name(holder.node)
+            );
+            Err(Refusal::new(
+                "unreachable",
+                message,
+                Some("`covey volume restore` puts their last backup on another node"),
+            ))
+        }
+        None => {
+            let hint = Some("covey volume ls shows which there are");
+            Err(Refusal::new("not_found", format_args!("{job}/{index} has no volumes on any node"), hint))
+        }
+    }
+}
+
+/// Has a node do a step that copies.
+pub(super) async fn copy(
+    services: &Services,
+    by: &Principal,
+    of: &Index,
+    node: NodeId,
+    step: Step,
+) -> Result<VolumesCopied, Refusal> {
+    let (job, index) = of.clone();
+    let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(by.clone()) };
+    let BackupResponse::Copied { backup, warning } = ask(services, node, request).await? else {
+        return Err(unexpected());
+    };
+    let node = services.cell.name(node);
+    Ok(VolumesCopied { owner: job.owner, job: job.name, index, node, backup, stopped_ms: None, warning })
+}
+
+/// Whether a task on the node uses the volumes.
+pub(super) async fn is_in_use(
+    services: &Services,
+    (job, index): &Index,
+    node: NodeId,
+) -> Result<bool, Refusal> {
+    let request = BackupRequest::Step { job: job.clone(), index: *index, step: Step::Look, by: None };
+    Ok(ask(services, node, request).await? != BackupResponse::InUse(false))
+}
+
+/// Returns when no task on the node uses the volumes. Waits only for a task that was stopped.
+pub(super) async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<(), Refusal> {
+    let record = services.cell.state().jobs.get(&of.0).cloned();
+    let grace = |job: Job| Duration::from_millis(job.template(of.1).grace_ms);
+    let patience = match record {
+        Some(record) if record.desired_indexes().any(|index| index == of.1) => Duration::ZERO,
+        record => record.and_then(|record| record.job().ok()).map(grace).unwrap_or_default() + STOP_MARGIN,
+    };
+    match until(patience, || async { Ok(!is_in_use(services, of, node).await?) }).await? {
+        true => Ok(()),
+        false => Err(step::in_use(of, &services.cell.name(node))),
+    }
+}
+
+/// Restores a backup on a node, and makes that node the index's home. `base`: what `Step::Prepare` has left there.
+pub(super) async fn settle(
+    services: &Services,
+    (by, of): (&Principal, &Index),
+    node: NodeId,
+    (backup, base, replace): (Option<String>, Option<String>, bool),
+) -> Result<VolumesCopied, Refusal> {
+    // Above all copies so far, also those on nodes that were gone before this placer began.
+    let placer = services.cell.state().activation;
+    let first = Generation { cell: placer.cell, activation: placer.index, seq: 0 };
+    let newest = holders(services, of).await?.last().map_or(first, |holder| holder.generation.max(first));
+    let generation = Generation { seq: newest.seq.saturating_add(1), ..newest };
+    let mut copied =
+        copy(services, by, of, node, Step::Restore { backup, base, generation, replace }).await?;
+    let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
+    let reported = until(REPORT_TIMEOUT, || async {
+        Ok(holders(services, of).await.is_ok_and(|all| all.iter().any(is_known)))
+    });
+    if !reported.await? {
+        copied.warning = Some(
+            "the placer does not know of them yet; start the task when `covey volume ls` shows them".into(),
+        );
+    }
+    Ok(copied)
+}
+
+pub(super) async fn save(services: &Services, by: &Principal, of: &Index) -> Result<VolumesCopied, Refusal> {
+    copy(services, by, of, home(services, of).await?, Step::Save).await
+}
+
+pub(super) async fn restore(
+    services: &Services,
+    by: &Principal,
+    of: &Index,
+    (backup, on, replace): (Option<String>, Option<String>, bool),
+) -> Result<VolumesCopied, Refusal> {
+    let on = on.map(|name| find(&services.cell.state(), &name)).transpose()?;
+    let holders = holders(services, of).await?.into_iter().map(|holder| holder.node);
+    let alive: Vec<NodeId> = holders.filter(|node| services.cell.peers.is_alive(*node)).collect();
+    for node in &alive {
+        wait_unused(services, of, *node).await?;
+    }
+    if let (Some(node), false) = (alive.last(), replace) {
+        return Err(step::exists(of, &services.cell.name(*node)));
+    }
+    let node = on.or(alive.last().copied()).unwrap_or(services.cell.me());
+    settle(services, (by, of), node, (backup, None, replace)).await
+}

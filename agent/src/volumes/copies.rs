@@ -1,0 +1,101 @@
+//! What backups need of the volumes' directory. All of it blocks on the disk.
+//!
+//! ```text
+//! DIR/volumes/.work/NAME    copies for a backup, or a restore that is not complete; on the same file system as the volumes
+//!            /.backups      the state of scheduled backups
+//! ```
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use host::private_files;
+use nix::fcntl::{RenameFlags, renameat2};
+use oci::container;
+use placement::ids::{Generation, JobKey, NodeId};
+use ring::digest::{SHA256, digest};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    LAST_USE_FILE, LastUse, MAX_VOLUMES_PER_OWNER, Volumes, encode_component, read_json, subdirectories,
+    write_json,
+};
+
+const WORK_DIR: &str = ".work";
+const STATE_FILE: &str = ".backups";
+
+/// The path of an index below the volumes' directory, and of its repository in a store.
+pub(crate) fn relative_path(job: &JobKey, index: u32) -> String {
+    format!("{}/{}/{index}", encode_component(&job.owner), encode_component(&job.name))
+}
+
+impl Volumes {
+    /// The directory with the volumes of an index.
+    pub(crate) fn index_dir(&self, job: &JobKey, index: u32) -> PathBuf {
+        self.root.join(relative_path(job, index))
+    }
+
+    /// A directory for the work on a repository. It may not exist.
+    pub(crate) fn work_dir(&self, repository: &str) -> PathBuf {
+        self.root.join(WORK_DIR).join(repository.replace('/', "."))
+    }
+
+    /// Deletes what an earlier agent has left.
+    pub(crate) fn delete_work(&self) -> io::Result<()> {
+        container::delete_tree(&self.root.join(WORK_DIR))
+    }
+
+    /// A word that changes when the volumes of an index are created anew. None: it has none.
+    pub(crate) fn origin(&self, job: &JobKey, index: u32, node: NodeId) -> Option<String> {
+        let identity =
+            |(_, dir): (String, PathBuf)| fs::metadata(dir).ok().map(|it| (it.ino(), it.created().ok()));
+        let all: Vec<_> =
+            subdirectories(&self.index_dir(job, index)).into_iter().filter_map(identity).collect();
+        (!all.is_empty())
+            .then(|| wire::hex(&digest(&SHA256, format!("{node} {all:?}").as_bytes()).as_ref()[..4]))
+    }
+
+    /// Makes the subdirectories of `new` the volumes of an index, all at once. Afterwards `new` has the old ones. The caller must make
+    /// sure that those are not in use, see `block_starts`.
+    pub(crate) fn replace(
+        &self,
+        job: &JobKey,
+        index: u32,
+        new: &Path,
+        generation: Generation,
+    ) -> io::Result<()> {
+        if !subdirectories(new).iter().all(|(name, _)| self.has_room_for(job, index, name)) {
+            let why = format!("{} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum", job.owner);
+            return Err(io::Error::other(why));
+        }
+        let dir = self.index_dir(job, index);
+        write_json(&new.join(LAST_USE_FILE), &LastUse { generation })?;
+        File::open(new)?.sync_all()?;
+        private_files::create_directory(&dir)?;
+        let _ = fs::remove_file(self.job_dir(job).join(super::ENDED_FILE));
+        renameat2(None, new, None, &dir, RenameFlags::RENAME_EXCHANGE)?;
+        File::open(self.job_dir(job))?.sync_all()
+    }
+
+    /// All indexes that have a directory here.
+    pub(crate) fn indexes(&self, is_wanted: impl Fn(&JobKey) -> bool) -> Vec<(JobKey, u32)> {
+        let of_job = |(job, dir): (JobKey, PathBuf)| {
+            subdirectories(&dir)
+                .into_iter()
+                .filter_map(move |(name, _)| Some((job.clone(), name.parse().ok()?)))
+        };
+        self.jobs().into_iter().filter(|(job, _)| is_wanted(job)).flat_map(of_job).collect()
+    }
+
+    pub(crate) fn read_backup_state<T: DeserializeOwned>(&self) -> Option<T> {
+        read_json(&self.root.join(STATE_FILE))
+    }
+
+    pub(crate) fn write_backup_state(&self, state: &impl Serialize) -> io::Result<()> {
+        private_files::create_directory(&self.root)?;
+        write_json(&self.root.join(STATE_FILE), state)
+    }
+}

@@ -1,0 +1,88 @@
+//! `covey snapshot restore`. It compares the snapshot with one of the present, and sends the difference in parts.
+
+use ::agent::secrets::saved::{self, Opener};
+use placement::{
+    ids::JobKey,
+    ledger::{Refusal, RestorePlan},
+};
+use serde_json::{Value, json};
+use wire::{
+    Call, ChangeCall, JobName,
+    backup::BackupChange,
+    snapshot::{CellSnapshot, SavedSecret},
+};
+
+use super::{download, load};
+use crate::{
+    args::snapshot::Restore,
+    commands::{recover::confirm, secret},
+    failure::Failure,
+    output::{self, Output},
+    session::Session,
+    snapshot_file,
+};
+
+pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    let snapshot = load(&args.source, session).await?;
+    let secrets = open_secrets(&args, &snapshot)?;
+    let present =
+        snapshot_file::parse(&download(Call::Snapshot, session).await?, "the present state".as_ref())?;
+    let plan = RestorePlan::new(&snapshot.ledger, &present.ledger, args.keep_others, &::agent::proxy_job())?;
+    let names = |jobs: &[JobKey]| jobs.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let omitted = snapshot.omitted_secrets
+        + snapshot.secrets.as_ref().map_or(0, |it| it.count).saturating_sub(secrets.len());
+    let mut document = json!({
+        "restored": !args.dry_run, "start": names(&plan.start), "change": names(&plan.change), "stop": names(&plan.stop),
+        "unchanged": plan.unchanged, "ended": plan.ended, "with_volumes": names(&plan.with_volumes),
+        "secrets": secrets.len(), "omitted_secrets": omitted,
+    });
+    let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted));
+    if args.dry_run {
+        document["parts"] = json!(plan.parts);
+        return out.print(&document, |_: &Value| planned);
+    }
+    say!("{}", planned.trim_end());
+    if !args.yes {
+        confirm("Restore the snapshot?")?;
+    }
+    let done = format!(
+        "restored (jobs started: {}, changed: {}, stopped: {})",
+        plan.start.len(),
+        plan.change.len(),
+        plan.stop.len()
+    );
+    let mut changes: Vec<_> =
+        plan.parts.into_iter().map(|part| ChangeCall::Backup(BackupChange::Restore(part.into()))).collect();
+    let set = |SavedSecret { owner, name, value }| ChangeCall::SetSecret {
+        secret: JobName { owner: Some(owner), name },
+        value,
+    };
+    // Before the jobs, so that each task starts once, and with the right values.
+    let first = changes.len().min(1);
+    changes.splice(first..first, secrets.into_iter().map(set));
+    for (sent, change) in changes.into_iter().enumerate() {
+        session.ask(Call::Change(change)).await.inspect_err(|_| {
+            if sent > 0 {
+                say!("covey: a part of the snapshot was restored; the same command restores the rest");
+            }
+        })?;
+    }
+    out.print(&document, |_: &Value| done)
+}
+
+fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Vec<SavedSecret>, Failure> {
+    let Some(sealed) = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 && !args.without_secrets)
+    else {
+        return Ok(Vec::new());
+    };
+    let opener = match (&args.passphrase_file, &args.key_file) {
+        (Some(path), _) => Opener::Passphrase(secret::first_line(path)?),
+        (_, Some(path)) => Opener::Key(secret::small_file(path)?),
+        (None, None) => {
+            let option = if sealed.key.is_some() { "--passphrase-file" } else { "--key-file" };
+            let hint = format!("{option} FILE opens them; --without-secrets leaves them out");
+            return Err(Refusal::new("invalid", "the snapshot has sealed secrets", Some(&hint)).into());
+        }
+    };
+    Ok(saved::open(sealed, &opener)?)
+}

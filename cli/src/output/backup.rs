@@ -1,0 +1,190 @@
+//! Backups, the store and snapshots.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use placement::{ids::JobKey, ledger::RestorePlan};
+use wire::{
+    documents::{
+        List,
+        backup::{Backup, Store, VolumesCopied},
+    },
+    snapshot::CellSnapshot,
+};
+
+use super::{
+    full_name, joined,
+    table::{RowStyle, Table, paragraph},
+    text,
+    units::bytes,
+};
+
+/// Of each kind of change; `--json` has all.
+const MAX_NAMED_JOBS: usize = 30;
+
+/// As restic shows it.
+fn short(backup: &Backup) -> String {
+    text(format_args!("{:.8}", backup.id))
+}
+
+/// Without the fraction of the second.
+fn time(backup: &Backup) -> String {
+    text(format_args!("{:.19}Z", backup.time))
+}
+
+pub(crate) fn backups(list: &List<Backup>) -> String {
+    let mut table = Table::new(&["ID", "TIME", "NODE", "ORIGIN", ">SIZE", ">ADDED", ">PAUSE"]);
+    for it in &list.items {
+        let pause = it.pause_ms.map_or_else(|| "-".into(), |ms| format!("{ms} ms"));
+        let cells = [
+            short(it),
+            time(it),
+            text(&it.node),
+            text(&it.origin),
+            bytes(it.bytes),
+            bytes(it.added_bytes),
+            pause,
+        ];
+        table.row(RowStyle::Plain, cells);
+    }
+    table.render("the store has none")
+}
+
+pub(crate) fn store(store: &Store) -> String {
+    let Some(url) = &store.url else {
+        return "the cell has no store; `covey volume store set URL --password-file FILE` sets one".into();
+    };
+    let snapshots =
+        store.snapshots.as_ref().map(|it| format!("{}, {} are kept", text(&it.schedule.0), it.keep));
+    format!("store:      {}\nsnapshots:  {}", text(url), snapshots.as_deref().unwrap_or("not scheduled"))
+}
+
+/// `what`: between the volumes and the node.
+fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
+    let (names, task) =
+        (joined(&done.backup.names, ", "), full_name(&done.owner, &done.job, Some(done.index)));
+    let warning = done
+        .warning
+        .as_ref()
+        .map(|warning| paragraph(&format!("note: {}", text(warning))))
+        .unwrap_or_default();
+    paragraph(&format!("{verb} {names} of {task} ({}) {what}", bytes(done.backup.bytes))) + &warning
+}
+
+pub(crate) fn backed_up(done: &VolumesCopied) -> String {
+    let pause = done
+        .backup
+        .pause_ms
+        .map_or_else(|| "no task ran".into(), |ms| format!("the task paused for {ms} ms"));
+    copied(
+        done,
+        "backed up",
+        format!("as {}: {} added, {pause}", short(&done.backup), bytes(done.backup.added_bytes)),
+    )
+}
+
+pub(crate) fn volumes_restored(done: &VolumesCopied) -> String {
+    copied(
+        done,
+        "restored",
+        format!("on {}, as of {} ({})", text(&done.node), time(&done.backup), short(&done.backup)),
+    )
+}
+
+pub(crate) fn volumes_moved(done: &VolumesCopied) -> String {
+    let stopped = done.stopped_ms.map(|ms| format!("; the task was stopped for {:.1} s", ms as f64 / 1e3));
+    copied(done, "moved", format!("to {}{}", text(&done.node), stopped.unwrap_or_default()))
+}
+
+pub(crate) fn snapshot_stored(backup: &Backup) -> String {
+    format!("saved the snapshot {} to the store ({})", short(backup), bytes(backup.bytes))
+}
+
+/// When a snapshot was taken, RFC 3339.
+pub(crate) fn taken(snapshot: &CellSnapshot) -> String {
+    /// The end of the year 9999.
+    const MAX_MS: u64 = 253_402_300_799_000;
+    humantime::format_rfc3339_seconds(
+        SystemTime::UNIX_EPOCH + Duration::from_millis(snapshot.taken_ms.min(MAX_MS)),
+    )
+    .to_string()
+}
+
+fn title(snapshot: &CellSnapshot) -> String {
+    let cell = snapshot.ledger.cell.as_ref().map_or("?", |cell| &cell.name);
+    format!(
+        "snapshot of the cell {}, taken at {} by covey {}\n",
+        text(cell),
+        taken(snapshot),
+        text(&snapshot.covey_snapshot.version)
+    )
+}
+
+pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
+    let ledger = &snapshot.ledger;
+    let mut owners: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
+    for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none()) {
+        let [jobs, tasks] = owners.entry(&job.owner).or_default();
+        (*jobs, *tasks) = (*jobs + 1, *tasks + record.desired_indexes().count() as u64);
+    }
+    let mut table = Table::new(&["OWNER", ">JOBS", ">TASKS"]);
+    for (owner, [jobs, tasks]) in owners {
+        table.row(RowStyle::Plain, [text(owner), jobs.to_string(), tasks.to_string()]);
+    }
+    let secrets = match &snapshot.secrets {
+        Some(saved) => {
+            format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "passphrase" } else { "key" })
+        }
+        None if snapshot.omitted_secrets > 0 => format!("{} left out", snapshot.omitted_secrets),
+        None => "0".into(),
+    };
+    let (users, quotas) = (ledger.principals.len(), ledger.quotas.len());
+    format!(
+        "{}users: {users}, owners with quotas: {quotas}, secrets: {secrets}\n{}",
+        title(snapshot),
+        table.render("no jobs")
+    )
+}
+
+fn named(jobs: &[JobKey]) -> String {
+    let names: Vec<String> =
+        jobs.iter().take(MAX_NAMED_JOBS).map(|job| full_name(&job.owner, &job.name, None)).collect();
+    let more = jobs.len() - names.len();
+    names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+}
+
+/// `secrets`: how many are set, and how many are left out.
+pub(crate) fn restore_plan(
+    snapshot: &CellSnapshot,
+    plan: &RestorePlan,
+    (secrets, omitted): (usize, usize),
+) -> String {
+    let mut lines = Vec::new();
+    for (verb, jobs) in [("starts", &plan.start), ("changes", &plan.change), ("stops", &plan.stop)] {
+        lines.push(if jobs.is_empty() {
+            format!("{verb}: no job")
+        } else {
+            format!("{verb}: {}", named(jobs))
+        });
+    }
+    lines.push(format!(
+        "jobs that stay as they are: {}; ended jobs that are left out: {}",
+        plan.unchanged, plan.ended
+    ));
+    let (users, quotas) = (snapshot.ledger.principals.len(), snapshot.ledger.quotas.len());
+    lines.push(format!(
+        "sets the cell's settings (and users: {users}, owners with quotas: {quotas}, secrets: {secrets})"
+    ));
+    lines.extend((omitted > 0).then(|| {
+        format!("note: secrets that are left out: {omitted}; tasks wait for those that the cell lacks")
+    }));
+    if !plan.with_volumes.is_empty() {
+        let jobs = named(&plan.with_volumes);
+        lines.push(format!(
+            "note: volumes that no node has start empty; run `covey volume restore` first for {jobs}"
+        ));
+    }
+    lines.iter().fold(title(snapshot), |all, line| all + &paragraph(line))
+}

@@ -1,0 +1,145 @@
+//! The messages of backups and snapshots (docs/backups.md).
+
+use placement::{
+    ids::{Generation, JobKey, NodeId, Principal},
+    ledger::{RestorePart, SecretKey, SnapshotSchedule},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{JobName, Secret, documents::backup::Backup};
+
+/// A request of a client. Those that take long are answered by `Progress` frames first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupCall {
+    /// A `documents::backup::Store`.
+    Store,
+    /// About the volumes of an index.
+    Volumes { job: JobName, index: u32, verb: VolumeVerb },
+    /// As `Call::Snapshot`, with the secrets. `recipient`: a public key of age. `key`: its private key, encrypted with a passphrase.
+    SaveSnapshot { recipient: String, key: Option<String> },
+    /// Saves a snapshot to the store: a `documents::backup::Backup`.
+    StoreSnapshot,
+    /// Those in the store, newest first: a `List<documents::backup::Backup>`.
+    ListSnapshots,
+    /// One of them, as `Call::Snapshot` sends it. `id`: the beginning of its id. None: the newest.
+    FetchSnapshot { id: Option<String> },
+}
+
+/// What is done with the volumes of an index. All but `List` are answered by a `documents::backup::VolumesCopied`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeVerb {
+    Backup,
+    /// Newest first: a `List<documents::backup::Backup>`.
+    List,
+    Restore {
+        /// The beginning of its id. None: the newest.
+        backup: Option<String>,
+        /// None: the node that has the volumes, else the one that takes the request.
+        on: Option<String>,
+        /// Also if that node has volumes of the index.
+        replace: bool,
+    },
+    Move {
+        to: String,
+    },
+}
+
+/// A change of an admin. Answered by a `documents::backup::Store`; `Restore` by a `documents::backup::PartRestored`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupChange {
+    /// The node that takes the request tries it first.
+    SetStore(NewStore),
+    RemoveStore,
+    /// None: no snapshots are scheduled.
+    ScheduleSnapshots(Option<SnapshotSchedule>),
+    Restore(Box<RestorePart>),
+}
+
+/// A store with all that opens it. Its JSON is what the ledger has sealed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewStore {
+    /// An absolute path, or `s3:URL/BUCKET[/PREFIX]`.
+    pub url: String,
+    /// Of its repositories.
+    pub password: Secret,
+    /// For S3; else empty.
+    pub region: String,
+    pub key_id: String,
+    pub secret_key: Secret,
+}
+
+/// A request to another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupRequest {
+    /// A node with the cell's authority answers by `Store`.
+    Store,
+    /// A node with the cell's authority answers by `Secrets`, with the next ones. `by`: the admin who saves a snapshot.
+    Secrets { recipient: String, after: Option<SecretKey>, by: Principal },
+    /// The placer answers by `Holders`.
+    Holders { job: JobKey, index: u32 },
+    /// Answered by any number of `Working`, then as the step says. It is cancelled when the stream ends.
+    Step { job: JobKey, index: u32, step: Step, by: Option<Principal> },
+}
+
+/// What one node does with the volumes of an index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// Makes a backup. Answered by `Copied`.
+    Save,
+    /// The same for a move: without `before_backup`, and no old backup is deleted.
+    SaveForMove,
+    /// Restores a backup beside the volumes, as the `base` of a later `Restore`. Answered by `Copied`.
+    Prepare { backup: String },
+    /// Deletes what `Prepare` has left. Answered by `InUse`.
+    Discard,
+    /// Replaces the volumes, which then count as used by a copy of this generation. Answered by `Copied`.
+    Restore { backup: Option<String>, base: Option<String>, generation: Generation, replace: bool },
+    /// Answered by `InUse`.
+    Look,
+}
+
+/// The answer to a [`BackupRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupResponse {
+    Store(NewStore),
+    /// `sealed`: one of `snapshot::SavedSecrets::parts`. `last`: its last secret. None: there are no more, and it is empty.
+    Secrets {
+        sealed: String,
+        count: usize,
+        last: Option<SecretKey>,
+    },
+    /// The newest data last.
+    Holders(Vec<Holder>),
+    Working,
+    Copied {
+        backup: Backup,
+        warning: Option<String>,
+    },
+    /// Whether a task on the node uses the volumes.
+    InUse(bool),
+}
+
+/// A node that has volumes of an index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Holder {
+    /// Of the newest copy that has used them.
+    pub generation: Generation,
+    pub node: NodeId,
+}
+
+/// A scheduled backup or snapshot that has failed or is late.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissedBackup {
+    /// The job and the index. None: the snapshot of the cell.
+    pub task: Option<(JobKey, u32)>,
+    /// Why it has failed, as all users may read it. None: it has not ended yet.
+    pub failure: Option<String>,
+    /// The last success on this node, in milliseconds since 1970.
+    pub last_ms: Option<u64>,
+}

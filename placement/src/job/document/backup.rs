@@ -1,0 +1,45 @@
+//! Reads `[backup]` and `before_backup`.
+
+use alloc::string::ToString;
+
+use super::{duration, task::command};
+use crate::job::{
+    Job,
+    backup::{BACKUP_KEYS, BackupPolicy, BackupSchedule, MAX_KEPT_BACKUPS},
+    container::Source,
+    field::{DocumentError, Table},
+    keys::BACKUP,
+};
+
+const MAX_PAUSE_MS: u64 = 600_000;
+
+pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
+    let mut policy = BackupPolicy::default();
+    if let Some(f) = job.get("before_backup") {
+        policy.before = command(&f)?;
+    }
+    let Some(f) = job.get("backup") else { return Ok(policy) };
+    let table = f.table(&BACKUP)?;
+    if let Some(f) = table.get("schedule") {
+        let schedule = BackupSchedule(f.text("a string")?.to_string());
+        let hint = "for example \"@hourly\", \"30 2 * * *\" or \"@every 10m\"";
+        schedule.calendar().map_err(|why| f.error(format_args!("is not valid: {why}"), Some(hint.into())))?;
+        policy.schedule = Some(schedule);
+    }
+    policy.keep = table.get("keep").map_or(Ok(policy.keep), |f| f.integer_u32(1..=MAX_KEPT_BACKUPS))?;
+    policy.max_pause_ms =
+        table.get("max_pause").map_or(Ok(policy.max_pause_ms), |f| duration(&f, 100..=MAX_PAUSE_MS))?;
+    Ok(policy)
+}
+
+/// A job without volumes of its own would get no backup, and nobody would notice.
+pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    let Some(f) = BACKUP_KEYS.iter().find_map(|key| table.get(key)) else { return Ok(()) };
+    let containers = job.overrides.values().map(|task| &task.container).chain([&job.task.container]);
+    let mut own = containers.filter(|it| it.volumes_of.is_none()).flat_map(|it| &it.volumes);
+    if own.any(|volume| matches!(volume.source, Source::Name(_))) {
+        return Ok(());
+    }
+    let hint = "give it one in [task]: volumes = [{ name = \"data\", path = \"/data\" }]";
+    Err(f.error("needs a named volume that belongs to this job", Some(hint.into())))
+}

@@ -1,0 +1,98 @@
+//! The cell's store for backups, and the schedule of its snapshots (docs/backups.md).
+
+use alloc::{boxed::Box, string::String};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    Answer, Command, Ledger, Refusal, RestorePart, Sealed,
+    apply::{CHANGED, Context, UNCHANGED},
+};
+use crate::job::backup::{BACKUP_KEYS, BackupSchedule, MAX_KEPT_BACKUPS};
+
+/// The ledger level from which there are backups and restored snapshots.
+pub(super) const BACKUP_LEVEL: u32 = 8;
+
+/// A part of the cell's settings.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupSettings {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<BackupStore>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<SnapshotSchedule>,
+}
+
+/// Where backups go.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStore {
+    /// For people: `sealed` has it too.
+    pub url: String,
+    /// All that opens it, with its password.
+    pub sealed: Sealed,
+}
+
+/// When the placer saves a snapshot to the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotSchedule {
+    pub schedule: BackupSchedule,
+    /// How many stay.
+    pub keep: u32,
+}
+
+/// An entry of an admin.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupStep {
+    /// None: the cell forgets its store.
+    Store(Option<BackupStore>),
+    /// None: no snapshots are scheduled.
+    Snapshots(Option<SnapshotSchedule>),
+    Restore(Box<RestorePart>),
+}
+
+impl BackupSettings {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == BackupSettings::default()
+    }
+}
+
+impl Command {
+    /// Whether it submits a job with a key of backups.
+    pub(super) fn has_backup_keys(&self) -> bool {
+        let has = |document: &Value| BACKUP_KEYS.iter().any(|key| document.get(key).is_some());
+        match self {
+            Command::Submit { document, .. } => has(document),
+            Command::SubmitAll { jobs, .. } => jobs.iter().any(|new| has(&new.document)),
+            _ => false,
+        }
+    }
+}
+
+impl Ledger {
+    pub(super) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Refusal> {
+        let before = self.settings.backups.clone();
+        match step {
+            BackupStep::Store(store) => self.settings.backups.store.clone_from(store),
+            BackupStep::Snapshots(snapshots) => self.schedule_snapshots(snapshots.as_ref())?,
+            BackupStep::Restore(part) => return self.restore(at, part),
+        }
+        Ok(if self.settings.backups == before { UNCHANGED } else { CHANGED })
+    }
+
+    pub(super) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Refusal> {
+        if let Some(SnapshotSchedule { schedule, keep }) = new {
+            schedule
+                .calendar()
+                .map_err(|why| Refusal::invalid(format_args!("the schedule is not valid: {why}")))?;
+            if !(1..=MAX_KEPT_BACKUPS).contains(keep) {
+                return Err(Refusal::invalid(format_args!(
+                    "1 to {MAX_KEPT_BACKUPS} snapshots can be kept, not {keep}"
+                )));
+            }
+        }
+        self.settings.backups.snapshots = new.cloned();
+        Ok(())
+    }
+}

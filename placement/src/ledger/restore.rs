@@ -1,0 +1,181 @@
+//! Restores a snapshot, in parts that fit into entries. `plan` makes them.
+//!
+//! Its jobs are new submissions. They were admitted once, so quota and bounds are not asked again.
+
+mod plan;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::plan::RestorePlan;
+use super::{
+    Answer, Completion, Expect, Ledger, NewBounds, PrincipalRecord, Quota, Refusal, Role, Settings, Share,
+    Submission, UnknownFields,
+    apply::{CHANGED, Context},
+};
+use crate::{
+    ids::{JobKey, Principal},
+    job::{Band, name::is_label},
+    task::{Cause, Exit},
+};
+
+/// It takes effect completely or not at all, in the order of its fields.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestorePart {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cell: Option<RestoredCell>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stop: Vec<JobKey>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<RestoredJob>,
+}
+
+/// All but the jobs. Users and owners that it does not name keep what they have.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoredCell {
+    /// The cell keeps its own store.
+    pub settings: Settings,
+    pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
+    pub bounds: BTreeMap<String, Share>,
+    pub users: BTreeMap<Principal, RestoredUser>,
+    pub removed_users: BTreeSet<Principal>,
+    /// No fencing token of the snapshot's cell was higher at its time. None: this ledger continues that cell's.
+    pub last_fencing_token: Option<u64>,
+}
+
+/// A user without his logins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredUser {
+    pub role: Role,
+    pub grants: BTreeSet<String>,
+}
+
+/// A job. All fields but the first count only if it is created.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RestoredJob {
+    pub submission: Submission,
+    /// It does not wait for its `after`: it had started, and one of those jobs has ended.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub released: bool,
+    /// Its schedule is paused.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub paused: bool,
+    /// The number of its schedule's newest run.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub runs: u64,
+    /// It was created before ports were closed by default.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub open_by_default: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped_indexes: Vec<u32>,
+    /// A success is final (PROTOCOL 24).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub succeeded: Vec<u32>,
+}
+
+impl Ledger {
+    pub(super) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Refusal> {
+        let mut new = self.clone();
+        part.cell.iter().try_for_each(|cell| new.restore_cell(at, cell))?;
+        for job in &part.stop {
+            // It may have been deleted since.
+            let _ = new.stop(at, job, None);
+        }
+        let documents = || part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
+        new.check_domains(documents())?;
+        new.check_published(documents())?;
+        for (part, job) in (0..).zip(&part.jobs) {
+            new.restore_job(&Context { part, ..*at }, job).map_err(|refusal| Refusal {
+                message: format!("{}: {}", job.submission.job, refusal.message),
+                ..refusal
+            })?;
+        }
+        *self = new;
+        Ok(CHANGED)
+    }
+
+    fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Refusal> {
+        let Settings { lost_after_ms, host_network, node_loss, domains, backups, .. } = &cell.settings;
+        (self.settings.node_loss, self.settings.domains) = Default::default();
+        self.set(Some(*lost_after_ms), Some(*host_network), *node_loss, domains)?;
+        self.schedule_snapshots(backups.snapshots.as_ref())?;
+        for (owner, quotas) in &cell.quotas {
+            check_owner(owner)?;
+            self.quotas.insert(owner.clone(), quotas.clone());
+        }
+        for (owner, &Share { jobs, tasks, ledger_bytes }) in &cell.bounds {
+            self.set_bounds(
+                owner,
+                NewBounds { jobs: Some(jobs), tasks: Some(tasks), ledger_bytes: Some(ledger_bytes) },
+            )?;
+        }
+        cell.users.iter().try_for_each(|(name, user)| self.restore_user(at, name, user))?;
+        self.removed_users
+            .extend(cell.removed_users.iter().filter(|it| !self.principals.contains_key(it)).cloned());
+        cell.last_fencing_token.map_or(Ok(()), |token| self.continue_tokens_above(at, token))
+    }
+
+    /// A user whom this cell has removed stays removed, and one who has another role here keeps it.
+    fn restore_user(
+        &mut self,
+        at: &Context<'_>,
+        name: &Principal,
+        user: &RestoredUser,
+    ) -> Result<(), Refusal> {
+        if self.removed_users.contains(name)
+            || self.principals.get(name).is_some_and(|it| it.role != user.role)
+        {
+            return Ok(());
+        }
+        self.check_principal(&name.0, user.role)?;
+        let record = self.principals.entry(name.clone()).or_insert_with(|| PrincipalRecord {
+            role: user.role,
+            created_ms: at.ms,
+            by: at.by.cloned(),
+            logins: Vec::new(),
+            restored: true,
+            grants: BTreeSet::new(),
+            unknown_fields: UnknownFields::new(),
+        });
+        record.grants.clear();
+        self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
+    }
+
+    fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Refusal> {
+        let Submission { job: key, document, images, expect, origin } = &job.submission;
+        check_owner(&key.owner)?;
+        self.submit(at, key, document, images, (expect, true))?;
+        let Some(record) = self.jobs.get_mut(key).map(Arc::make_mut) else { return Ok(()) };
+        record.set_origin(origin.as_ref());
+        if *expect != Expect::Absent {
+            return Ok(());
+        }
+        let (uid, count) = (record.uid, record.count());
+        record.queued &= !job.released;
+        record.closed_by_default &= !job.open_by_default;
+        record.stopped_indexes.extend(job.stopped_indexes.iter().filter(|index| **index < count));
+        if let Some(schedule) = &mut record.schedule {
+            (schedule.paused, schedule.runs) = (job.paused, schedule.runs.max(job.runs));
+        }
+        for &index in &job.succeeded {
+            let exit = Exit { code: Some(0), signal: None, cause: Cause::Exited };
+            record.complete(&Completion { uid, index, exit, success: true, restart_at: 0 });
+        }
+        Ok(())
+    }
+}
+
+fn check_owner(owner: &str) -> Result<(), Refusal> {
+    match is_label(owner) {
+        true => Ok(()),
+        false => Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))),
+    }
+}
