@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use gossip::transport::Stream;
 use host::clock;
 use placement::{
@@ -254,24 +255,25 @@ async fn ask(services: &Services, node: NodeId, request: BackupRequest) -> Resul
     }
 }
 
-async fn handle(
+/// In a box, since a step sends requests itself.
+fn handle(
     services: &Services,
     from: NodeId,
     request: BackupRequest,
-) -> Result<BackupResponse, Refusal> {
+) -> BoxFuture<'_, Result<BackupResponse, Refusal>> {
     match request {
-        BackupRequest::Store => store::unseal(services).map(BackupResponse::Store),
+        BackupRequest::Store => Box::pin(async { store::unseal(services).map(BackupResponse::Store) }),
         BackupRequest::Secrets { recipient, after, by } => {
-            snapshots::seal(services, (from, by), recipient, after).await
+            Box::pin(snapshots::seal(services, (from, by), recipient, after))
         }
-        BackupRequest::Holders { job, index } => volumes::holders_here(services, (job, index)).await,
-        BackupRequest::Step { job, index, step, by } => step::run(services, (job, index), step, by).await,
+        BackupRequest::Holders { job, index } => Box::pin(volumes::holders_here(services, (job, index))),
+        BackupRequest::Step { job, index, step, by } => Box::pin(step::run(services, (job, index), step, by)),
     }
 }
 
 /// Answers another node.
 pub(crate) async fn serve(services: &Services, from: NodeId, request: BackupRequest, mut stream: Stream) {
-    let mut work = pin!(handle(services, from, request));
+    let mut work = handle(services, from, request);
     let answer = loop {
         match timeout(WORKING_INTERVAL, &mut work).await {
             Ok(answer) => break answer,
