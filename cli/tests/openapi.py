@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 
 import jsonschema_rs
 import requests
@@ -178,6 +179,23 @@ def changes():
     call("DELETE", "/users/{user}")
 
 
+def backups():
+    with tempfile.TemporaryDirectory() as store:
+        assert call("POST", "/store", {"url": store, "password": "correct horse"})["changed"]
+        assert call("POST", "/store/schedule", {"schedule": "@yearly"})["snapshots"]["keep"] == 24
+        saved = call("POST", "/store/snapshots")
+        assert call("GET", "/store/snapshots")["items"] == [saved]
+        assert json.loads("".join(part["text"] for _, part in events("/store/snapshot", "")))["reports"]
+        assert call("GET", TASK + "/backups")["items"] == []
+        call("POST", TASK + "/volumes/backup", status=404)
+        call("POST", TASK + "/volumes/restore", status=404)
+        call("POST", TASK + "/volumes/move", {"to": "none"}, status=404)
+        call("POST", "/store/schedule")
+        call("DELETE", "/store")
+    assert call("GET", "/store")["url"] is None
+    assert call("POST", "/cell/restore", {"part": {}})["submitted"] == 0
+
+
 def refusals():
     """Their success needs a registry, an archive, or another node. Or it would stop containers of other tests."""
     call("POST", "/session", {"code": "0"}, status=401)
@@ -208,11 +226,11 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|snapshot|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|snapshot|store|watch|session|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, kinds, reads, dry_runs, changes, refusals, generated]:
+for step in [submit, users, streams, kinds, reads, dry_runs, changes, backups, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

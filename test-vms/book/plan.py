@@ -67,6 +67,7 @@ RUN_ON = r": covey (agent .*|dev|top|ui|ui --key|port-forward .*|.* -f)$"
 # Placeholders, and answers to questions: pattern, old text, new text.
 REPLACE = [
     (r": sudo ", "sudo ", ""),
+    (r"^backups\.md: .*/mnt/backups", "/mnt/backups", "$PWD/store"),
     (r"^lab\.md", "target/release/covey-lab", "lab"),
     (r"^users\.md: covey login", "TOKEN", "$(covey token --role user --name ann --socket /run/covey/agent.sock)"),
     (r"^users\.md: covey quota set", "quota set", "quota set --force"),
@@ -88,7 +89,7 @@ REPLACE = [
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes)\.md"
+WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes|backups)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.
@@ -99,6 +100,9 @@ BEFORE = {
     r"^volumes\.md: covey volume ls": [("", "covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
     r"^volumes\.md: covey volume rm db/0/data": [("", "covey stop db/0")],
     r"^volumes\.md: covey stop db/0": [("", "covey restart db/0 && covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
+    r"^backups\.md: covey run db": [("", "covey volume rm db/0 || true")],
+    r"^backups\.md: covey volume store set": [("", "mkdir -p store")],
+    r"^backups\.md: covey volume restore db/0 --on": [("", "covey stop db && (covey volume rm db/0 || covey volume ls | grep 'no volumes')")],
     r"^configurations\.md: covey render web.star": [("", "covey label n1 zone=a")],
     r"^users\.md: covey grant robot": [("me", "covey login --node n1 --token $(covey token --role user --name robot --socket /run/covey/agent.sock) --context robot")],
     r"^images\.md: covey image pull": [
@@ -134,6 +138,7 @@ BEFORE = {
 # The same after a page: to check its result, or so that the next one finds the cell as it was.
 AFTER = {
     "install.md": ["test $(covey nodes --json | jq '[.items[] | select(.state == \"alive\")] | length') = 2"],
+    "backups.md": ["test -s restored/data/dump && covey snapshot show cell.json", "covey snapshot schedule never && covey volume store rm"],
     "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
     "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],
 }

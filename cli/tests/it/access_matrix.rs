@@ -97,6 +97,19 @@ const CALLS: &str = r#"
 {"image_login": {"registry": "127.0.0.1:1", "user": "a", "password": "s3cret"}}
 {"image_logout": {"registry": "127.0.0.1:1"}}
 {"volume_rm": {JOB, "index": 0}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": "backup"}}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": "list"}}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": {"restore": {"on": "none", "replace": false}}}}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": {"move": {"to": "none"}}}}}
+{"backup": "store"}
+{"backup": "store_snapshot"}
+{"backup": "list_snapshots"}
+{"backup": {"fetch_snapshot": {}}}
+{"backup": {"save_snapshot": {"recipient": "none"}}}
+{"change": {"backup": {"set_store": {"url": "none", "password": "s3cret-pw", "region": "", "key_id": "", "secret_key": "s3cret"}}}}
+{"change": {"backup": "remove_store"}}
+{"change": {"backup": {"schedule_snapshots": null}}}
+{"change": {"backup": {"restore": {}}}}
 {"stop_here": {JOB}}
 {"node_prune": {"node": "none"}}
 {"recover": {"dry_run": true}}

@@ -7,6 +7,7 @@ mod access_matrix;
 mod agent;
 mod architectures;
 mod attach;
+mod backups;
 mod bad_input;
 mod cell;
 mod compose;

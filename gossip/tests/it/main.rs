@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod ask_wire;
+mod backup_wire;
 #[path = "../cell/mod.rs"]
 mod cell;
 mod client_wire;

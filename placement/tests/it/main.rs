@@ -30,6 +30,7 @@ mod plan_copies;
 mod plan_properties;
 mod quota;
 mod recovery;
+mod restore;
 mod schedules;
 mod secrets;
 mod shared_map;

@@ -1,6 +1,7 @@
 //! Benchmarks of a cell on the five hosts of a lab.
 
 pub(crate) mod allocs;
+pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod closed;
 pub(crate) mod compose;
@@ -13,6 +14,7 @@ pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
 pub(crate) mod secrets;
+pub(crate) mod snapshot;
 pub(crate) mod strict;
 pub(crate) mod submissions;
 pub(crate) mod submit;

@@ -117,6 +117,13 @@ const BENCHES: &[Bench] = &[
         10,
         cell::compose::run,
     ),
+    ("snapshot", "a snapshot of N jobs, restored into an empty cell of five", 10_000, cell::snapshot::run),
+    (
+        "backup",
+        "a Postgres volume of N MiB that is written all the time, beside restic",
+        1024,
+        cell::backup::run,
+    ),
     ("closed", "a stranger asks for the ports of N tasks while they start", 20, cell::closed::run),
     ("pull", "five nodes pull an image of N MiB from a registry at 100 Mbit/s", 1024, cell::pull::run),
     ("system", "N nodes join, to the task of a system job running on each", 10, cell::system::run),

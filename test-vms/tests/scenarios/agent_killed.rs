@@ -1,3 +1,8 @@
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Stdio;
+use std::thread::sleep;
+use std::time::Duration;
+
 use crate::fixture::Cell;
 
 /// The agent of one node is killed and restarted: its containers keep running.
@@ -27,4 +32,38 @@ fn containers_survive_their_agent() {
     assert_eq!(cell.wait_running(victim, "web", 6, &all), before);
     assert_eq!(cell.containers(victim), pids);
     cell.wait_containers(&placer, "web", 6);
+}
+
+/// All agents are killed. No task notices, and a connection that was open before is answered afterwards. `OUTAGE=300` leaves them dead
+/// for so many seconds.
+#[test]
+fn containers_and_their_connections_survive_all_agents() {
+    let cell = Cell::new("agents-killed", 3);
+    cell.covey("h1", &["cell", "set", "lost-after=60s"]).unwrap();
+    let all = cell.hosts().unwrap();
+    cell.run("h1", &cell.web_job("web", 3));
+    let before = cell.wait_running("h1", "web", 3, &all);
+    let script = r#"exec 3<>"/dev/tcp/127.0.0.1/$0"; echo open
+        while read; do printf 'GET /healthz HTTP/1.1\r\nHost: web\r\n\r\n' >&3; until [[ $line == HTTP* ]]; do read line <&3 || exit; done
+        echo $line; line=; done"#;
+    let mut client = cell.exec(&before[&0].node, "/bin/bash").unwrap();
+    client.args(["-c", script, &before[&0].port.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut client = client.spawn().unwrap();
+    let (mut requests, mut answers) =
+        (client.stdin.take().unwrap(), BufReader::new(client.stdout.take().unwrap()).lines());
+    assert_eq!(answers.next().unwrap().unwrap(), "open");
+    let mut ask =
+        || assert!(writeln!(requests).is_ok() && answers.next().unwrap().unwrap().contains("200 OK"));
+
+    all.iter().for_each(|host| cell.kill_agent(host).unwrap());
+    for _ in 0..std::env::var("OUTAGE").map_or(1, |seconds| seconds.parse().unwrap()) {
+        ask();
+        sleep(Duration::from_secs(1));
+    }
+    all.iter().for_each(|host| cell.start_agent(host).unwrap());
+    cell.wait_settled("h1", &all);
+    assert_eq!(cell.wait_running("h1", "web", 3, &all), before);
+    ask();
+    drop(requests);
+    client.wait().unwrap();
 }

@@ -7,6 +7,7 @@ mod agent_killed;
 mod all_off_and_on;
 mod allocs;
 mod antagonists;
+mod backups;
 mod bad_token;
 mod book;
 mod cell_forms;

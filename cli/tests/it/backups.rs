@@ -1,0 +1,340 @@
+//! Backups of volumes and snapshots of the cell, with real containers, restic, and moto as a server of S3. Needs root.
+
+use std::{
+    env, fs,
+    io::{BufRead as _, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    thread,
+};
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    access::{User, done, until},
+    cell::text,
+    support::{self, command, node::Node},
+};
+
+/// It counts in two files, first in `a`.
+const COUNTER: &str = r#"
+[task]
+image = "file:///bin/busybox"
+settle = "0s"
+grace = "0s"
+volumes = [{ name = "data", path = "/data" }, { name = "log", path = "/log" }]
+command = ["/busybox", "sh", "-c", "[ -e /data/a ] && exec /busybox sleep 9999; while :; do echo x >> /data/a; echo x >> /log/b; done"]
+"#;
+
+fn node_with_password() -> (Node, String) {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let password = node.dir.path().join("password");
+    fs::write(&password, "correct horse\n").unwrap();
+    (node, password.display().to_string())
+}
+
+fn set_directory(node: &Node, store: &Path, password: &str) {
+    ok(node, &format!("volume store set {} --password-file {password}", store.display()));
+}
+
+fn ok(node: &Node, words: &str) -> String {
+    done(command(node.dir.path(), &words.split(' ').collect::<Vec<_>>()))
+}
+
+fn document(node: &Node, words: &str) -> Value {
+    serde_json::from_str(&ok(node, &format!("{words} --json"))).unwrap()
+}
+
+#[track_caller]
+fn refused(node: &Node, words: &str, why: &str) {
+    let said = text(&node.covey(&words.split(' ').collect::<Vec<_>>()));
+    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(said.starts_with("Some(1)") && said.contains(why), "{said}");
+}
+
+/// The text of the finding of `covey doctor` with this kind.
+fn finding(node: &Node, kind: &str) -> Option<String> {
+    let doctor = node.json(&["doctor", "--json"]);
+    doctor["items"].as_array().unwrap().iter().find(|it| it["kind"] == kind).map(|it| it["text"].to_string())
+}
+
+/// A server of S3 with the bucket `backups`.
+struct Moto(Child, String);
+
+impl Moto {
+    fn start() -> Moto {
+        let home = || PathBuf::from(env::var_os("HOME").unwrap()).join(".cache");
+        let cache = env::var_os("XDG_CACHE_HOME").map_or_else(home, PathBuf::from).join("covey");
+        let own =
+            env::var_os("COVEY_CACHE").map_or(cache, PathBuf::from).join("tools/python/bin/moto_server");
+        let mut server = Command::new(if own.exists() { own } else { "moto_server".into() });
+        let server = server.args(["-H", "127.0.0.1", "-p", "0"]).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut server = server.spawn().expect("run `test-vms/scripts/needs test`");
+        let mut lines = BufReader::new(server.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let url =
+            lines.find_map(|line| Some(line.split_once("Running on ")?.1.to_owned())).unwrap() + "/backups";
+        thread::spawn(move || lines.for_each(drop));
+        let mut curl = Command::new("curl");
+        curl.args(["--fail", "--silent", "--noproxy", "*", "-X", "PUT", &url]);
+        done(curl);
+        Moto(server, format!("s3:{url}"))
+    }
+}
+
+impl Drop for Moto {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s3cret-key")];
+
+#[test]
+fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() {
+    let ((node, password), moto) = (node_with_password(), Moto::start());
+    let dump = r#"before_backup = ["/busybox", "sh", "-c", "echo ${COVEY_JOB} > /data/dump"]"#;
+    node.run_job(&format!("name = 'db'\nbackup = {{ keep = 2 }}\n{dump}{COUNTER}"));
+    refused(&node, "volume backup db/0", "the cell has no store");
+    let set = |url: &str| {
+        let args = ["volume", "store", "set", url, "--password-file", &password];
+        text(&command(node.dir.path(), &args).envs(KEYS).output().unwrap())
+    };
+    assert!(set(&format!("{}x", moto.1)).contains("NoSuchBucket"));
+    assert!(set(&format!("{}/cell-1", moto.1)).starts_with("Some(0)"));
+    let made: Vec<Value> = (0..3).map(|_| document(&node, "volume backup db/0")["backup"].take()).collect();
+    assert!(made[2]["pause_ms"].is_u64() && made[2]["names"] == json!(["data", "log"]), "{made:?}");
+    assert_eq!(document(&node, "volume backups db/0")["items"], json!([made[2], made[1]]));
+
+    let (id, volumes) =
+        (&made[1]["id"].as_str().unwrap()[..8], node.dir.path().join("data/volumes/root/db/0"));
+    refused(&node, "volume restore db/0 --replace", "uses the volumes of root/db/0");
+    ok(&node, "stop db/0");
+    refused(&node, "volume restore db/0", "--replace");
+    refused(&node, "volume restore db/0 ffffffffff --replace", "no backup");
+    let length = |path: &str| fs::metadata(volumes.join(path)).unwrap().len();
+    let last = length("data/a");
+    ok(&node, &format!("volume restore db/0 {id} --replace"));
+    assert!(length("data/a") < last && [0, 2].contains(&(length("data/a") - length("log/b"))));
+    ok(&node, "restart db/0");
+    node.until("db/0", |task| task["state"] == "running");
+    assert_eq!(ok(&node, "exec db/0 -- /busybox cat /data/dump"), "db");
+
+    let restic = |args: &[&str]| {
+        let (mut restic, repository) =
+            (Command::new("restic"), format!("{}/cell-1/volumes/root/db/0", moto.1));
+        restic.args(["--no-cache", "-p", &password, "-r", &repository]).args(args).envs(KEYS);
+        done(restic)
+    };
+    restic(&["check", "--read-data"]);
+    assert_eq!(restic(&["dump", id, "/data/a"]).len() as u64 + 1, length("data/a"));
+    let mut grep = Command::new("grep");
+    grep.args(["-rlF", "-D", "skip", "-e", "correct horse", "-e", KEYS[1].1, "--exclude-dir=rootfs"]);
+    assert_eq!(text(&grep.arg(node.dir.path().join("data")).output().unwrap()), "Some(1): ");
+
+    ok(&node, r#"set db before_backup=["/busybox","false"]"#);
+    refused(&node, "volume backup db/0", "before_backup has failed");
+}
+
+#[test]
+fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
+    let ((node, password), store) = (node_with_password(), tempfile::tempdir().unwrap());
+    let idle = COUNTER.replace("; done", "; /busybox sleep 1; done");
+    node.run_job(&format!("name = 'db'\nbackup = {{ schedule = '@every 2s', keep = 1 }}{idle}"));
+    assert!(finding(&node, "backup_store").unwrap().contains("root/db"));
+    let mount = |args: &[&str]| {
+        assert!(Command::new(args[0]).args(&args[1..]).arg(store.path()).status().unwrap().success())
+    };
+    mount(&["mount", "-t", "tmpfs", "-o", "size=8m", "none"]);
+    set_directory(&node, store.path(), &password);
+    ok(&node, "snapshot schedule @daily");
+    assert!(node.covey(&["snapshot", "schedule", "@every 3s"]).status.success());
+    let ids = |words: &str| {
+        document(&node, words)["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["id"].clone())
+            .collect::<Vec<_>>()
+    };
+    until("both are made", || {
+        ["backed_up", "snapshot_saved"].iter().all(|kind| ok(&node, "events").contains(kind))
+    });
+    ok(&node, "snapshot schedule never");
+    assert!(ok(&node, "snapshot show --stored").contains("root") && !ids("snapshot ls").is_empty());
+
+    // It does not fit.
+    ok(&node, "exec db/0 -- /busybox dd if=/dev/urandom of=/data/.large bs=1M count=9");
+    until("doctor says it", || {
+        finding(&node, "backup").is_some_and(|it| it.contains("No space left") && it.contains("root/db/0"))
+    });
+    let good = ids("volume backups db/0");
+    assert_eq!(good.len(), 1);
+    mount(&["mount", "-o", "remount,size=64m"]);
+    until("doctor is silent", || finding(&node, "backup").is_none());
+    ok(&node, "set db backup.schedule=@yearly");
+    assert_ne!(ids("volume backups db/0"), good);
+    mount(&["umount", "--lazy"]);
+    until("no backup runs", || !text(&node.covey(&["volume", "backup", "db/0"])).contains("has not ended"));
+    refused(&node, "volume backup db/0", "is not on this node");
+}
+
+/// Starts backups until it has stopped the process of one during its pause. Returns that process, and the command.
+fn catch_in_pause(node: &Node, is_frozen: &impl Fn() -> bool) -> (Pid, Child) {
+    loop {
+        let mut backup =
+            command(node.dir.path(), &["volume", "backup", "db/0"]).stderr(Stdio::null()).spawn().unwrap();
+        let mut process = None;
+        while backup.try_wait().unwrap().is_none() {
+            process = process.or_else(|| backup_process(node));
+            let Some(pid) = process.filter(|_| is_frozen()) else {
+                thread::sleep(std::time::Duration::from_millis(1));
+                continue;
+            };
+            let state = || fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            let _ = kill(pid, Signal::SIGSTOP);
+            until("it has stopped", || !state().contains("State:\tR") && !state().contains("State:\tS"));
+            if is_frozen() {
+                return (pid, backup);
+            }
+            let _ = kill(pid, Signal::SIGCONT);
+        }
+    }
+}
+
+fn backup_process(node: &Node) -> Option<Pid> {
+    let parent = format!("PPid:\t{}\n", node.agent.id());
+    fs::read_dir("/proc").unwrap().flatten().find_map(|process| {
+        let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
+        let is_it = read("cmdline").contains(backup::child::SUBCOMMAND) && read("status").contains(&parent);
+        process.file_name().to_str()?.parse().ok().filter(|_| is_it).map(Pid::from_raw)
+    })
+}
+
+#[test]
+fn a_task_is_thawed_whoever_dies_in_its_pause() {
+    let ((mut node, password), store) = (node_with_password(), tempfile::tempdir().unwrap());
+    node.run_job(&format!("name = 'db'{}", COUNTER.replace("; done", "; /busybox sleep 9999; done")));
+    set_directory(&node, store.path(), &password);
+    // They make the pause long enough to be seen.
+    (0..5000).for_each(|file| {
+        fs::write(node.dir.path().join(format!("data/volumes/root/db/0/log/{file}")), "").unwrap()
+    });
+    let pid = node.task("db/0")["pid"].clone();
+    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    let cgroup = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap();
+    let files =
+        ["/unified", ""].map(|mount| PathBuf::from(format!("/sys/fs/cgroup{mount}{cgroup}/cgroup.freeze")));
+    let is_frozen = || files.iter().any(|file| fs::read_to_string(file).is_ok_and(|value| value == "1\n"));
+    for (kills_process, kills_agent) in [(true, false), (false, true), (true, true)] {
+        let (process, mut backup) = catch_in_pause(&node, &is_frozen);
+        if kills_agent {
+            // So that it does not thaw the task first.
+            support::kill(&node.agent, Signal::SIGSTOP);
+            backup.kill().unwrap();
+        }
+        kill(process, if kills_process { Signal::SIGKILL } else { Signal::SIGCONT }).unwrap();
+        if kills_agent {
+            node.agent.kill().and_then(|()| node.agent.wait()).unwrap();
+            until("the process has thawed the task", || kills_process || !is_frozen());
+            let args = ["agent", "--listen", "127.0.0.1:0", "--capacity", "cpu=2,memory=1GiB", "--data"];
+            node.agent = support::agent(command(node.dir.path(), &args).arg(node.dir.path().join("data")));
+        }
+        assert!(!backup.wait().unwrap().success());
+        until("the task is thawed", || !is_frozen());
+    }
+    ok(&node, "volume backup db/0");
+    assert_eq!(node.task("db/0")["pid"], pid);
+    assert_eq!(fs::read_dir(node.dir.path().join("data/volumes/.work")).unwrap().count(), 0);
+}
+
+const SINGLETON: &str = r#"name = "one"
+singleton = "strict"
+[task]
+image = "hello:1"
+settle = "0s"
+grace = "0s"
+ports = ["http"]
+command = ["/hello", "--listen", ":${PORT_http}"]
+secrets = [{ name = "pw", env = "PW" }]
+"#;
+
+/// The fencing token and the secret of its task.
+fn environment(node: &Node) -> (u64, Value) {
+    let answer = support::node::get(&node.until("one/0", |task| task["state"] == "running"), "/env");
+    let env: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    (env["COVEY_FENCING_TOKEN"].as_str().unwrap().parse().unwrap(), env["PW"].clone())
+}
+
+#[test]
+fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
+    let ((old, password), new) = (node_with_password(), Node::start("cpu=2,memory=1GiB"));
+    let (file, store) =
+        (old.dir.path().join("cell.json").display().to_string(), tempfile::tempdir().unwrap());
+    let mut set = command(old.dir.path(), &["secret", "set", "pw"]);
+    set.stdin(fs::File::open(&password).unwrap());
+    done(set);
+    old.run_job(SINGLETON);
+    let login = |node: &Node| {
+        let (nodes, token) = (document(node, "nodes"), ok(node, "token --role user --name ann"));
+        User::login(node.dir.path().join("ann"), nodes["items"][0]["addr"].as_str().unwrap(), &token)
+    };
+    login(&old);
+    ["grant ann read.jobs", "quota set ann batch cpu=1", "cell set lost-after=7s"]
+        .iter()
+        .for_each(|words| drop(ok(&old, words)));
+    set_directory(&old, store.path(), &password);
+    assert!(ok(&old, &format!("snapshot save {file}")).contains("secrets that are left out: 1"));
+    ok(&old, &format!("snapshot save {file} --passphrase-file {password}"));
+    ok(&old, "snapshot save --stored");
+    assert_eq!(document(&new, &format!("snapshot show {file}"))["sealed_to"], "passphrase");
+
+    new.run_job(&SINGLETON.replace("\"one\"", "\"other\"").replace("secrets", "#"));
+    let (restore, saved) =
+        (format!("snapshot restore {file} --passphrase-file {password}"), fs::read_to_string(&file).unwrap());
+    assert!(
+        !saved.contains("correct horse") && !saved.contains("logins") && !saved.contains("sealed"),
+        "{saved}"
+    );
+    for (changed, why) in [
+        (saved[..saved.len() / 2].to_owned(), "is not a complete snapshot"),
+        (saved.replace("\"format\":1", "\"format\":2"), "newer format"),
+        (saved.replace("7000", "8000"), "was changed after it was saved"),
+        (saved.clone(), "--yes"),
+    ] {
+        fs::write(&file, changed).unwrap();
+        refused(&new, &restore, why);
+    }
+    refused(&new, &format!("snapshot restore {file} --yes"), "has sealed secrets");
+    refused(
+        &new,
+        &format!("snapshot restore {file} --yes --passphrase-file {file}"),
+        "the passphrase is wrong",
+    );
+    refused(
+        &new,
+        &format!("volume store set {} --password-file /etc/passwd", store.path().display()),
+        "another password",
+    );
+    assert!(
+        ok(&new, &format!("{restore} --dry-run")).contains("starts: one\nchanges: no job\nstops: other\n")
+    );
+    assert_eq!(document(&new, "secret ls")["items"], json!([]));
+
+    set_directory(&new, store.path(), &password);
+    ok(&new, &format!("snapshot restore --stored --yes --passphrase-file {password}"));
+    let ((before, value), (after, restored)) = (environment(&old), environment(&new));
+    assert!(after > before && restored == value, "{before} {after} {restored}");
+    assert_eq!(document(&new, "job other")["state"], "stopped");
+    assert_eq!(document(&new, "cell")["settings"]["lost_after_ms"], 7000);
+    assert_eq!(document(&new, "quota ls")["items"][0]["owner"], "ann");
+    // Her right to read has come back with her name.
+    done(login(&new).command(&["history", "root/one"]));
+    // The same again changes no task.
+    let pid = new.task("one/0")["pid"].clone();
+    assert_eq!(document(&new, &format!("{restore} --yes"))["unchanged"], 1);
+    assert_eq!(new.task("one/0")["pid"], pid);
+}

@@ -1,0 +1,93 @@
+//! The messages of backups and snapshots.
+
+use placement::{
+    ids::{Generation, JobKey, NodeId, Principal},
+    job::backup::BackupSchedule,
+    ledger::SnapshotSchedule,
+};
+use wire::{
+    Call, ChangeCall, JobName, Secret,
+    backup::{
+        BackupCall, BackupChange, BackupRequest, BackupResponse, Holder, MissedBackup, NewStore, Step,
+        VolumeVerb,
+    },
+    peer_request::{PeerRequest, PeerResponse},
+    snapshot::{SavedSecret, SavedSecrets},
+};
+
+use crate::golden::{frozen, lines};
+
+fn store() -> NewStore {
+    let (password, secret_key) = (Secret("pw".into()), Secret("key".into()));
+    NewStore { url: "s3:https://h/b".into(), password, region: "r".into(), key_id: "id".into(), secret_key }
+}
+
+fn job() -> JobKey {
+    JobKey { owner: "ann".into(), name: "db".into() }
+}
+
+fn calls() -> Vec<Call> {
+    let restore = VolumeVerb::Restore { backup: Some("4b".into()), on: Some("n2".into()), replace: true };
+    let verbs = [VolumeVerb::Backup, VolumeVerb::List, restore, VolumeVerb::Move { to: "n2".into() }];
+    let volumes = verbs.map(|verb| BackupCall::Volumes {
+        job: JobName { owner: None, name: "db".into() },
+        index: 0,
+        verb,
+    });
+    let others = [
+        BackupCall::Store,
+        BackupCall::SaveSnapshot { recipient: "age1".into(), key: Some("YWdl".into()) },
+        BackupCall::StoreSnapshot,
+        BackupCall::ListSnapshots,
+        BackupCall::FetchSnapshot { id: None },
+    ];
+    let changes = [
+        BackupChange::SetStore(store()),
+        BackupChange::RemoveStore,
+        BackupChange::ScheduleSnapshots(Some(SnapshotSchedule {
+            schedule: BackupSchedule("@daily".into()),
+            keep: 7,
+        })),
+        BackupChange::Restore(Box::default()),
+    ];
+    let changes = changes.map(|change| Call::Change(ChangeCall::Backup(change)));
+    volumes.into_iter().chain(others).map(Call::Backup).chain(changes).collect()
+}
+
+#[test]
+fn the_wire_is_as_it_was() {
+    let (by, generation) = (Principal("ops".into()), Generation { cell: 1, activation: 2, seq: 3 });
+    let restore = Step::Restore { backup: None, base: Some("4b".into()), generation, replace: false };
+    let steps = [
+        Step::Save,
+        Step::SaveForMove,
+        Step::Prepare { backup: "4b".into() },
+        Step::Discard,
+        restore,
+        Step::Look,
+    ];
+    let steps = steps.map(|step| BackupRequest::Step { job: job(), index: 0, step, by: Some(by.clone()) });
+    let secrets = BackupRequest::Secrets { recipient: "age1".into(), after: Some(job()), by };
+    let requests = steps.into_iter().chain([
+        BackupRequest::Store,
+        secrets,
+        BackupRequest::Holders { job: job(), index: 0 },
+    ]);
+    let responses = [
+        BackupResponse::Store(store()),
+        BackupResponse::Secrets { sealed: "YWdl".into(), count: 1, last: Some(job()) },
+        BackupResponse::Holders(vec![Holder { generation, node: NodeId(7) }]),
+        BackupResponse::Working,
+        BackupResponse::Copied { backup: Default::default(), warning: None },
+        BackupResponse::InUse(true),
+    ];
+    let all = [
+        lines(calls()),
+        lines(requests.map(PeerRequest::Backup).collect()),
+        lines(responses.map(|it| PeerResponse::Backup(it.into())).into()),
+        lines(vec![MissedBackup { task: Some((job(), 0)), failure: Some("full".into()), last_ms: Some(1) }]),
+        lines(vec![SavedSecrets { count: 1, key: None, parts: vec!["YWdl".into()] }]),
+        lines(vec![SavedSecret { owner: "ann".into(), name: "pw".into(), value: Secret::encode(b"hi") }]),
+    ];
+    frozen("backup", &all.concat());
+}

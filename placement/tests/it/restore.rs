@@ -1,0 +1,219 @@
+//! Snapshots that are restored into a ledger, and the keys of backups.
+
+use std::collections::BTreeSet;
+
+use placement::{
+    ids::{CellId, Generation, JobKey, NodeId, Principal, TaskKey},
+    job::{Job, backup::BackupSchedule},
+    ledger::{
+        Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, LeaseChanges, Ledger,
+        RestorePlan, Role, Sealed, SnapshotSchedule, level::LEVEL,
+    },
+    task::{Cause, Exit},
+};
+use serde_json::{Value, json};
+
+use crate::{formats::frozen, world::job};
+
+#[track_caller]
+fn apply_at(ledger: &mut Ledger, at_ms: u64, command: Command) {
+    let answer = ledger.apply(ledger.applied + 1, &Entry::new(None, at_ms, command));
+    assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
+}
+
+#[track_caller]
+fn apply(ledger: &mut Ledger, command: Command) {
+    apply_at(ledger, 1_000, command);
+}
+
+fn cell(id: &str, level: u32) -> Ledger {
+    let mut ledger = Ledger::default();
+    apply(&mut ledger, Command::CreateCell { cell: CellId(id.into()), name: id.into(), generation: 1 });
+    apply(&mut ledger, Command::RaiseLevel { level });
+    ledger
+}
+
+fn submission(name: &str, mut document: Value) -> Command {
+    (document["name"], document["task"]["image"]) = (json!(name), json!("a"));
+    let images = [("a".into(), "sha256:0".into())].into();
+    Command::Submit {
+        job: job("ann", name),
+        document,
+        images,
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    }
+}
+
+fn succeed(ledger: &mut Ledger, name: &str) {
+    let (uid, exit) =
+        (ledger.jobs[&job("ann", name)].uid, Exit { code: Some(0), signal: None, cause: Cause::Exited });
+    apply(
+        ledger,
+        Command::Complete { done: vec![Completion { uid, index: 0, exit, success: true, restart_at: 0 }] },
+    );
+}
+
+fn log_in(ledger: &mut Ledger, key: u8) {
+    let (hash, name) = (format!("{key:064x}"), Some("ann".into()));
+    apply(ledger, Command::Token { hash: hash.clone(), role: Role::User, name, uses: 1, ttl_ms: 9_999 });
+    apply(ledger, Command::Login { key_hash: hash.clone(), token_hash: hash });
+}
+
+fn plan(saved: &Ledger, present: &Ledger) -> RestorePlan {
+    RestorePlan::new(saved, present, false, &job("ann", "own")).unwrap()
+}
+
+fn restore(saved: &Ledger, present: &mut Ledger, at_ms: u64) -> RestorePlan {
+    let plan = plan(saved, present);
+    plan.parts
+        .iter()
+        .for_each(|part| apply_at(present, at_ms, Command::Backup(BackupStep::Restore(part.clone().into()))));
+    plan
+}
+
+fn names(jobs: &[JobKey]) -> String {
+    jobs.iter().map(|job| &*job.name).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
+    let (mut saved, mut present) = (cell("old", LEVEL), cell("new", LEVEL));
+    for (name, document) in [
+        ("same", json!({})),
+        ("changed", json!({"count": 2})),
+        ("kind", json!({})),
+        ("migrate", json!({"kind": "batch"})),
+        ("half", json!({"kind": "batch", "count": 3})),
+        ("web", json!({"after": ["migrate"]})),
+        ("own", json!({})),
+    ] {
+        apply(&mut saved, submission(name, document));
+    }
+    ["migrate", "half"].iter().for_each(|name| succeed(&mut saved, name));
+    apply(&mut saved, Command::Stop { job: job("ann", "half"), index: Some(1) });
+    // The placer has released it.
+    std::sync::Arc::make_mut(saved.jobs.get_mut(&job("ann", "web")).unwrap()).queued = false;
+    for (name, document) in
+        [("same", json!({})), ("changed", json!({})), ("kind", json!({"kind": "batch"})), ("more", json!({}))]
+    {
+        apply(&mut present, submission(name, document));
+    }
+    assert_eq!(names(&RestorePlan::new(&saved, &present, true, &job("ann", "own")).unwrap().stop), "kind");
+    let done = restore(&saved, &mut present, 2_000);
+    assert_eq!(
+        [&done.start, &done.change, &done.stop].map(|jobs| names(jobs)),
+        ["half kind web", "changed", "kind more"]
+    );
+    assert_eq!((done.unchanged, done.ended), (1, 1));
+    let tasks: Vec<_> =
+        present.desired_tasks().map(|(task, job, _)| format!("{}/{}", job.name, task.index)).collect();
+    assert_eq!(tasks.join(" "), "changed/0 changed/1 half/2 kind/0 same/0 web/0");
+    assert!(!present.jobs[&job("ann", "web")].queued);
+    assert_eq!(present.jobs.values().map(|job| job.uid).collect::<BTreeSet<_>>().len(), present.jobs.len());
+    assert_eq!(plan(&saved, &present).parts.len(), 1);
+}
+
+#[test]
+fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
+    let (mut saved, mut present) = (cell("old", LEVEL), cell("new", LEVEL));
+    (0..600).for_each(|number| apply(&mut saved, submission(&format!("j{number}"), json!({}))));
+    assert_eq!(
+        plan(&saved, &present).parts.iter().map(|part| part.jobs.len()).collect::<Vec<_>>(),
+        [0, 500, 100]
+    );
+    let published = json!({"publish": ["8080:80"], "task": {"network": "private", "ports": ["http=80"]}});
+    apply(&mut saved, submission("web", published.clone()));
+    apply(&mut present, submission("other", published));
+    assert_eq!(RestorePlan::new(&saved, &present, true, &job("ann", "own")).unwrap_err().code, "conflict");
+    assert_eq!(names(&plan(&saved, &present).stop), "other");
+}
+
+#[test]
+fn a_user_gets_his_rights_back_but_no_login_and_a_removed_one_stays_removed() {
+    let (mut saved, mut present, ann) = (cell("old", LEVEL), cell("new", LEVEL), Principal("ann".into()));
+    log_in(&mut saved, 1);
+    apply(
+        &mut saved,
+        Command::Grant { principal: ann.clone(), give: ["read.jobs".into()].into(), take: [].into() },
+    );
+    restore(&saved, &mut present, 1_000);
+    assert!(present.has_right(&ann, "read.jobs") && !present.has_login(&ann, &format!("{:064x}", 1)));
+    log_in(&mut present, 2);
+    assert!(present.has_login(&ann, &format!("{:064x}", 2)));
+    apply(&mut present, Command::RemoveUser { principal: ann.clone(), login: None });
+    restore(&saved, &mut present, 1_000);
+    assert_eq!(present.role(&ann), None);
+}
+
+#[test]
+fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
+    let next_token = |ledger: &mut Ledger| {
+        let key = TaskKey { uid: Default::default(), index: ledger.applied as u32 };
+        let holder = Holder {
+            job: job("ann", "one"),
+            key,
+            generation: Generation::default(),
+            node: NodeId(1),
+            lease_ms: 1,
+        };
+        apply(
+            ledger,
+            Command::Leases(LeaseChanges { placer: ledger.activation, ended: vec![], granted: vec![holder] }),
+        );
+        ledger.leases.iter().map(|(_, lease)| lease.token).max().unwrap()
+    };
+    let (mut old, mut second, mut third) = (cell("a", LEVEL), cell("b", LEVEL), cell("c", LEVEL));
+    let saved = old.clone();
+    restore(&saved, &mut old, 1_000);
+    assert_eq!(old.fencing_offset, 0);
+    let mut old = old.recovered(&old, (2, NodeId(1)), &BTreeSet::new(), 1_000);
+    restore(&saved, &mut second, 2_000);
+    second.applied += 500;
+    restore(&saved, &mut third, 3_000);
+    let mut fourth = cell("d", LEVEL);
+    restore(&third.clone(), &mut fourth, 1_000);
+    let tokens = [&mut old, &mut second, &mut third, &mut fourth].map(next_token);
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+#[test]
+fn the_keys_of_backups_need_level_8_and_a_volume_and_make_no_new_version() {
+    let with =
+        |backup: Value| json!({"backup": backup, "task": {"volumes": [{"name": "data", "path": "/data"}]}});
+    let refusal = cell("c", 7).supports(&Entry::new(None, 0, submission("db", with(json!({}))))).unwrap_err();
+    assert_eq!(refusal.code, "unsupported");
+    let mut ledger = cell("c", LEVEL);
+    [1, 2].iter().for_each(|keep| apply(&mut ledger, submission("db", with(json!({"keep": keep})))));
+    let record = &ledger.jobs[&job("ann", "db")];
+    assert_eq!((record.version.number, record.job().unwrap().backup.keep), (1, 2));
+    for (document, why) in [
+        (with(json!({"schedule": "0 0 30 2 *"})), "none of its months"),
+        (with(json!({"keep": 0})), "keep"),
+        (json!({"before_backup": ["sync"]}), "needs a named volume"),
+    ] {
+        let Command::Submit { document, .. } = submission("db", document) else { unreachable!() };
+        assert!(Job::from_submission(&document).unwrap_err().message.contains(why), "{document}");
+    }
+}
+
+#[test]
+fn the_entries_are_as_they_were() {
+    let mut saved = cell("old", LEVEL);
+    log_in(&mut saved, 1);
+    apply(&mut saved, submission("web", json!({"count": 2})));
+    apply(&mut saved, Command::Stop { job: job("ann", "web"), index: Some(1) });
+    let store = BackupStore {
+        url: "/mnt".into(),
+        sealed: Sealed { authority: CellId("c".into()), text: "YWdl".into() },
+    };
+    let snapshots = SnapshotSchedule { schedule: BackupSchedule("@daily".into()), keep: 7 };
+    let mut steps = vec![BackupStep::Store(Some(store)), BackupStep::Snapshots(Some(snapshots))];
+    steps.iter().for_each(|step| apply(&mut saved, Command::Backup(step.clone())));
+    let settings = saved.settings.clone();
+    steps.extend(
+        plan(&saved, &cell("new", LEVEL)).parts.into_iter().map(|part| BackupStep::Restore(part.into())),
+    );
+    frozen("backups", &(steps.into_iter().map(Command::Backup).collect::<Vec<_>>(), settings));
+}

@@ -1,0 +1,182 @@
+//! Backups of a Postgres volume that pgbench writes to all the time, and a restore on another node. restic copies the same files
+//! under the same load, though without a consistent result. The time of `restic init` is not counted; covey's first backup includes it.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::Value;
+use test_vms::Error;
+use test_vms::lab::{LabConfig, Result};
+use test_vms::servers::postgres_image;
+
+use super::{Cell, lab_config, scratch, timed, wait};
+use crate::report::{Series, show_at_most, show_check, show_ratio};
+
+const MAX_RATIO: f64 = 1.2;
+const MAX_PAUSE_MS: f64 = 1000.0;
+const ROUNDS: usize = 3;
+/// What one unit of pgbench's scale takes, and what the volume has without any: mostly the write-ahead log.
+const SCALE_MIB: usize = 15;
+const EMPTY_MIB: usize = 100;
+/// With few buffers, the file of the large table changes many times a second.
+const JOB: &str = r#"name = "db"
+band = "production"
+prefer = ["node=h1"]
+[task]
+image = "postgres:17"
+args = ["postgres", "-c", "shared_buffers=4MB", "-c", "max_wal_size=64MB", "-c", "min_wal_size=32MB"]
+cpu = 2
+memory = "2GiB"
+grace = "60s"
+network = "private"
+ready = { command = ["pg_isready", "-q"] }
+volumes = [{ name = "data", path = "/var/lib/postgresql/data" }]
+"#;
+/// One client: a transaction begins only after the one before is committed.
+const WRITER: [&str; 12] =
+    ["exec", "db/0", "--", "pgbench", "-n", "-U", "postgres", "-R", "100", "-T", "3600", "-c1"];
+
+struct Site {
+    cell: Cell,
+    password: String,
+}
+
+pub(crate) fn run(mib: usize) -> Result<bool> {
+    let mut config = LabConfig { hosts: 2, ..lab_config()? };
+    config.limits.disk_bytes = (2048 + 4 * mib as u64) << 20;
+    let cell = Cell::create(config, scratch()?)?.0;
+    let site = Site { password: cell.file("password", "correct horse")?.display().to_string(), cell };
+    let scale = (mib.saturating_sub(EMPTY_MIB) / SCALE_MIB).max(1);
+    site.start_database(scale)?;
+    let writer =
+        site.cell.exec("h1", "covey")?.args(WRITER).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    let mut writer = writer.map_err(|why| Error::Missing(format!("cannot run pgbench: {why}")))?;
+    let met = site.measure(scale);
+    let _ = writer.kill().and_then(|()| writer.wait());
+    met
+}
+
+impl Site {
+    fn start_database(&self, scale: usize) -> Result<()> {
+        let (cell, image) = (&self.cell, postgres_image());
+        cell.covey("h1", &["image", "load", &image.path().to_string_lossy(), "--name", &image.name])?;
+        cell.covey(
+            "h1",
+            &["run", &cell.file("db.toml", JOB)?.to_string_lossy(), "--wait", "--timeout", "180s"],
+        )?;
+        cell.covey(
+            "h1",
+            &["exec", "db/0", "--", "pgbench", "-iq", "-IdtGvp", "-U", "postgres", "-s", &scale.to_string()],
+        )?;
+        self.sql("checkpoint").map(drop)
+    }
+
+    fn sql(&self, sql: &str) -> Result<String> {
+        Ok(self
+            .cell
+            .covey("h1", &["exec", "db/0", "--", "psql", "-U", "postgres", "-tAc", sql])?
+            .trim()
+            .into())
+    }
+
+    /// Exit code 3: a file was deleted while restic read the others.
+    fn restic(&self, host: &str, store: &Path, words: &str) -> Result<Duration> {
+        let script = format!(
+            "restic -q --cache-dir {0}/cache -r {0}/restic -p {1} {words} || test $? = 3",
+            store.display(),
+            self.password
+        );
+        Ok(timed(self.cell.exec(host, "sh")?.args(["-c", &script]))?)
+    }
+
+    fn covey(&self, words: &[&str]) -> Result<Duration> {
+        Ok(timed(self.cell.exec("h1", "covey")?.args(words))?)
+    }
+
+    fn measure(&self, scale: usize) -> Result<bool> {
+        let version = self.cell.exec("h1", "restic")?.arg("version").output();
+        let version = String::from_utf8_lossy(&version.map(|it| it.stdout).unwrap_or_default()).into_owned();
+        let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
+        let pair = |what: &str| [Series::new(what.into()), Series::new(restic.clone())];
+        let (mut first, mut second, mut restores) =
+            (pair("backup"), pair("backup, 1 % changed"), pair("restore on another node"));
+        let (store, mut backups) = (self.cell.files.path().join("store"), Vec::new());
+        let backup = format!("backup {}/data/volumes/root/db/0/data", self.cell.dir("h1").display());
+        for _ in 0..ROUNDS {
+            let _ = fs::remove_dir_all(&store);
+            fs::create_dir(&store).map_err(Error::file("create", &store))?;
+            self.covey(&[
+                "volume",
+                "store",
+                "set",
+                &store.to_string_lossy(),
+                "--password-file",
+                &self.password,
+            ])?;
+            self.restic("h1", &store, "init")?;
+            for [covey, restic] in [&mut first, &mut second] {
+                covey.push(self.covey(&["volume", "backup", "db/0"])?);
+                restic.push(self.restic("h1", &store, &backup)?);
+                // Each unit of the scale has 100,000 rows.
+                self.sql(&format!(
+                    "update pgbench_accounts set filler = md5(random()::text) where aid <= {scale}000"
+                ))?;
+                self.sql("checkpoint")?;
+            }
+            backups.extend(
+                super::items(self.cell.json("h1", &["volume", "backups", "db/0"])?).into_iter().rev(),
+            );
+        }
+        let last = backups.last().cloned().unwrap_or_default();
+        let time = last["time"].as_str().unwrap_or_default();
+        // The last transaction that had begun may not have been committed.
+        let committed = self
+            .sql(&format!("select count(*) - 1 from pgbench_history where mtime < timestamptz '{time}'"))?;
+        self.cell.stop("h1", "db")?;
+        let target = self.cell.dir("h2").join("data/restic");
+        for _ in 0..ROUNDS {
+            self.covey(&["volume", "rm", "db/0"])?;
+            restores[1].push(self.restic(
+                "h2",
+                &store,
+                &format!("restore latest --target {}", target.display()),
+            )?);
+            timed(
+                self.cell.exec("h2", "sh")?.args(["-c", r#"rm -r "$0" && sync -f "${0%/*}""#]).arg(&target),
+            )?;
+            restores[0].push(self.covey(&["volume", "restore", "db/0", "--on", "h2", "--replace"])?);
+        }
+        println!("  the volume has {} MiB", last["bytes"].as_u64().unwrap_or(0) >> 20);
+        let met = [first, second, restores].iter().filter(|pair| show_ratio(*pair, MAX_RATIO)).count() == 3;
+        let pause = |backup: &Value| backup["pause_ms"].as_f64().unwrap_or(f64::INFINITY);
+        let longest = backups.iter().map(pause).fold(0.0, f64::max);
+        Ok(met
+            & show_at_most("the longest pause", longest, MAX_PAUSE_MS, "ms")
+            & self.check_restored(&committed)?)
+    }
+
+    fn check_restored(&self, committed: &str) -> Result<bool> {
+        self.covey(&[
+            "run",
+            &self.cell.file("db.toml", JOB)?.to_string_lossy(),
+            "--wait",
+            "--timeout",
+            "180s",
+        ])?;
+        let node = self.cell.json("h1", &["task", "db/0"])?["node"].take();
+        let sums = "(select sum(delta) from pgbench_history) = (select sum(abalance) from pgbench_accounts)";
+        let query = format!(
+            "select count(*) >= {committed} and {committed} > 0 and {sums}, count(*) from pgbench_history"
+        );
+        let answer = wait("the database answers", || self.sql(&query).map_err(|why| why.to_string()))?;
+        let detail =
+            format!("{} rows on {node}; {committed} were committed", answer.get(2..).unwrap_or_default());
+        Ok(show_check(
+            "it starts there, with all committed rows",
+            node == "h2" && answer.starts_with("t|"),
+            &detail,
+        ))
+    }
+}

@@ -1,0 +1,57 @@
+use std::fs;
+
+use crate::fixture::{Cell, Task, names};
+
+/// It appends its node's name to a file at each start, and a line when it is stopped.
+const JOB: &str = r#"name = "db"
+[task]
+image = "file:///bin/busybox"
+settle = "0s"
+volumes = [{ name = "data", path = "/data" }]
+command = ["/busybox", "sh", "-c", "trap 'echo end >> /data/log; exit' TERM; echo ${COVEY_NODE} >> /data/log; /busybox sleep 9999 & wait"]
+"#;
+
+/// Volumes move with their task, and come back from the store after their node has died.
+#[test]
+fn a_volume_moves_and_outlives_its_node() {
+    let cell = Cell::new("backups", 4);
+    let (password, store) = (cell.file("password", "correct horse"), cell.file("store", ""));
+    fs::remove_file(&store).and_then(|()| fs::create_dir(&store)).unwrap();
+    // The node without a vote has to ask for the store's password.
+    let nodes = cell.nodes("h1").unwrap();
+    let far = nodes.iter().find(|node| node["voter"] == false).unwrap()["name"].as_str().unwrap();
+    let rest = cell.others(&[far]);
+    let (first, via) = (&rest[0], &rest[1]);
+    let covey = |words: &str| cell.covey(via, &words.split(' ').collect::<Vec<_>>()).unwrap();
+    let wait_log = |node: &str, wanted: &str| {
+        let task: Task = cell.wait_running(via, "db", 1, &names(&[node])).remove(&0).unwrap();
+        cell.wait("the task has its data", || {
+            let log = fs::read_to_string(format!("/proc/{}/root/data/log", task.pid)).unwrap_or_default();
+            if log.split_whitespace().eq(wanted.split(' ')) { Ok(()) } else { Err(log) }
+        })
+    };
+    covey(&format!("volume store set {store} --password-file {password}"));
+    cell.run(via, &cell.file("db.toml", &format!("prefer = ['node={first}']\n{JOB}")));
+    wait_log(first, first);
+
+    // What the task writes while it stops moves too.
+    covey(&format!("volume move db/0 {far}"));
+    wait_log(far, &format!("{first} end {far}"));
+    assert_eq!(cell.run_script(first, &format!("ls {}/data/volumes/root/db", cell.dir(first).display())), "");
+
+    // The task starts with an empty volume elsewhere.
+    covey("volume backup db/0");
+    cell.crash(far).unwrap();
+    let empty = cell.wait_running(via, "db", 1, &rest).remove(&0).unwrap().node;
+    wait_log(&empty, &empty);
+    assert!(cell.refused(via, &["volume", "restore", "db/0", "--replace"]).contains("covey stop root/db/0"));
+    covey("stop db/0");
+    let other = rest.iter().find(|node| **node != empty).unwrap();
+    covey(&format!("volume restore db/0 --replace --on {other}"));
+    // Neither those volumes count any more, nor the ones of the node that returns.
+    cell.boot(far, None).unwrap();
+    cell.wait_alive(via, &["h1", "h2", "h3", "h4"]);
+    covey("restart db/0");
+    wait_log(other, &format!("{first} end {far} {other}"));
+    assert!(cell.refused(via, &["volume", "move", "db/0", far]).contains("has older volumes"));
+}
