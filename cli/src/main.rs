@@ -26,5 +26,8 @@ fn main() -> ExitCode {
     if env::args_os().nth(1).as_deref() == Some(OsStr::new(query::child::SUBCOMMAND)) {
         return query::child::main();
     }
+    if env::args_os().nth(1).as_deref() == Some(OsStr::new(backup::child::SUBCOMMAND)) {
+        return backup::child::main();
+    }
     cli::main(env::args_os())
 }

@@ -1,6 +1,7 @@
 //! All routes. A test fails if a `wire::Call` has none.
 
 mod access;
+mod backups;
 mod cell;
 mod jobs;
 mod secrets;
@@ -27,6 +28,8 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         upgrade::routes,
         access::routes,
         secrets::routes,
+        backups::volumes,
+        backups::snapshots,
         summary::routes,
     ];
     groups.iter().flat_map(|routes| routes()).collect()

@@ -2,6 +2,8 @@
 //!
 //! The patterns name every field and have no `..`: a new call or field does not compile until its limit is given here.
 
+mod backup;
+
 use std::collections::BTreeMap;
 
 use placement::{
@@ -106,6 +108,7 @@ impl Call {
             Call::Read(call) => call.check(),
             Call::Change(call) => call.check(),
             Call::Attach(call) => call.check(),
+            Call::Backup(call) => call.check(),
             Call::Usage { by: _ }
             | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
             | Call::SqlCatalog
@@ -212,6 +215,7 @@ impl ChangeCall {
             }
             ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw => Ok(()),
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
+            ChangeCall::Backup(change) => change.check(),
             ChangeCall::Stop { job, index: _ }
             | ChangeCall::Delete { job }
             | ChangeCall::Trigger { job }

@@ -168,6 +168,8 @@ pub enum Call {
         since_ms: Option<u64>,
         until_ms: Option<u64>,
     },
+    /// Backups of volumes, and snapshots with secrets.
+    Backup(crate::backup::BackupCall),
     /// Diagnoses the cell: a `documents::doctor::Doctor`.
     Doctor,
     /// The node that takes the request recovers the cell: a `documents::recovery::Recovered`.
@@ -320,6 +322,8 @@ pub enum ChangeCall {
     RemoveSecret {
         secret: JobName,
     },
+    /// Sets the store of backups, or restores a snapshot.
+    Backup(crate::backup::BackupChange),
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {
         lost_after_ms: Option<u64>,

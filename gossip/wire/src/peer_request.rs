@@ -126,6 +126,7 @@ pub enum PeerRequest {
     EndOrphans,
     Upgrade(crate::upgrade::UpgradeRequest),
     Image(ImageRequest),
+    Backup(crate::backup::BackupRequest),
     /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
     StoreAudit {
         entries: Vec<AuditEntry>,
@@ -228,6 +229,7 @@ pub enum PeerResponse {
     Switch(crate::upgrade::Switch),
     KnownLevel(crate::upgrade::KnownLevel),
     Image(ImageResponse),
+    Backup(Box<crate::backup::BackupResponse>),
     /// How much of the audit log it has on its disk.
     AuditStored {
         positions: Positions,

@@ -199,6 +199,7 @@ fn may(
         | Command::Freeze { .. }
         | Command::Thaw { .. }
         | Command::Recovery(_)
+        | Command::Backup(_)
         | Command::Leases(_)
         | Command::Domain(..)
         | Command::StepTimed { .. }
