@@ -44,6 +44,7 @@ mod server;
 pub mod session;
 pub mod store;
 mod task_dns;
+mod task_metrics;
 mod volumes;
 
 pub use server::snapshot::whatif_on_snapshot;

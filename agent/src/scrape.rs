@@ -1,4 +1,4 @@
-//! Reads the metrics of tasks over HTTP: those of signals ([`crate::eviction::signals`]) and of gates ([`crate::gates`]).
+//! Reads the metrics of tasks over HTTP: for [`crate::eviction::signals`], [`crate::gates`] and [`crate::task_metrics`].
 
 use std::{
     net::{IpAddr, SocketAddr},

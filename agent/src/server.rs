@@ -4,6 +4,7 @@
 
 mod access;
 mod advise;
+pub(crate) mod alerts;
 mod attach;
 mod audit;
 mod cell;
@@ -23,6 +24,7 @@ mod listen;
 mod locate;
 mod log;
 mod member;
+mod metrics;
 mod misspelt;
 mod orphans;
 mod past;
@@ -111,6 +113,8 @@ pub(crate) struct Services {
     pub(crate) queries: past::Queries,
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
+    pub(crate) scraper: Arc<crate::task_metrics::Scraper>,
+    pub(crate) hand_over: alerts::HandOver,
     pub(crate) recovery: recover::State,
     /// This node's last diagnosis for `covey doctor`.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,

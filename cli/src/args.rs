@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod agent;
+pub(crate) mod alert;
 pub(crate) mod attach;
 pub(crate) mod cell;
 mod image;
@@ -191,6 +192,7 @@ pub(crate) enum Verb {
         count: u32,
     },
     Logs(Logs),
+    Metrics(alert::Metrics),
     Exec(attach::Exec),
     Cp(attach::Cp),
     PortForward(attach::PortForward),
@@ -246,6 +248,9 @@ pub(crate) enum Verb {
     /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
     #[command(after_help = "Example: covey doctor")]
     Doctor,
+    /// Set, list and delete the rules of alerts, and their receivers
+    #[command(subcommand, after_help = "Examples:\n  covey alert set alerts.toml\n  covey alert ls")]
+    Alert(alert::Alert),
     Ui(Ui),
     Usage(usage::Usage),
     Top(usage::Top),

@@ -3,6 +3,7 @@
 mod access;
 mod advise;
 pub(crate) mod agent;
+mod alert;
 mod attach;
 mod audit;
 mod cell;
@@ -134,6 +135,8 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Compose(args) => stack::convert(args, session, out).await,
         Verb::Stack(args) => stack::stack(args, session, out).await,
         Verb::Logs(args) => logs::logs(args, session, out).await,
+        Verb::Metrics(args) => alert::metrics(args, session, out).await,
+        Verb::Alert(args) => alert::alert(args, session, out).await,
         Verb::Exec(args) => attach::exec(args, session).await,
         Verb::Cp(args) => attach::cp(args, session, out).await,
         Verb::PortForward(args) => attach::port_forward(args, session, out).await,
@@ -222,6 +225,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Rm(target) => format!("remove {target}"),
         Verb::Scale { job, .. } => format!("scale {}", JobDisplay(job)),
         Verb::Logs(args) => format!("show the logs of {}", args.target),
+        Verb::Metrics(args) => format!("show the metrics of {}", args.task),
+        Verb::Alert(args) => alert::describe(args),
         Verb::Exec(args) => format!("run a command in {}", args.target),
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),

@@ -15,7 +15,7 @@ use std::{
     path::Path,
 };
 
-use placement::job::{DocumentError, Job};
+use placement::job::{DocumentError, Job, monitoring::AlertFile};
 use serde_json::Value;
 
 use crate::printable::printable;
@@ -92,6 +92,31 @@ impl JobFileError {
 
 /// Reads the job file at `path` (`-`: standard input) and applies the overrides.
 pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileError> {
+    let (file, text) = read_text(path)?;
+    parse_in(path.parent(), &file, &text, sets)
+}
+
+/// Reads the file of `covey alert set` in the same way, and returns its document.
+pub fn read_alerts(path: &Path) -> Result<Value, JobFileError> {
+    let (file, text) = read_text(path)?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let at = |TextError { span, message, hint }| JobFileError::InText {
+        file: file.clone(),
+        excerpt: Box::new(Excerpt::of(text, span)),
+        message,
+        hint,
+    };
+    let read = if text.trim_start().starts_with('{') { json::read(text) } else { toml::read(text) };
+    let (document, tree) = read.map_err(at)?;
+    let located = |why: DocumentError| {
+        at(TextError { span: tree.locate(&why.path, why.about_key), message: why.message, hint: why.hint })
+    };
+    AlertFile::from_document(&document).map_err(located)?;
+    Ok(document)
+}
+
+/// The name of a file for errors, and its text.
+fn read_text(path: &Path) -> Result<(String, String), JobFileError> {
     let file = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
     let bytes = if path == Path::new("-") {
         read_limited(io::stdin().lock())
@@ -104,7 +129,7 @@ pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileEr
     }
     let text = String::from_utf8(bytes)
         .map_err(|why| JobFileError::NotText { file: file.clone(), at: why.utf8_error().valid_up_to() })?;
-    parse_in(path.parent(), &file, &text, sets)
+    Ok((file, text))
 }
 
 /// Reads at most one byte more than `MAX_SIZE`.

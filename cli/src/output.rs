@@ -1,6 +1,7 @@
 //! The output of commands: JSON documents for programs, tables and sentences for people.
 
 mod advice;
+mod alert;
 mod audit;
 mod cell;
 mod context;
@@ -41,6 +42,7 @@ use wire::documents::Coverage;
 
 pub(crate) use self::{
     advice::{advice, applied, nothing_to_apply},
+    alert::{alerts, alerts_changed, metrics},
     audit::{audit, audit_line},
     cell::cell,
     context::{ContextCredentials, ContextItem, contexts},

@@ -173,6 +173,13 @@ def changes():
     assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]
     assert [secret["bytes"] for secret in call("GET", "/secrets")["items"]] == [2]
     call("DELETE", "/secrets/{owner}/{name}")
+    alerts = {"alert": [{"name": "web", "problem": "failed"}], "receiver": [{"name": "web", "webhook": "http://127.0.0.1:1"}]}
+    assert call("POST", "/alerts", {"document": alerts})["has_receiver"]
+    assert call("GET", "/alerts")["receivers"][0]["origin"] == "http://127.0.0.1:1"
+    call("DELETE", "/alerts/rules/{owner}/{name}")
+    call("DELETE", "/alerts/receivers/{name}")
+    assert not call("GET", TASK + "/metrics")["enabled"]
+    assert call("POST", "/metrics/tokens", {})["role"] == "metrics"
     call("DELETE", "/quotas/{owner}/{band}", owner="ann")
     call("DELETE", "/tokens/{id}", id=call("GET", "/tokens")["items"][0]["id"])
     call("DELETE", "/users/{user}")

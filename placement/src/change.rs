@@ -55,6 +55,7 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     (bare.container.pids, bare.container.io) = (old.container.pids, old.container.io);
     bare.container.class = old.container.class;
     bare.container.signal.clone_from(&old.container.signal);
+    bare.container.metrics.clone_from(&old.container.metrics);
     if bare.container.files != old.container.files && old.container.files.can_become(&new.container.files) {
         bare.container.files.clone_from(&old.container.files);
     }
@@ -101,6 +102,9 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("image", old.image.clone(), new.image.clone());
     if old.variants != new.variants {
         words.push("the index of its image".into());
+    }
+    if was.metrics != now.metrics {
+        words.push("how its metrics are read".into());
     }
     if was.files != now.files {
         words.push("its files".into());

@@ -10,6 +10,7 @@ mod field;
 pub mod files;
 mod health;
 pub mod keys;
+pub mod monitoring;
 pub mod name;
 pub mod quantity;
 pub mod selector;
@@ -214,6 +215,8 @@ pub struct Job {
     /// How many tasks covey may take down at a time. None: the default.
     pub max_unavailable: Option<Share>,
     pub update: UpdatePolicy,
+    /// The rules of alerts about it.
+    pub alerts: Vec<monitoring::Rule>,
     /// Names of jobs of the same owner: this one starts, and is updated, after them.
     pub after: Vec<String>,
     /// Complete templates of the indexes with an `[[override]]`. Indexes beyond the count apply when the job grows.
@@ -291,6 +294,7 @@ impl Job {
             task: Template { limit, ..Template::new(String::new()) },
             max_unavailable: None,
             update: UpdatePolicy::default(),
+            alerts: Vec::new(),
             after: Vec::new(),
             overrides: BTreeMap::new(),
             alloc: None,

@@ -6,6 +6,7 @@
 //! remembers answers. `service_address` assigns an address to each job.
 
 mod access;
+mod alerts;
 mod allocs;
 mod answer;
 mod apply;
@@ -49,6 +50,10 @@ use serde_json::Value;
 
 pub use crate::text::truncate;
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
+pub use alerts::{
+    ActiveRule, Alert, AlertKey, AlertSettings, AlertState, DeliveryFailure, Episode, Monitoring,
+    PendingAlert, Receiver, RuleSource, Subject,
+};
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use bounds::{NewBounds, Share};
@@ -301,6 +306,8 @@ pub enum Command {
     RemoveSecret {
         secret: SecretKey,
     },
+    /// Rules, receivers and the state of alerts; tokens for metrics.
+    Monitoring(Monitoring),
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
     /// What follows a recovery.
@@ -363,6 +370,8 @@ pub struct Ledger {
     pub leases: Leases,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub alerts: Arc<AlertState>,
     /// Orders and certificates, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub domains: Arc<BTreeMap<String, DomainRecord>>,
@@ -416,6 +425,7 @@ impl Default for Ledger {
             recoveries: Arc::default(),
             leases: Leases::default(),
             secrets: Secrets::default(),
+            alerts: Arc::default(),
             domains: Arc::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),

@@ -16,5 +16,6 @@ pub mod packages;
 pub mod servers;
 pub mod steady_load;
 pub mod vm;
+pub mod webhook;
 
 pub use error::{Error, Result};

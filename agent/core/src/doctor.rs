@@ -1,6 +1,7 @@
 //! The checks of `covey doctor`: problems of a cell, from what its nodes report. No I/O. Each finding says what it means and
 //! what to do.
 
+mod alerts;
 mod brake;
 mod domains;
 mod memory;
@@ -26,6 +27,8 @@ use placement::{ids::NodeId, ledger::Held, resources::Resources};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
+pub use self::alerts::alert_findings;
+pub(crate) use self::alerts::failing_receivers;
 pub(crate) use self::brake::brake_text;
 pub use self::open_ports::open_jobs;
 pub use self::own::SelfCheck;
@@ -70,6 +73,8 @@ pub struct CellFacts {
     /// If a recovery has made the authority of this node: the command that makes another node trust it.
     pub trust_command: Option<String>,
     pub domains: crate::domains::Domains,
+    /// The result of [`alert_findings`].
+    pub alerts: Vec<Finding>,
     /// The jobs whose ports are open only because they are older than ledger level 7.
     pub open_jobs: Vec<String>,
 }
@@ -111,6 +116,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     memory::killed(facts, &mut found);
     quota::promised(facts, &mut found);
     domains::domains(&facts.domains, facts.now_ms, &mut found);
+    found.extend(facts.alerts.iter().cloned());
     found.extend(open_ports::of_old_jobs(&facts.open_jobs));
     node::disks(facts, &mut found);
     found.sort();

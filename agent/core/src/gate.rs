@@ -1,10 +1,16 @@
 //! Computes the figure of a gate (`update.gate`) from what a task answers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::VecDeque,
+    hash::{DefaultHasher, Hash, Hasher},
+};
 
 use placement::job::update::Gate;
 
 use crate::metrics::{Matcher, is_counter, series};
+
+/// The most series of a counter that one selector of an alert may match.
+const MAX_SMALL_SERIES: usize = 5_000;
 
 /// The readings of one run.
 #[derive(Debug)]
@@ -15,6 +21,7 @@ pub struct Meter {
     window_ms: u64,
     /// The readings within the window, and the one before. The first one is the start.
     readings: VecDeque<Reading>,
+    is_idle: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -47,14 +54,33 @@ impl Meter {
     /// # Errors
     /// Why the gate cannot be used.
     pub fn new(gate: &Gate, from_start: bool) -> Result<Meter, String> {
-        let sum = |selector: &String| Sum::new(selector, from_start);
+        Meter::with(gate, |selector| Ok(Sum::new(selector, Matcher::new(selector)?, from_start, usize::MAX)))
+    }
+
+    /// The same with less memory, for the rule of an alert. What counters show at its first reading does not count.
+    ///
+    /// # Errors
+    /// Why the rule cannot be used.
+    pub fn small(gate: &Gate) -> Result<Meter, String> {
+        Meter::with(gate, |selector| {
+            Ok(Sum::new(selector, Matcher::small(selector)?, false, MAX_SMALL_SERIES))
+        })
+    }
+
+    fn with(gate: &Gate, sum: impl Fn(&str) -> Result<Sum, String>) -> Result<Meter, String> {
         Ok(Meter {
             metric: sum(&gate.metric)?,
-            of: gate.of.as_ref().map(sum).transpose()?,
+            of: gate.of.as_deref().map(sum).transpose()?,
             percent: gate.percent,
             window_ms: gate.for_ms,
             readings: VecDeque::new(),
+            is_idle: false,
         })
+    }
+
+    /// Whether the last reading had no figure because `of` has not increased.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle
     }
 
     /// Reads an answer of the task. Returns the figure in thousandths. None: the task did nothing since the last reading, so there is
@@ -63,6 +89,7 @@ impl Meter {
     /// # Errors
     /// Why there is no figure.
     pub fn read(&mut self, text: &str, at_ms: u64) -> Result<Option<i64>, String> {
+        self.is_idle = false;
         let (metric, of) = (self.metric.read(text), self.of.as_mut().map(|of| of.read(text)));
         let now = Reading { at_ms, metric: metric?, of: of.transpose()? };
         if self.readings.is_empty() {
@@ -73,6 +100,7 @@ impl Meter {
             (now.of, self.readings.back().and_then(|last| last.of))
             && of <= before
         {
+            self.is_idle = true;
             let name = self.of.as_ref().map_or("", |of| &of.selector);
             let only_start = self.readings.len() == 1;
             return if only_start { Err(format!("{name} has not increased yet")) } else { Ok(None) };
@@ -100,26 +128,35 @@ impl Meter {
 struct Sum {
     selector: String,
     matcher: Matcher,
-    /// The values of the last reading. None: there was none, and what the first one shows does not count.
-    last: Option<BTreeMap<String, f64>>,
+    /// The values of the last reading, sorted by the hashes of their series. None: there was none, and what the first one shows does
+    /// not count.
+    last: Option<Vec<(u64, f64)>>,
+    max_series: usize,
     increase: f64,
 }
 
 impl Sum {
-    fn new(selector: &str, from_start: bool) -> Result<Sum, String> {
-        let (matcher, last) = (Matcher::new(selector)?, from_start.then(BTreeMap::new));
-        Ok(Sum { selector: selector.to_string(), matcher, last, increase: 0.0 })
+    fn new(selector: &str, matcher: Matcher, from_start: bool, max_series: usize) -> Sum {
+        Sum {
+            selector: selector.to_string(),
+            matcher,
+            last: from_start.then(Vec::new),
+            max_series,
+            increase: 0.0,
+        }
     }
 
     fn read(&mut self, text: &str) -> Result<Total, String> {
         let metric = &self.matcher.metric;
         let counts = is_counter(text, metric);
-        let (mut values, mut sum, mut known) = (BTreeMap::new(), 0.0, false);
+        let (mut values, mut sum, mut known) = (Vec::new(), 0.0, false);
         for series in series(text, metric) {
-            known |= self.matcher.knows(&series);
+            known = known || self.matcher.knows(&series);
             if self.matcher.matches(&series) {
                 sum += series.value;
-                values.insert(series.id.to_string(), series.value);
+                let mut id = DefaultHasher::new();
+                series.id.hash(&mut id);
+                values.push((id.finish(), series.value));
             }
         }
         // Programs create many counters when they count for the first time. So a counter without errors is 0, but one without the
@@ -134,9 +171,14 @@ impl Sum {
         if !counts {
             return Ok(Total::Gauge(sum));
         }
+        if values.len() > self.max_series {
+            return Err(format!("{} matches more than {} series", self.selector, self.max_series));
+        }
+        values.sort_by_key(|(id, _)| *id);
+        values.dedup_by_key(|(id, _)| *id);
         if let Some(last) = &self.last {
-            let grown = |(id, value): (&String, &f64)| match last.get(id) {
-                Some(before) if before <= value => value - before,
+            let grown = |(id, value): &(u64, f64)| match last.binary_search_by_key(id, |(id, _)| *id) {
+                Ok(at) if last[at].1 <= *value => value - last[at].1,
                 // It was reset, or is new.
                 _ => *value,
             };

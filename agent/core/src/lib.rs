@@ -5,9 +5,11 @@
 //! node is the placer, [`eviction`] which tasks are evicted when memory or disk is short. [`metrics`] and [`gate`] read what tasks
 //! say about themselves.
 //!
-//! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
+//! A module uses only modules further up in this list: `metrics`, `gate`, `scraped`, `exposition`, `alerts`,
+//! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
 //! `services`, `node`, `place`, `recovery`, `domains`, `doctor`, `api`, `problems`, `summary`.
 
+pub mod alerts;
 pub mod api;
 pub mod cell;
 pub mod copy_sources;
@@ -16,6 +18,7 @@ pub mod doctor;
 pub mod domains;
 pub mod event;
 pub mod eviction;
+pub mod exposition;
 pub mod gate;
 pub mod history;
 pub mod metrics;
@@ -25,6 +28,7 @@ pub mod problems;
 pub mod record;
 pub mod recovery;
 mod refusal;
+pub mod scraped;
 pub mod services;
 pub mod slowness;
 pub mod summary;

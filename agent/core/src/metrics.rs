@@ -4,29 +4,70 @@
 //! and splits labels at `,` and `=`; prom_text_format_parser 0.1 refuses a whole answer with `{code="200",}`, as Java's client writes
 //! it; openmetrics-parser has a licence that a static binary cannot meet.
 
+use std::borrow::Cow;
+
 use placement::job::selector::{LabelMatcher, MatchOp, Selector};
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Regex, RegexBuilder};
 
 /// Size limit of the compiled regular expressions of a selector together, in bytes. They count for no limit of the task.
 const MAX_REGEX_BYTES: usize = 256 << 10;
+/// The same for the selectors of `task.metrics` and of alerts, of which a task may have dozens.
+const MAX_SMALL_REGEX_BYTES: usize = 16 << 10;
 
-/// A line with a value.
+/// A line with a value. Reading it allocates nothing.
 pub struct Series<'t> {
     /// The metric and its labels, as the task writes them.
     pub id: &'t str,
-    labels: Vec<LabelMatcher>,
+    pub metric: &'t str,
+    /// What follows the `{`. Empty if there is none.
+    labels: &'t str,
     pub value: f64,
 }
 
 /// The series of a metric. Lines that cannot be read are left out.
 pub fn series<'t>(text: &'t str, metric: &'t str) -> impl Iterator<Item = Series<'t>> {
-    text.lines().filter_map(move |line| {
-        // Most lines belong to other metrics.
-        let line = Some(line.trim()).filter(|line| line.starts_with(metric))?;
-        let (read, rest) = Selector::read(line).ok().filter(|(read, _)| read.metric == metric)?;
-        let value = rest.split_ascii_whitespace().next()?.parse().ok()?;
-        Some(Series { id: &line[..line.len() - rest.len()], labels: read.labels, value })
-    })
+    // Most lines belong to other metrics.
+    let lines = text.lines().map(str::trim_ascii_start).filter(move |line| line.starts_with(metric));
+    lines.filter_map(Series::read).filter(move |series| series.metric == metric)
+}
+
+/// Splits a text after the name with which it begins.
+fn name(text: &str) -> Option<(&str, &str)> {
+    let end = text.bytes().position(|byte| !byte.is_ascii_alphanumeric() && byte != b'_' && byte != b':');
+    let (name, rest) = text.split_at(end.unwrap_or(text.len()));
+    (!name.bytes().next()?.is_ascii_digit()).then_some((name, rest))
+}
+
+/// Reads `NAME="VALUE"`, and the comma after it. Returns the name, the value with its backslashes, and what follows.
+fn label(text: &str) -> Option<(&str, &str, &str)> {
+    let (name, rest) = name(text.trim_ascii_start())?;
+    let rest = rest.trim_ascii_start().strip_prefix('=')?.trim_ascii_start();
+    let (quote, mut end) = (rest.bytes().next().filter(|byte| matches!(byte, b'"' | b'\''))?, 1);
+    loop {
+        match *rest.as_bytes().get(end)? {
+            byte if byte == quote => break,
+            b'\\' => end += 2,
+            _ => end += 1,
+        }
+    }
+    let after = rest[end + 1..].trim_ascii_start();
+    Some((name, &rest[1..end], after.strip_prefix(',').or(after.starts_with('}').then_some(after))?))
+}
+
+/// A value without the backslashes before quotes, `n` and backslashes.
+fn unescape(value: &str) -> Cow<'_, str> {
+    if !value.contains('\\') {
+        return value.into();
+    }
+    let (mut plain, mut chars) = (String::new(), value.chars());
+    while let Some(next) = chars.next() {
+        match (next, if next == '\\' { chars.next() } else { None }) {
+            (_, Some('n')) => plain.push('\n'),
+            (_, Some(escaped @ ('"' | '\'' | '\\'))) => plain.push(escaped),
+            (next, escaped) => plain.extend([next].into_iter().chain(escaped)),
+        }
+    }
+    plain.into()
 }
 
 /// Whether a metric counts, so that only its increase says something. Without a declaration, its name tells.
@@ -55,19 +96,32 @@ impl Matcher {
     /// # Errors
     /// Why the selector cannot be used. A sentence.
     pub fn new(selector: &str) -> Result<Matcher, String> {
+        Matcher::compile(selector, MAX_REGEX_BYTES, true)
+    }
+
+    /// The same with less memory: its regular expressions know only ASCII.
+    ///
+    /// # Errors
+    /// As for `new`.
+    pub fn small(selector: &str) -> Result<Matcher, String> {
+        Matcher::compile(selector, MAX_SMALL_REGEX_BYTES, false)
+    }
+
+    fn compile(selector: &str, max_bytes: usize, unicode: bool) -> Result<Matcher, String> {
         let Selector { metric, labels } =
             Selector::parse(selector).map_err(|why| format!("{selector} {why}"))?;
         let regexes =
             labels.iter().filter(|label| matches!(label.op, MatchOp::Matches | MatchOp::NotMatches));
-        let bytes = MAX_REGEX_BYTES / regexes.count().max(1);
+        let bytes = max_bytes / regexes.count().max(1);
         let compile = |label: LabelMatcher| {
             let regex = match label.op {
                 MatchOp::Equal | MatchOp::NotEqual => None,
                 // As in Prometheus, it must match the whole value.
                 MatchOp::Matches | MatchOp::NotMatches => Some(format!("^(?s:{})$", label.value)),
             };
-            let compile =
-                |regex: String| RegexBuilder::new(&regex).size_limit(bytes).dfa_size_limit(bytes).build();
+            let compile = |regex: String| {
+                RegexBuilder::new(&regex).unicode(unicode).size_limit(bytes).dfa_size_limit(bytes).build()
+            };
             let regex = regex.map(compile).transpose();
             let regex = regex.map_err(|error| {
                 let why =
@@ -80,7 +134,7 @@ impl Matcher {
     }
 
     pub fn matches(&self, series: &Series<'_>) -> bool {
-        self.labels.iter().all(|(label, regex)| fits(label, regex.as_ref(), series.label(&label.label)))
+        self.labels.iter().all(|(label, regex)| fits(label, regex.as_ref(), &series.label(&label.label)))
     }
 
     /// Whether a series has all labels that the selector needs, whatever their values.
@@ -93,14 +147,31 @@ impl Matcher {
 }
 
 fn fits(label: &LabelMatcher, regex: Option<&Regex>, value: &str) -> bool {
-    let same = regex.map_or(label.value == value, |regex| regex.is_match(value));
+    let same = regex.map_or(label.value == value, |regex| regex.is_match(value.as_bytes()));
     same == matches!(label.op, MatchOp::Equal | MatchOp::Matches)
 }
 
-impl Series<'_> {
+impl<'t> Series<'t> {
+    /// None: the line is a comment, or cannot be read.
+    pub fn read(line: &'t str) -> Option<Series<'t>> {
+        let (metric, mut rest) = name(line)?;
+        let labels = rest.trim_ascii_start().strip_prefix('{');
+        if let Some(mut inner) = labels {
+            rest = loop {
+                match inner.trim_ascii_start().strip_prefix('}') {
+                    Some(rest) => break rest,
+                    None => inner = label(inner)?.2,
+                }
+            };
+        }
+        let value = rest.split_ascii_whitespace().next()?.parse().ok()?;
+        Some(Series { id: &line[..line.len() - rest.len()], metric, labels: labels.unwrap_or(""), value })
+    }
+
     /// A label that is missing is the same as an empty one.
-    fn label(&self, name: &str) -> &str {
-        self.labels.iter().find(|label| label.label == name).map_or("", |label| &label.value)
+    fn label(&self, wanted: &str) -> Cow<'t, str> {
+        let mut all = std::iter::successors(label(self.labels), |(.., rest)| label(rest));
+        unescape(all.find(|(name, ..)| *name == wanted).map_or("", |(_, value, _)| value))
     }
 }
 
@@ -141,6 +212,22 @@ mod tests {
         }
         assert_eq!(values("r{code=\"\"}")[0], 3.0);
         assert!(values("r{code=\"\"}")[1].is_nan());
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_series_has_the_labels_that_the_parser_of_selectors_finds(
+            id in r#"m( ?\{( ?[ab] ?= ?["'][\\"'näb,}=]{0,5}["'] ?,?){0,3}\}?)?"#
+        ) {
+            let line = format!("{id} 1");
+            let wanted = Selector::read(&line).ok().filter(|(_, rest)| *rest == " 1");
+            let read = Series::read(&line).filter(|series| series.id == id);
+            assert_eq!(read.is_some(), wanted.is_some());
+            if let Some((series, (wanted, _))) = read.zip(wanted) {
+                let first = wanted.labels.iter().find(|label| label.label == "b");
+                assert_eq!(series.label("b"), first.map_or("", |label| &label.value));
+            }
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ use wire::{
 
 use self::jobs::Tally;
 use crate::{
+    alerts::observe::Affected,
     api::{self, Seen, rfc3339},
     place::{PlacerCore, census::Census},
     problems::{self, FailedRun, Found},
@@ -160,6 +161,23 @@ impl Survey {
                 .cloned()
                 .collect(),
         }
+    }
+
+    /// All problems, worst first, with all that they affect.
+    pub fn affected(&self) -> Vec<Affected> {
+        let ledger = &self.seen.ledger;
+        let keys: BTreeMap<Uid, &JobKey> =
+            self.jobs.iter().filter(|job| job.troubled).map(|job| (job.row.uid, &job.row.job)).collect();
+        let affected = |(found, problem): &(Found, Problem)| {
+            let nodes = found.nodes.iter().filter(|_| !found.is_about_jobs());
+            Affected {
+                problem: problem.clone(),
+                jobs: found.jobs.iter().filter_map(|uid| Some(keys.get(uid)?.base())).collect(),
+                nodes: nodes.filter_map(|id| Some(ledger.roster.get(id)?.name.clone())).collect(),
+                is_of_jobs: found.is_about_jobs(),
+            }
+        };
+        self.problems.iter().map(affected).collect()
     }
 
     /// The answer to `ReadCall::Summary`.

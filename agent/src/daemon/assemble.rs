@@ -126,6 +126,8 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         queries: Default::default(),
         computations: Default::default(),
         survey: Default::default(),
+        scraper: Default::default(),
+        hand_over: Default::default(),
         recovery: Default::default(),
         examined: Default::default(),
         storage: containers.storage.clone(),

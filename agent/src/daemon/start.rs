@@ -73,6 +73,7 @@ impl Agent {
         start_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
+        start_monitoring(supervisor, &services, tasks.clone());
         start_evictors(supervisor, &services, tasks, config);
 
         let (node, store, journal) = (node.clone(), store.clone(), journal.clone());
@@ -133,6 +134,14 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
     };
     supervisor.spawn("proxy", keeper.clone().keep_proxy());
     supervisor.spawn("domain certificates", keeper.keep_certificates());
+}
+
+/// Starts the parts that read the metrics of tasks, and that evaluate the rules of alerts.
+fn start_monitoring(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
+    let containers = services.containers.clone();
+    let address_of = Box::new(move |run| containers.reach(run).into());
+    supervisor.spawn("task metrics", services.scraper.clone().run(tasks, address_of, services.cell.clone()));
+    supervisor.spawn("alerts", server::alerts::run(services.clone()));
 }
 
 /// Starts the parts that follow a recovery, or make one. `dir`: the data directory.

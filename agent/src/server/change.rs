@@ -25,7 +25,10 @@ use wire::{
 };
 
 pub(super) use self::digests::{digests_of, images};
-use super::{Services, access, cell, forward::ForwardError, invalid, member, quota, recover, remark::remark};
+use super::{
+    Services, access, alerts, cell, forward::ForwardError, invalid, member, metrics, quota, recover,
+    remark::remark,
+};
 use crate::journal::of_job;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -105,6 +108,12 @@ async fn execute(
         ChangeCall::RemoveSecret { secret } => {
             super::secret::remove(services, stamp, key(stamp, secret)).await
         }
+        ChangeCall::SetAlerts { owner, document } => {
+            alerts::set(services, stamp, owner.as_ref(), document).await
+        }
+        ChangeCall::RemoveRule { rule } => alerts::remove_rule(services, stamp, key(stamp, rule)).await,
+        ChangeCall::RemoveReceiver { name } => alerts::remove_receiver(services, stamp, name).await,
+        ChangeCall::MetricsToken { hash, ttl_ms } => metrics::token(services, stamp, hash, *ttl_ms).await,
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
             let (hash, name, role, uses, ttl_ms) = (hash.clone(), name.clone(), *role, *uses, *ttl_ms);
             cell::token(services, stamp, cell::Wanted { hash, role, name, uses, ttl_ms }).await

@@ -72,6 +72,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
         unheard: ledger.unheard(),
         held: ledger.recoveries.held.clone(),
         domains: Domains::of(&ledger, &list, services.identity.identity().cell),
+        alerts: core::alert_findings(&ledger, clock::now().wall_ms),
         open_jobs: core::open_jobs(&ledger),
         ..CellFacts::default()
     };

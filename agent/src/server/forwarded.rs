@@ -156,6 +156,10 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
         PeerRequest::ReadHistory { query, others, copy } => Some(PeerResponse::HistoryRead(Box::new(
             past::answer_query(services, query, others, *copy).await,
         ))),
+        PeerRequest::Monitoring(request) => {
+            let answer = super::alerts::answer(services, request.clone()).await;
+            Some(answer.map_or_else(PeerResponse::Refused, PeerResponse::Monitoring))
+        }
         PeerRequest::Ping => Some(PeerResponse::Pong {
             wall_ms: clock::now().wall_ms,
             applied: Some(services.cell.state().applied),

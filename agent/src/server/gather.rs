@@ -184,7 +184,7 @@ pub(super) fn elsewhere(services: &Services) -> Option<NodeId> {
     services.cell.placer().filter(|node| *node != services.cell.me())
 }
 
-fn view_of(services: &Services, ledger: Arc<Ledger>, stale: bool) -> Seen {
+pub(super) fn view_of(services: &Services, ledger: Arc<Ledger>, stale: bool) -> Seen {
     let cell = &services.cell;
     let address = |id: &NodeId| cell.peers.address(*id).map(|addr| (*id, addr.to_string()));
     Seen {

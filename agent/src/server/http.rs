@@ -4,6 +4,7 @@ use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
 
 use futures_util::{
     StreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use gossip::{frame, tls::PRINCIPAL_CERTIFICATE_LIFETIME};
@@ -15,7 +16,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
     net::UnixStream,
 };
-use web::{Backend, Caller, Server};
+use web::{Backend, Caller, MetricsPage, Server};
 use wire::{
     Reply, Request,
     http::{KeysEnded, Link, NewKey},
@@ -43,6 +44,14 @@ impl Backend for Agent {
             Some((frame::read(&mut replies).await.ok()??, replies))
         })
         .boxed()
+    }
+
+    fn metrics(
+        &self,
+        page: MetricsPage,
+        token: Option<String>,
+    ) -> BoxFuture<'static, Result<String, Refusal>> {
+        Box::pin(super::metrics::page(self.0.clone(), page, token))
     }
 }
 

@@ -35,6 +35,7 @@ pub(super) fn job_of(call: &Call) -> Option<&JobName> {
         )
         | Call::Watch { job }
         | Call::Logs { job, .. }
+        | Call::Metrics { job, .. }
         | Call::StopHere { job, .. }
         | Call::VolumeRm { job, .. } => Some(job),
         Call::Read(ReadCall::Tasks { job })

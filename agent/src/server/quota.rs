@@ -124,7 +124,10 @@ pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
         };
         KnownToken {
             id,
-            role: token.role.into(),
+            role: match token.is_for_metrics {
+                true => wire::documents::OpenEnum::Unknown(wire::documents::cell::METRICS_ROLE.into()),
+                false => token.role.into(),
+            },
             name: token.name.clone(),
             uses: token.uses,
             used: token.used_by.len(),

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use agent_core::place::{JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus};
+use agent_core::{
+    alerts::messages,
+    place::{JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus},
+};
 use placement::{
     forecast::Forecast,
     ids::{JobKey, Principal, TaskKey},
@@ -35,6 +38,8 @@ pub(super) enum Read {
     Principals,
     Quotas,
     Tokens,
+    /// With the rights of this reader.
+    Alerts(Principal),
     Nodes,
     Jobs,
     Job(JobKey),
@@ -94,6 +99,7 @@ impl Read {
             ReadCall::FindJobs(filter) => survey(Part::Jobs(filter.clone())),
             ReadCall::JobOverview { job, index } => survey(Part::Job(key(stamp, job), *index)),
             ReadCall::NodeOverview { node } => survey(Part::Node(node.clone())),
+            ReadCall::Alerts => Read::Alerts(stamp.principal.clone()),
             ReadCall::Cell => Read::Cell,
             ReadCall::Principals => Read::Principals,
             ReadCall::Quotas => Read::Quotas,
@@ -118,6 +124,7 @@ impl Read {
             Read::Cell | Read::Principals | Read::Tokens | Read::History(_) | Read::Survey(..) => {
                 What::Ledger
             }
+            Read::Alerts(_) => What::Ledger,
             Read::Quotas => {
                 What::Capacity(core.view().map_or_else(Resources::default, |(_, view)| quota::capacity(view)))
             }
@@ -180,6 +187,10 @@ impl Read {
                 let row = rows.iter().find(|row| row.key.index == *index);
                 row.map(|row| one(coverage, api::task(row)))
                     .ok_or_else(|| no_such_task(&seen.ledger, job, *index))
+            }
+            (Read::Alerts(reader), _) => {
+                let empty = api::list(seen.now.wall_ms, coverage, Vec::new());
+                Ok(json!(messages::list(&seen.ledger, reader, empty)))
             }
             (Read::Principals, _) => Ok(list(seen, coverage, principals(&seen.ledger))),
             (Read::Tokens, _) => Ok(list(seen, coverage, quota::tokens(&seen.ledger))),

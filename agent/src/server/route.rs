@@ -56,6 +56,10 @@ pub(super) async fn route(
             let job = &change::key(&stamp, &job);
             follow::logs(services, &forwarded, follow::Index { job, index }, wanted, out).await
         }
+        Call::Metrics { job, index, select } => {
+            let task = (change::key(&stamp, &job), index);
+            out.item(super::metrics::of_task(services, &forwarded, task, select).await?).await
+        }
         Call::ImageLoad { path, name } => image::load(services, path, name, out).await,
         Call::ImageLs => out.item(image::list(services).await?).await,
         Call::ImagePorts { reference } => out.item(image::ports(services, &stamp, &reference).await?).await,

@@ -45,8 +45,18 @@ pub(super) enum Part {
 pub(super) async fn as_placer(
     services: &Services,
     (part, reader): (&Part, &Principal),
-    seen: impl Fn() -> Seen,
+    seen: impl Fn() -> Seen + Sync,
 ) -> Option<Result<Value, Refusal>> {
+    let survey = fresh(services, &seen).await?;
+    let (part, reader, seen) = (part.clone(), reader.clone(), seen());
+    services
+        .placer
+        .read(move |core| core.activation().map(|_| answer(&survey, core, &seen, (&part, &reader))))
+        .await?
+}
+
+/// The last survey, or a new one if that is too old. None: this node is not the placer.
+pub(super) async fn fresh(services: &Services, seen: impl Fn() -> Seen) -> Option<Arc<Survey>> {
     let mut last = services.survey.0.lock().await;
     let is_fresh = match last.clone() {
         Some(survey) => services.placer.read(move |core| survey.is_fresh(core, clock::now())).await?,
@@ -64,13 +74,7 @@ pub(super) async fn as_placer(
         add_last_lines(services, &mut survey, last.as_deref()).await;
         *last = Some(Arc::new(survey));
     }
-    let survey = last.clone()?;
-    drop(last);
-    let (part, reader, seen) = (part.clone(), reader.clone(), seen());
-    services
-        .placer
-        .read(move |core| core.activation().map(|_| answer(&survey, core, &seen, (&part, &reader))))
-        .await?
+    last.clone()
 }
 
 /// The answer from a core that was made of the nodes' snapshots.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::body::Bytes;
-use futures_util::{StreamExt, stream::BoxStream};
+use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use placement::{ids::RequestId, ledger::Refusal};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -15,7 +15,10 @@ use wire::{
     access::{Action, Audited, Need},
 };
 
-use crate::keys::{Caller, Key, Keys, random};
+use crate::{
+    keys::{Caller, Key, Keys, random},
+    metrics::MetricsPage,
+};
 
 /// The ids of the page's requests begin with this, so that events can say where a change came from.
 pub const PAGE_ID_PREFIX: &str = "page:";
@@ -32,6 +35,12 @@ const MIN_COUNTED_BYTES: usize = 16 << 10;
 pub trait Backend: Send + Sync {
     /// The replies to a request; the last is `End` or `Error`. Dropping the stream cancels the request.
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply>;
+
+    /// A page for Prometheus, if the token is one for metrics. Without one, the request is root's on the socket.
+    fn metrics(&self, _: MetricsPage, _token: Option<String>) -> BoxFuture<'static, Result<String, Refusal>> {
+        let hint = "ask an agent that runs with --http, or its socket";
+        Box::pin(std::future::ready(Err(Refusal::new("not_found", "only agents have metrics", Some(hint)))))
+    }
 }
 
 /// What all requests of one login share.

@@ -10,6 +10,7 @@ mod error;
 mod guard;
 mod input;
 mod keys;
+mod metrics;
 mod openapi;
 mod page;
 mod route;
@@ -21,6 +22,7 @@ pub use self::{
     backend::{Backend, PAGE_ID_PREFIX},
     connection::Tls,
     keys::{Caller, Keys, StoredKeys},
+    metrics::MetricsPage,
     server::Server,
 };
 

@@ -1,6 +1,7 @@
 //! All routes. A test fails if a `wire::Call` has none.
 
 mod access;
+mod alerts;
 mod cell;
 mod jobs;
 mod secrets;
@@ -24,6 +25,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         cell::changes,
         cell::images,
         access::routes,
+        alerts::routes,
         secrets::routes,
         summary::routes,
     ];

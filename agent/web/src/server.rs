@@ -36,7 +36,7 @@ use crate::{
     guard::{self, Place, header},
     input::Input,
     keys::{Caller, Key, Keys, hash, unauthenticated},
-    lock, openapi, page,
+    lock, metrics, openapi, page,
     route::Route,
     routes::ROUTES,
     stream,
@@ -101,7 +101,8 @@ fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
         }
     };
     let router = router.fallback(no_route("not_found")).method_not_allowed_fallback(no_route("wrong_method"));
-    router.layer(from_fn_with_state(shared, guarded))
+    let (backend, is_root) = (shared.backend.clone(), matches!(shared.place, Place::Socket));
+    metrics::add_routes(router.layer(from_fn_with_state(shared, guarded)), &backend, is_root)
 }
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];

@@ -31,11 +31,14 @@ pub(crate) struct Token {
     #[arg(long, value_name = "NAME", required_if_eq_any = [("role", "user"), ("role", "admin")], value_parser = parse_user_name)]
     pub(crate) name: Option<String>,
     /// Time until the token expires
-    #[arg(long, value_name = "DURATION", default_value = "24h")]
+    #[arg(long, value_name = "DURATION", default_value = "24h", default_value_if("metrics", "true", "365d"))]
     pub(crate) ttl: DurationArg,
     /// Number of uses, 1 to 10000 [default: 100 nodes, or 1 login]
     #[arg(long, value_name = "N", value_parser = parse_uses, allow_negative_numbers = true)]
     pub(crate) uses: Option<u32>,
+    /// A token that may only read /metrics of all agents, for Prometheus; it lasts a year by default
+    #[arg(long, conflicts_with_all = ["role", "name", "uses"])]
+    pub(crate) metrics: bool,
 }
 
 fn parse_uses(text: &str) -> Result<u32, &'static str> {

@@ -19,8 +19,8 @@ Change jobs
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
   ui, endpoints              the cell in a browser; where ready tasks listen
-  why, whatif                what is wrong, and why; what a change would do
-  logs, events               output of tasks; what has happened
+  why, whatif, alert         what is wrong; what a change would do; who is told
+  logs, metrics, events      output and figures of tasks; what has happened
 Work in a task
   exec, cp, port-forward     run a command, copy files, reach its ports
 Images and data

@@ -19,6 +19,12 @@ use crate::{
 };
 
 pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    if args.metrics {
+        let (token, made) =
+            make(|hash| ChangeCall::MetricsToken { hash, ttl_ms: args.ttl.millis() }, session).await?;
+        return out
+            .print(&json!(documents::cell::NewToken::new(token.clone(), made)), |_: &Value| token.clone());
+    }
     if let (Role::Node, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
         return Err(Refusal::new("invalid", "a token for nodes has no name", Some(&hint)).into());
@@ -43,10 +49,18 @@ pub(super) async fn create(
     ttl_ms: u64,
     session: &Session,
 ) -> Result<(String, documents::cell::Token), Failure> {
+    make(|hash| ChangeCall::Token { hash, role, name, uses, ttl_ms }, session).await
+}
+
+/// The same with the call that stores the hash of the new secret.
+async fn make(
+    call: impl FnOnce(String) -> ChangeCall,
+    session: &Session,
+) -> Result<(String, documents::cell::Token), Failure> {
     let secret = session::random_bits()?;
     // The hash does not depend on the cell's id, which is only known from the answer.
     let hash = Token::hash(Token::new(CellId(String::new()), secret).secret());
-    let made = session.ask(Call::Change(ChangeCall::Token { hash, role, name, uses, ttl_ms })).await?;
+    let made = session.ask(Call::Change(call(hash))).await?;
     let made: documents::cell::Token = document::read(&made)?;
     let cell = made.cell.clone().unwrap_or_else(|| CellId(String::new()));
     Ok((Token::new(cell, secret).to_string(), made))

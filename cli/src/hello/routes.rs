@@ -103,7 +103,7 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/" => Ok(text(greeting())),
         "/healthz" => Ok(health(&state).await),
         "/env" => Ok(environment()),
-        "/vars" => Ok(text(vars(&state))),
+        "/vars" => query.number("series", Some(0)).map(|more| text(vars(&state, more))),
         "/metrics" => Ok(text(metrics(&state))),
         "/burn" => burn(&state, query),
         "/wave" => wave(query),
@@ -172,8 +172,8 @@ fn environment() -> Answer {
     }
 }
 
-/// Metrics in the text format 0.0.4 of Prometheus.
-fn vars(state: &State) -> String {
+/// Metrics in the text format 0.0.4 of Prometheus. `more`: the number of further series.
+fn vars(state: &State, more: u32) -> String {
     let healthy = u64::from(state.health.load(Ordering::Relaxed) == HEALTHY);
     let rows = [
         ("hello_requests_total", "counter", "Requests begun.", state.requests()),
@@ -192,6 +192,10 @@ fn vars(state: &State) -> String {
     let mut text = String::new();
     for (name, kind, help, value) in rows {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
+    }
+    for n in 0..more {
+        let (kind, code, count) = (n % 8, 200 + n % 4 * 100, state.requests() + u64::from(n));
+        let _ = writeln!(text, "hello_sample{kind}_total{{path=\"/item/{n}\",code=\"{code}\"}} {count}");
     }
     text
 }

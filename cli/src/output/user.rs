@@ -58,7 +58,11 @@ pub(crate) fn tokens(list: &List<KnownToken>) -> String {
             text(&token.id),
             text(&token.role),
             optional(token.name.as_ref()),
-            if has_ended { token.used.to_string() } else { format!("{} of {}", token.used, token.uses) },
+            if token.uses == 0 {
+                token.used.to_string()
+            } else {
+                format!("{} of {}", token.used, token.uses)
+            },
             text(if has_ended { "ended" } else { &token.expires }),
             optional(token.by.as_ref()),
             text(joined(&token.nodes, " ")),

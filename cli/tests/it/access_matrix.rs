@@ -55,6 +55,13 @@ const CALLS: &str = r#"
 {"change": {"restart": {JOB}}}
 {"change": {"scale": {JOB, "count": 1}}}
 "secret_ls"
+{"read": "alerts"}
+{"metrics": {JOB, "index": 0}}
+{"change": {"set_alerts": {"owner": "ann", "document": {"alert": [{"name": "a", "job": "none", "problem": "failed"}]}}}}
+{"change": {"set_alerts": {"owner": "ann", "document": {"receiver": [{"name": "a", "webhook": "s3cret"}]}}}}
+{"change": {"remove_rule": {"rule": {"owner": "ann", "name": "none"}}}}
+{"change": {"remove_receiver": {"name": "none"}}}
+{"change": {"metrics_token": {"hash": "0", "ttl_ms": 1}}}
 {"change": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
 {"change": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
 {"change": {"cell_set": {}}}

@@ -17,6 +17,7 @@ mod eviction;
 mod gate;
 mod http;
 mod limits;
+mod monitoring;
 mod once;
 mod orphans;
 mod power;

@@ -78,6 +78,7 @@ verbs! {
     QuotaLs: "quota ls", Login, IfDenied;
     ImageLs: "image ls", Login, IfDenied;
     SecretLs: "secret ls", Login, IfDenied;
+    AlertLs: "alert ls", Login, IfDenied;
     ImagePull: "image pull", Login, AtEnd;
     ImageUpload: "image upload", Login, AtEnd;
     UiKey: "ui --on-node", Login, AtEnd;
@@ -86,6 +87,7 @@ verbs! {
     Diff: "diff", Read, IfDenied;
     WhatIfMore: "whatif more", Read, IfDenied;
     Logs: "logs", Read, IfDenied;
+    Metrics: "metrics", Read, IfDenied;
     Watch: "run --wait", Read, IfDenied;
     Run: "run", Change, AtEnd;
     WhatIfRun: "whatif run", Change, IfDenied;
@@ -105,6 +107,8 @@ verbs! {
     VolumeRm: "volume rm", Change, AtEnd;
     SecretSet: "secret set", Change, AtEnd;
     SecretRm: "secret rm", Change, AtEnd;
+    AlertSet: "alert set", Change, AtEnd;
+    AlertRm: "alert rm", Change, AtEnd;
     Audit: "audit", Admin, IfDenied;
     SnapshotSave: "snapshot save", Admin, AtStart;
     TokenLs: "token ls", Admin, IfDenied;
@@ -116,6 +120,8 @@ verbs! {
     QuotaRm: "quota rm", Admin, AtEnd;
     QuotaBounds: "quota bounds", Admin, AtEnd;
     CellSet: "cell set", Admin, AtEnd;
+    ReceiverSet: "alert set (receivers)", Admin, AtEnd;
+    ReceiverRm: "alert rm --receiver", Admin, AtEnd;
     Label: "label", Admin, AtEnd;
     Drain: "drain", Admin, AtEnd;
     Undrain: "undrain", Admin, AtEnd;

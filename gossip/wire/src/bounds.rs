@@ -120,6 +120,9 @@ impl Call {
             Call::Audit { filter: AuditFilter { user, since_ms: _, until_ms: _, limit: _ }, follow: _ } => {
                 each(user, |user| text("user", user, MAX_NAME))
             }
+            Call::Metrics { job, index: _, select } => {
+                job.check().and_then(|()| each(select, |select| text("select", select, MAX_URL)))
+            }
             Call::Events(call) => call.check(),
             Call::Series(SeriesCall { job, node, span: _, band: _, index: _ }) => {
                 each(job, JobName::check)?;
@@ -165,6 +168,7 @@ impl ReadCall {
             | ReadCall::Jobs
             | ReadCall::Fit
             | ReadCall::Problems
+            | ReadCall::Alerts
             | ReadCall::Summary
             | ReadCall::Cell
             | ReadCall::Principals
@@ -200,6 +204,10 @@ impl ChangeCall {
                 over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
             }
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
+            ChangeCall::SetAlerts { owner, document } => job_documents(std::slice::from_ref(document), owner),
+            ChangeCall::RemoveRule { rule } => rule.check(),
+            ChangeCall::RemoveReceiver { name } => text("name", name, MAX_NAME),
+            ChangeCall::MetricsToken { hash, ttl_ms: _ } => text("hash", hash, MAX_HASH),
             ChangeCall::Stop { job, index: _ }
             | ChangeCall::Delete { job }
             | ChangeCall::Trigger { job }

@@ -54,6 +54,12 @@ pub enum Call {
     Series(crate::series::SeriesCall),
     /// What tasks have used since a time: a `series::PastUsage`.
     UsageSince(crate::series::UsageSinceCall),
+    /// The kept series of a task, or the present values of those that the selector matches: a `monitoring::TaskMetrics`.
+    Metrics {
+        job: JobName,
+        index: u32,
+        select: Option<String>,
+    },
     /// The audit log, oldest first: a `List<audit::AuditEntry>`. With `follow` each entry is an `Item`, without end.
     Audit {
         filter: AuditFilter,
@@ -216,6 +222,8 @@ pub enum ReadCall {
     Tokens,
     /// All that is wrong in the cell: a `problems::Problems`.
     Problems,
+    /// A `monitoring::Alerts`.
+    Alerts,
     /// A `summary::CellSummary`.
     Summary,
     /// A `summary::FoundJobs`.
@@ -298,6 +306,24 @@ pub enum ChangeCall {
     /// Deletes a secret that no job needs. Answered like `SetSecret`.
     RemoveSecret {
         secret: JobName,
+    },
+    /// Creates or replaces the rules and receivers of a file. Answered by a `monitoring::AlertsChanged`.
+    SetAlerts {
+        owner: Option<String>,
+        document: Value,
+    },
+    /// Answered like `SetAlerts`.
+    RemoveRule {
+        rule: JobName,
+    },
+    /// Answered like `SetAlerts`.
+    RemoveReceiver {
+        name: String,
+    },
+    /// Creates a token that may only read metrics. As `Token`.
+    MetricsToken {
+        hash: String,
+        ttl_ms: u64,
     },
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {

@@ -16,6 +16,7 @@ pub mod image;
 mod job_schema;
 pub mod join;
 mod keys;
+pub mod monitoring;
 pub mod peer_request;
 pub mod problems;
 pub mod profile;

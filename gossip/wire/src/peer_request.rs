@@ -21,6 +21,7 @@ use super::{
     history::{Answer, Batch, FileId, Position, Query},
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
+    monitoring::{MonitoringRequest, MonitoringResponse},
     recovery::{RecoveryRequest, Standing},
     usage::EndedRuns,
 };
@@ -124,6 +125,7 @@ pub enum PeerRequest {
     /// Stop orphaned containers on the node's host. Answered by `Orphans`.
     EndOrphans,
     Image(ImageRequest),
+    Monitoring(MonitoringRequest),
     /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
     StoreAudit {
         entries: Vec<AuditEntry>,
@@ -220,6 +222,7 @@ pub enum PeerResponse {
     /// The orphaned containers that it has stopped.
     Orphans(Vec<Orphan>),
     Image(ImageResponse),
+    Monitoring(MonitoringResponse),
     /// How much of the audit log it has on its disk.
     AuditStored {
         positions: Positions,

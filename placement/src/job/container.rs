@@ -1,10 +1,10 @@
 //! Container settings other than image, command, environment and resource limits.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use super::stack::Condition;
-use super::{files::Files, signal::Signal};
+use super::{files::Files, monitoring::Metrics, signal::Signal};
 use crate::ids::JobKey;
 
 /// The empty volume that marks the node of a task with `stay`.
@@ -39,6 +39,9 @@ pub struct Container {
     /// Only production jobs may have one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<Signal>,
+    /// Where its node reads its metrics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<Arc<Metrics>>,
     /// Disk space for the log of stdout, and the same for stderr, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_bytes: Option<u64>,

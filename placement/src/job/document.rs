@@ -13,6 +13,7 @@ mod files;
 mod health;
 mod hidden;
 mod labels;
+mod monitoring;
 mod singleton;
 mod stack;
 mod task;
@@ -31,6 +32,7 @@ use serde_json::Value;
 
 pub use self::files::MAX_FILES;
 pub use self::hidden::CONTENT_KEYS;
+pub use self::monitoring::{has_metrics, rules_in};
 pub use self::stack::has_stack_keys;
 use self::task::template;
 pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
@@ -78,6 +80,7 @@ impl Job {
         arguments::check(&root)?;
         labels::check_system(&root.table(&JOB)?, job.kind)?;
         update::check_gate(&root.table(&JOB)?, &job)?;
+        monitoring::check(&root.table(&JOB)?, &job, document)?;
         timing::check(&root.table(&JOB)?, &job)?;
         stack::check_published(&root.table(&JOB)?, &job)?;
         singleton::check_update(&root.table(&JOB)?, &job)?;
@@ -112,6 +115,7 @@ impl Job {
         let max_unavailable =
             table.get("max_unavailable").map(|f| update::max_unavailable(&f)).transpose()?;
         let update = table.get("update").map_or(Ok(UpdatePolicy::default()), |f| update::update(&f))?;
+        let alerts = table.get("alert").map_or(Ok(Vec::new()), |f| monitoring::rules_of_job(&f, &name))?;
         let after = table.get("after").map_or(Ok(Vec::new()), |f| after(&f, &name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
         let mut task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
@@ -143,6 +147,7 @@ impl Job {
             spread,
             max_unavailable,
             update,
+            alerts,
             after,
             task,
             overrides,
@@ -169,7 +174,8 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
 
 /// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
 /// update goes back.
-const JOB_SETTINGS: [&str; 10] = [
+const JOB_SETTINGS: [&str; 11] = [
+    "alert",
     "aliases",
     "publish",
     "public",

@@ -2,8 +2,10 @@
 //! (`covey schema`) and the reference in the documentation are made from here.
 
 mod files;
+mod monitoring;
 
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
+pub(super) use self::monitoring::{ALERT_FILE, METRICS, RECEIVER, RULE};
 
 mod stack;
 
@@ -149,6 +151,7 @@ pub static JOB: Keys = Keys {
             "How many tasks covey may take down at a time, for updates, restarts and drains together: `2` or `\"20%\"`. Default `\"10%\"`, at least 1.",
         ),
         key("update", Form::Table(&UPDATE), "How a new version is released."),
+        key("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
         key(
             "after",
             TEXTS,
@@ -264,6 +267,7 @@ pub static TASK: Keys = Keys {
             "Check whose failure takes the task out of the service, without a restart.",
         ),
         key("startup", Form::Table(&HEALTH), "The other checks begin once this one has succeeded."),
+        key("metrics", Form::Table(&METRICS), "Metrics of the task, for the page, alerts and Prometheus."),
         key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the image's user."),
         key("workdir", Form::Text, "Working directory. Default: that of the image."),
         stack::HOSTNAME,
@@ -305,7 +309,7 @@ pub(super) static OVERRIDE: Keys =
     Keys { known: &OVERRIDE_KEYS, elsewhere: (&JOB, "it applies to all indexes: it belongs above [task]") };
 
 /// Of `TASK.known`. The compiler refuses another number.
-const TASK_COUNT: usize = 38;
+const TASK_COUNT: usize = 39;
 
 static OVERRIDE_KEYS: [Key; TASK_COUNT + 1] = {
     let index = required(

@@ -75,6 +75,9 @@ pub struct TokenRecord {
     /// Who created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
+    /// It may read metrics, and has no uses.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_for_metrics: bool,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -163,6 +166,7 @@ impl Ledger {
             created_ms: at.ms,
             expires_ms: at.ms.saturating_add(new.ttl_ms),
             by: at.by.cloned(),
+            is_for_metrics: false,
             unknown_fields: UnknownFields::new(),
         };
         match self.tokens.get(new.hash) {
@@ -174,7 +178,7 @@ impl Ledger {
         }
         self.tokens.retain(|_, token| token.expires_ms > at.ms);
         if self.tokens.len() >= MAX_TOKENS {
-            self.tokens.retain(|_, token| !token.is_used_up());
+            self.tokens.retain(|_, token| token.is_for_metrics || !token.is_used_up());
         }
         if self.tokens.len() >= MAX_TOKENS {
             let hint = "one token may have many uses: covey token --uses N";
@@ -263,6 +267,9 @@ impl Ledger {
         let Some(token) = self.tokens.get(hash) else {
             return Err(denied(format_args!("the cell does not know this token"), again));
         };
+        if token.is_for_metrics {
+            return Err(denied(format_args!("the token may only read metrics"), again));
+        }
         match (login, token.role) {
             (false, Role::Node) | (true, Role::User | Role::Admin) => {}
             (false, role) => {

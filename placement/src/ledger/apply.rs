@@ -157,6 +157,7 @@ impl Ledger {
             }),
             Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
             Command::RemoveSecret { secret } => self.remove_secret(secret),
+            Command::Monitoring(command) => self.monitor(at, command),
             Command::Recovery(step) => self.step_recovery(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),
             Command::Domain(name, step) => self.step_domain(at, name, step),

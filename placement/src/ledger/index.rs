@@ -23,6 +23,8 @@ pub struct JobIndex {
     pub(super) addresses: SharedMap<u16, u32>,
     pub(super) awaited: SharedMap<JobKey, u32>,
     pub(super) with_domain: SharedMap<JobKey, ()>,
+    /// The jobs with the key `alert` that are not stopped, without scheduled runs.
+    pub(super) with_alerts: SharedMap<JobKey, ()>,
     owners: SharedMap<String, OwnerIndex>,
 }
 
@@ -79,6 +81,9 @@ impl JobIndex {
         after(key, record).into_iter().for_each(|other| count_use(&mut self.awaited, other, sign));
         if super::domains::has_routes(&record.document) {
             set(&mut self.with_domain, key.clone(), (), sign);
+        }
+        if record.document.get("alert").is_some() && !record.stopped && record.run.is_none() {
+            set(&mut self.with_alerts, key.clone(), (), sign);
         }
         if !self.owners.contains_key(&key.owner) {
             self.owners.insert(key.owner.clone(), OwnerIndex::default());

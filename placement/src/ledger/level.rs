@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::{
     Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, RecoveryStep, Refusal, RequestStamp,
     UpdateStep,
+    alerts::{ALERT_LEVEL, has_monitoring},
     apply::{CHANGED, UNCHANGED},
     domains::DOMAIN_LEVEL,
     recovery::RECOVERY_LEVEL,
@@ -69,6 +70,11 @@ impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Monitoring(_) => ALERT_LEVEL,
+            Command::Submit { document, .. } if has_monitoring(document) => ALERT_LEVEL,
+            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_monitoring(&new.document)) => {
+                ALERT_LEVEL
+            }
             Command::Submit { document, images, .. } if needs_level_7(document, images) => 7,
             Command::SubmitAll { jobs, .. }
                 if jobs.iter().any(|new| needs_level_7(&new.document, &new.images)) =>

@@ -198,6 +198,7 @@ fn may(
         | Command::Recovery(_)
         | Command::Leases(_)
         | Command::Domain(..)
+        | Command::Monitoring(_)
         | Command::StepTimed { .. }
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,
@@ -207,6 +208,13 @@ fn may(
         (Role::Admin, _) => Ok(()),
         (Role::User, Some(job)) if may_change(job) => Ok(()),
         (Role::User, Some(job)) => Err(not_owner(who, job)),
+        (Role::User, None)
+            if let Command::Monitoring(change) = command
+                && let Some(owner) = change.owner() =>
+        {
+            let all = JobKey { owner: owner.clone(), name: "*".into() };
+            if may_change(&all) { Ok(()) } else { Err(not_owner(who, &all)) }
+        }
         // Each job is checked by the caller.
         (Role::User, None) if matches!(command, Command::SubmitAll { .. }) => Ok(()),
         (Role::User, None) => {

@@ -1,10 +1,12 @@
 //! Settings of the cell.
 
+use alloc::sync::Arc;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, DomainSettings, Ledger, Refusal, UnknownFields,
+    AlertSettings, Answer, DomainSettings, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, UNCHANGED},
 };
 
@@ -27,6 +29,8 @@ pub struct Settings {
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "DomainSettings::is_empty")]
     pub domains: DomainSettings,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub alerts: Arc<AlertSettings>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -109,6 +113,7 @@ impl Default for Settings {
             host_network: HostNetwork::All,
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
+            alerts: Arc::default(),
             unknown_fields: UnknownFields::new(),
         }
     }

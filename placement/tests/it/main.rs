@@ -22,6 +22,7 @@ mod ledger;
 mod ledger_bounds;
 mod ledger_index;
 mod ledger_properties;
+mod monitoring;
 mod node_avoidance;
 mod node_formats;
 mod owners;

@@ -1,5 +1,6 @@
 //! Benchmarks of a cell on the five hosts of a lab.
 
+pub(crate) mod alerts;
 pub(crate) mod allocs;
 pub(crate) mod batch;
 pub(crate) mod closed;

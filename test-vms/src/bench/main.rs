@@ -31,6 +31,7 @@ mod placement;
 mod random;
 mod render;
 mod report;
+mod scrape;
 mod service;
 mod soak;
 mod start;
@@ -71,6 +72,9 @@ const BENCHES: &[Bench] = &[
     ("idle", "CPU and memory with N idle tasks, compared with docker", 50, |count| Ok(idle::run(count)?)),
     ("page", "CPU of the agent for one reader of the page, three times N seconds", 45, |count| {
         Ok(page::run(count)?)
+    }),
+    ("scrape", "cost of reading 200 series of each of N tasks every 10 s", 50, |count| {
+        Ok(scrape::run(count)?)
     }),
     ("logs", "a task that logs N GiB, far more than its log limit", 4, |count| Ok(logs::run(count)?)),
     ("upgrades", "upgrades of the agent while tasks serve 500 requests a second", 100, |count| {
@@ -148,6 +152,12 @@ const BENCHES: &[Bench] = &[
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
     ("strict", "N random faults on the hosts of strict singletons", 100, cell::strict::run),
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", 8, history::run),
+    (
+        "alerts",
+        "a condition to its alert at a webhook, with N power losses of each kind",
+        2,
+        cell::alerts::run,
+    ),
     ("allocs", "an alloc with two tasks, moved N times by drains", 50, cell::allocs::run),
     ("names", "requests by name during N rolling replacements, drains and a power loss", 100, names::run),
     ("domain", "requests over HTTPS during N updates of a job and a power loss", 100, domain::run),

@@ -62,6 +62,18 @@ impl Cell {
         Self::create(small, story, hosts, TIMEOUT)
     }
 
+    /// The same with this configuration file for all agents.
+    pub(crate) fn with_config(story: &str, hosts: u32, text: &str) -> Self {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let agent_config = || Some(file.path().to_owned());
+        let kind = |name: &str, hosts, binary| LabConfig {
+            agent_config: agent_config(),
+            ..LabConfig::new(name, hosts, binary)
+        };
+        Self::create(kind, story, hosts, TIMEOUT)
+    }
+
     /// The same with virtual machines.
     pub(crate) fn with_vms(story: &str, hosts: u32) -> Self {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)

@@ -4,6 +4,7 @@
 mod fixture;
 
 mod agent_killed;
+mod alerts;
 mod all_off_and_on;
 mod allocs;
 mod antagonists;
@@ -23,6 +24,7 @@ mod job_lifecycle;
 mod ledger_damaged;
 mod linearizable;
 mod memory_shrinks;
+mod metrics;
 mod names;
 mod node_crashed;
 mod node_leaves;

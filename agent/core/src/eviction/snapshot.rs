@@ -1,7 +1,12 @@
 //! What the evictors need to know about the node's tasks. The node's loop publishes a snapshot whenever it has changed; an
 //! evictor reads the newest one and sends one event. It never waits for the loop, which may be busy just when memory is short.
 
-use placement::job::{Band, signal::Signal, update::Gate};
+use std::sync::Arc;
+
+use placement::{
+    ids::JobKey,
+    job::{Band, monitoring::Metrics, signal::Signal, update::Gate},
+};
 
 use super::victims::Candidate;
 use crate::event::RunId;
@@ -18,6 +23,18 @@ pub struct Snapshot {
     pub signals: Vec<SignalSource>,
     /// Tasks that an update judges by their own metrics. For `Event::GateRead`, not for evictors.
     pub gates: Vec<GateSource>,
+    /// Tasks whose metrics the node reads. Not for evictors either.
+    pub metrics: Vec<MetricsSource>,
+}
+
+/// A running task with the key `metrics`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct MetricsSource {
+    pub run: RunId,
+    pub job: JobKey,
+    pub metrics: Arc<Metrics>,
+    /// The port inside the container.
+    pub port: u16,
 }
 
 /// A task that is judged by its gate.

@@ -174,6 +174,7 @@ impl NodeCore {
                 snapshot.prod_limits += task.held().get(MEMORY);
             }
             snapshot.gates.extend(task.gate_source());
+            snapshot.metrics.extend(task.metrics_source());
             let Some(run) = task.run.as_ref() else { continue };
             let since_ms = match run.stage {
                 Stage::Running { since, ran_ms, .. } => Some(since.saturating_sub(ran_ms)),

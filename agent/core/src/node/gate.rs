@@ -13,7 +13,11 @@ use super::{
     NodeCore,
     task::{Goal, Stage, Task},
 };
-use crate::{event::RunId, eviction::snapshot::GateSource, record::CopyId};
+use crate::{
+    event::RunId,
+    eviction::snapshot::{GateSource, MetricsSource},
+    record::CopyId,
+};
 
 /// What is known of the present run.
 #[derive(Debug, Clone)]
@@ -74,6 +78,20 @@ impl Task {
         let (run, _) = self.running_container()?;
         let (port, from_start) = (self.record.port_inside(&gate.port), self.run.as_ref()?.gate.from_start);
         Some(GateSource { run, gate, port, from_start })
+    }
+
+    /// The same for the key `metrics`. They are also read while the task is not ready: they may say why.
+    pub(crate) fn metrics_source(&self) -> Option<MetricsSource> {
+        let spec = &self.record.spec;
+        let metrics = spec.container.metrics.clone()?;
+        let serves = self.goal == Goal::Run && self.state_now() == State::Running && !self.is_on_trial();
+        let (run, _) = self.running_container().filter(|_| serves)?;
+        Some(MetricsSource {
+            run,
+            job: spec.job.clone(),
+            port: self.record.port_inside(&metrics.port)?,
+            metrics,
+        })
     }
 
     pub(crate) fn gate_report(&self) -> Option<GateReport> {

@@ -60,6 +60,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.split_volumes());
     found.extend(cell.promised());
     found.extend(cell.brake());
+    found.extend(cell.receivers());
     found
 }
 
@@ -266,6 +267,14 @@ impl Cell<'_> {
         found.problem.tasks = brake.waiting_tasks as u32;
         found.fix("covey cell set brake-rate=1000", "only if the nodes are really down, not just cut off");
         Some(found)
+    }
+
+    fn receivers(&self) -> impl Iterator<Item = Found> {
+        doctor::failing_receivers(&self.seen.ledger, self.seen.now.wall_ms).into_iter().map(|finding| {
+            let mut found = Found::new(Waiting, ProblemKind::Finding, "receivers".into(), finding.text);
+            found.fix("covey alert ls", "shows the receivers, and the alerts that wait for them");
+            found
+        })
     }
 
     fn promised(&self) -> Option<Found> {

@@ -8,6 +8,7 @@ use crate::server::{Services, locate::exists, member::find};
 
 /// The kinds of events that this version writes. One that is missing here is still accepted if the history has such an event.
 const KINDS: &str = "\
+    alert_fired alert_resolved alerts_removed alerts_set \
     accepted adopted agent_failed agent_started agent_stopped cell_set certificate_failed \
     certificate_issued changed cp cpu_restored cpu_throttled declared_off deleted device_found \
     device_lost devices disk_full disk_short disk_well drain dropped duplicate_node evicted exec exited \

@@ -11,6 +11,7 @@ import { eventFeed } from '../parts/events.js';
 import { usageSection } from '../parts/history.js';
 import { columns, command, icon, note, section } from '../parts/layout.js';
 import { MAX_LISTED_NODES, countNodes, mapSection } from '../parts/map.js';
+import { alertSection } from '../parts/monitoring.js';
 import { noteList, problemList } from '../parts/problems.js';
 import { strip } from '../parts/state.js';
 import { jobTable, shortNodeTable } from '../parts/tables.js';
@@ -68,6 +69,7 @@ export function cellView(_, query) {
   if (postpones()) return columns(first, null, '');
   return columns([
     first,
+    alertSection(),
     cell.job_counts.all === 0 ? welcome(cell) : section('Jobs', jobTable(cell.jobs.slice(0, MAX_JOBS)),
       html`<a class="more" href="#/jobs">all ${grouped(cell.job_counts.all)}</a>`),
   ], [

@@ -8,6 +8,7 @@ import { html } from '../lib/html.js';
 import { eventSection } from '../parts/events.js';
 import { usageSection } from '../parts/history.js';
 import { button, columns, errorText, note, placeholder, section, tags, title } from '../parts/layout.js';
+import { alertSection, metricSection } from '../parts/monitoring.js';
 import { obstacles, problemList } from '../parts/problems.js';
 import { scheduleSection } from '../parts/schedule.js';
 import { hasEnded } from '../parts/state.js';
@@ -49,6 +50,7 @@ export function jobView([owner, name]) {
     return [title(heading, error && errorText(error)), body];
   }
   const waiting = job.tasks.find(task => task.condition === 'pending');
+  const running = job.tasks.find(task => task.state === 'running');
   const why = waiting && obstacles(waiting);
   // The update and the obstacles have sections of their own.
   const problems = job.problems.filter(({ kind }) => kind !== 'update_waits' && !(why && kind === 'pending'));
@@ -57,9 +59,11 @@ export function jobView([owner, name]) {
     title(heading, lead(job), buttons(job)),
     problems.length > 0 && html`<section>${problemList(problems)}</section>`,
     why,
+    alertSection(job),
     job.update && isOpen(job.update) && updateSection(job.update),
     columns([job.schedule ? scheduleSection(job) : taskSection(job), eventSection(history, filter)], [
       usage,
+      running && metricSection(running, job, `Metrics of ${nameOf(running)}`),
       job.excluded && section('Nodes without a task', job.excluded.map(text => note(sentence(text)))),
       labels && section('Labels', labels),
       job.versions.length > 0 && section('Versions', html`<ul class="versions">${job.versions.map(versionItem)}</ul>`),

@@ -12,6 +12,7 @@ import {
   button, columns, command, errorText, facts, nameLink, nodeLink, placeholder, section, tags, title,
 } from '../parts/layout.js';
 import { logSection } from '../parts/log.js';
+import { metricSection } from '../parts/monitoring.js';
 import { obstacles } from '../parts/problems.js';
 import { runSection } from '../parts/runs.js';
 import { glyph, hasEnded, stateWord } from '../parts/state.js';
@@ -80,6 +81,7 @@ export function taskView([owner, name, index]) {
     task.condition === 'pending' && obstacles(task),
     columns([hasRun && job.kind !== 'alloc' && logSection(task), past], [
       usage,
+      metricSection(task, job),
       task.state === 'running' && job.kind !== 'alloc' && lookInside(task),
       section('Facts', taskFacts(task, job)),
     ]),

@@ -51,6 +51,17 @@ pub(super) fn routes() -> Vec<Route> {
             let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
             json!(NewToken::new(token, made))
         }),
+        route!(POST "/v1/metrics/tokens", "Creates a token that may only read metrics", (
+            ttl_ms: u64 = placement::ledger::MAX_TOKEN_TTL_MS,
+            /// As for other tokens.
+            secret: Option<String>,
+        ) -> NewToken, |c| {
+            let secret = token_secret(c, secret)?;
+            let call = ChangeCall::MetricsToken { hash: hash(&secret), ttl_ms };
+            let made: Token = serde_json::from_value(c.ask(Call::Change(call)).await?).map_err(invalid)?;
+            let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
+            json!(NewToken::new(token, made))
+        }),
         route!(DELETE "/v1/tokens/{id}", "Ends a token", () -> Removed,
             |c| ChangeCall::RemoveToken { id: c.path("id")? }),
         route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| ReadCall::Quotas),

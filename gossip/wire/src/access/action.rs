@@ -35,6 +35,7 @@ impl Action {
             Call::Endpoints { .. } => by.asks(Verb::Endpoints),
             Call::Watch { job } => by.on(Verb::Watch, job, None),
             Call::Logs { job, index, .. } => by.on(Verb::Logs, job, Some(*index)),
+            Call::Metrics { job, index, .. } => by.on(Verb::Metrics, job, Some(*index)),
             Call::ImageLoad { path, name } => by.asks(Verb::ImageLoad).with(path).each("--name ", name),
             Call::ImageUpload { name, .. } => by.asks(Verb::ImageUpload).with(name),
             Call::ImageLs => by.asks(Verb::ImageLs),
@@ -116,6 +117,24 @@ impl Asker<'_> {
         Asker(owner).asks(if has_file { Verb::FileImage } else { verb }).each(&format!("{owner}/"), names)
     }
 
+    /// The agent sends requests to a receiver as root, so only admins may name one.
+    fn sets_alerts(&self, owner: Option<&str>, document: &Value) -> Action {
+        let verb = if document.get("receiver").is_some() { Verb::ReceiverSet } else { Verb::AlertSet };
+        let names = |key: &str| {
+            document
+                .get(key)
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+                .filter_map(|it| it["name"].as_str())
+        };
+        let owner = owner.unwrap_or(self.0);
+        Asker(owner)
+            .asks(verb)
+            .each(&format!("{owner}/"), names("alert"))
+            .each("--receiver ", names("receiver"))
+    }
+
     fn read(&self, call: &ReadCall) -> Action {
         match call {
             ReadCall::Nodes | ReadCall::NodeOverview { .. } => self.asks(Verb::Nodes),
@@ -141,6 +160,7 @@ impl Asker<'_> {
                     self.submits(Verb::WhatIfRun, owner.as_deref(), call.documents().iter())
                 }
             },
+            ReadCall::Alerts => self.asks(Verb::AlertLs),
             ReadCall::Cell => self.asks(Verb::Cell),
             ReadCall::Principals => self.asks(Verb::UserLs),
             ReadCall::Quotas => self.asks(Verb::QuotaLs),
@@ -170,6 +190,12 @@ impl Asker<'_> {
             ChangeCall::Scale { job, count, .. } => self.on(Verb::Scale, job, None).with(count),
             ChangeCall::SetSecret { secret, .. } => self.on(Verb::SecretSet, secret, None),
             ChangeCall::RemoveSecret { secret } => self.on(Verb::SecretRm, secret, None),
+            ChangeCall::SetAlerts { owner, document } => self.sets_alerts(owner.as_deref(), document),
+            ChangeCall::RemoveRule { rule } => self.on(Verb::AlertRm, rule, None),
+            ChangeCall::RemoveReceiver { name } => self.asks(Verb::ReceiverRm).with(name),
+            ChangeCall::MetricsToken { hash, .. } => {
+                self.asks(Verb::Token).with(format_args!("{hash:.12} --metrics"))
+            }
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =

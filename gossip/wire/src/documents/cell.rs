@@ -95,6 +95,9 @@ pub struct Token {
     pub is_team: bool,
 }
 
+/// The `role` in the documents of a token that may only read metrics.
+pub const METRICS_ROLE: &str = "metrics";
+
 /// `covey quota ls` and `covey quota capacity`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -87,6 +87,7 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     container::read(table, &mut task.container)?;
     super::stack::of_task(table, &mut task.container)?;
     super::files::read(table, &mut task)?;
+    super::monitoring::metrics(table, &mut task)?;
     consistency::check(table, &task)?;
     Ok(task)
 }

@@ -25,7 +25,7 @@ const MAX_STAGES: usize = 100;
 const MAX_RETRIES: u32 = 100;
 const MAX_SELECTOR_BYTES: usize = 500;
 /// A node keeps the readings of this time.
-const MAX_GATE_FOR_MS: u64 = 3_600_000;
+pub(super) const MAX_GATE_FOR_MS: u64 = 3_600_000;
 const MAX_ABOVE: u64 = 1 << 53;
 
 /// Reads a number of tasks, or a percentage such as `"20%"`.
@@ -74,17 +74,7 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
 fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
     let table = f.table(&GATE)?;
     let of = table.get("of").map(|f| selector(&f)).transpose()?;
-    let limit = table.required("above", "give the limit: above = \"5%\", or above = 10")?;
-    let text = limit.scalar("a number or a percentage such as \"5%\"")?;
-    let (number, percent) = text.strip_suffix('%').map_or((text.as_str(), false), |number| (number, true));
-    let above = quantity::decimal(number).filter(|above| *above <= MAX_ABOVE).ok_or_else(|| {
-        let message = format_args!("must be a number or a percentage, not `{text}`");
-        limit.error(message, Some("at most three decimals: 10, 0.5 or \"5%\"".to_string()))
-    })?;
-    if percent && of.is_none() {
-        let hint = "for instance of = \"http_requests_total\"".to_string();
-        return Err(limit.error("is a percentage, but `of` does not say of what", Some(hint)));
-    }
+    let (above, percent) = limit(&table, of.is_some())?;
     Ok(Gate {
         http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
         port: table.required("port", "name one of the task's ports")?.text("a string")?.to_string(),
@@ -98,7 +88,23 @@ fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
     })
 }
 
-fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
+/// Reads `above`: the limit in thousandths, and whether it is a percentage.
+pub(super) fn limit(table: &Table<'_>, has_of: bool) -> Result<(u64, bool), DocumentError> {
+    let limit = table.required("above", "give the limit: above = \"5%\", or above = 10")?;
+    let text = limit.scalar("a number or a percentage such as \"5%\"")?;
+    let (number, percent) = text.strip_suffix('%').map_or((text.as_str(), false), |number| (number, true));
+    let above = quantity::decimal(number).filter(|above| *above <= MAX_ABOVE).ok_or_else(|| {
+        let message = format_args!("must be a number or a percentage, not `{text}`");
+        limit.error(message, Some("at most three decimals: 10, 0.5 or \"5%\"".to_string()))
+    })?;
+    if percent && !has_of {
+        let hint = "for instance of = \"http_requests_total\"".to_string();
+        return Err(limit.error("is a percentage, but `of` does not say of what", Some(hint)));
+    }
+    Ok((above, percent))
+}
+
+pub(super) fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
     let text = f.text("a string")?;
     if text.len() > MAX_SELECTOR_BYTES {
         return Err(f.error(format_args!("has more than {MAX_SELECTOR_BYTES} bytes"), None));

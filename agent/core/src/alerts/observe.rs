@@ -1,0 +1,146 @@
+//! Compares the rules of alerts with the problems of the cell, and with the figures of tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use placement::{
+    ids::{JobKey, NodeId},
+    job::monitoring::{AlertSeverity, Condition},
+    ledger::{ActiveRule, AlertKey, Ledger, ROOT, Subject},
+    view::{NodeStatus, View},
+};
+use wire::{
+    monitoring::RuleFigures,
+    problems::{Problem, ProblemKind, ProblemSeverity},
+};
+
+use super::{Observation, Sign};
+
+/// A problem with all that it affects.
+#[derive(Debug, Clone)]
+pub struct Affected {
+    pub problem: Problem,
+    /// A scheduled run counts as the job with its schedule.
+    pub jobs: BTreeSet<JobKey>,
+    /// Names. Empty if the problem is one of jobs.
+    pub nodes: Vec<String>,
+    /// It is a problem of its jobs, and not one of nodes or of the cell.
+    pub is_of_jobs: bool,
+}
+
+/// What the nodes have said about the rules.
+#[derive(Debug, Default)]
+pub struct Figures {
+    by_rule: BTreeMap<(JobKey, String), RuleFigures>,
+    /// By job: the name of a node that has one of its tasks, and has not answered.
+    silent: BTreeMap<JobKey, String>,
+}
+
+impl Figures {
+    /// Adds figures of other tasks.
+    pub fn add(&mut self, figures: impl IntoIterator<Item = RuleFigures>) {
+        for one in figures {
+            let key = (one.job.clone(), one.rule.clone());
+            match self.by_rule.get_mut(&key) {
+                Some(sum) => sum.add(one),
+                None => drop(self.by_rule.insert(key, one)),
+            }
+        }
+    }
+
+    /// Records that a node with tasks of these jobs has not answered.
+    pub fn add_silent(&mut self, node: &str, jobs: BTreeSet<JobKey>) {
+        self.silent.extend(jobs.into_iter().map(|job| (job, node.to_owned())));
+    }
+
+    /// One for each rule and job.
+    pub fn into_sums(self) -> Vec<RuleFigures> {
+        self.by_rule.into_values().collect()
+    }
+}
+
+/// The nodes that have tasks of these jobs and are not gone, each with those of its jobs.
+pub fn nodes_with(view: &View, jobs: &BTreeSet<JobKey>) -> BTreeMap<NodeId, BTreeSet<JobKey>> {
+    let owners: BTreeSet<&String> = jobs.iter().map(|job| &job.owner).collect();
+    let present = view.nodes.iter().filter(|(_, node)| node.status != NodeStatus::Gone);
+    let all = present.map(|(id, node)| {
+        let tasks = node.tasks.values().filter(|task| owners.contains(&task.job.owner));
+        (*id, tasks.map(|task| task.job.base()).filter(|job| jobs.contains(job)).collect::<BTreeSet<_>>())
+    });
+    all.filter(|(_, own)| !own.is_empty()).collect()
+}
+
+/// All that the rules say now. `problems`: worst first.
+pub fn observe(
+    ledger: &Ledger,
+    rules: &[ActiveRule],
+    problems: &[Affected],
+    figures: &Figures,
+) -> Vec<Observation> {
+    let mut by_kind: BTreeMap<String, Vec<&Affected>> = BTreeMap::new();
+    for one in problems {
+        by_kind.entry(one.problem.kind.to_string()).or_default().push(one);
+    }
+    let mut seen = Vec::new();
+    for rule in rules {
+        let Condition::Problem(kinds) = &rule.rule.condition else {
+            seen.extend(of_metric(ledger, rule, figures));
+            continue;
+        };
+        for one in kinds.iter().filter_map(|kind| by_kind.get(kind)).flatten() {
+            let is_broken = one.problem.severity.is(ProblemSeverity::Broken);
+            let severity = if is_broken { AlertSeverity::Critical } else { AlertSeverity::Warning };
+            let says =
+                |subject| observation(rule, subject, (Sign::Problem, severity), one.problem.cause.clone());
+            seen.extend(subjects(rule, one).into_iter().map(says));
+        }
+    }
+    seen
+}
+
+fn observation(
+    ActiveRule { owner, rule, .. }: &ActiveRule,
+    subject: Subject,
+    (sign, severity): (Sign, AlertSeverity),
+    text: String,
+) -> Observation {
+    let key = AlertKey { owner: owner.clone(), rule: rule.name.clone(), subject };
+    Observation { key, sign, for_ms: rule.for_ms, severity: rule.severity.unwrap_or(severity), text }
+}
+
+/// `covey why` joins jobs and nodes with one cause, in groups that change. Alerts do not, so that their ids stay.
+fn subjects(rule: &ActiveRule, one: &Affected) -> Vec<Subject> {
+    let is_of_placer =
+        [ProblemKind::NoMajority, ProblemKind::NoPlacer].iter().any(|kind| one.problem.kind.is(*kind));
+    match rule.job() {
+        Some(job) => one.jobs.contains(&job).then_some(Subject::Job(job)).into_iter().collect(),
+        None if one.is_of_jobs => {
+            let own = one.jobs.iter().filter(|job| rule.owner == ROOT || job.owner == rule.owner);
+            own.cloned().map(Subject::Job).collect()
+        }
+        None if is_of_placer => vec![Subject::Cell("cell".into())],
+        None if one.nodes.is_empty() => vec![Subject::Cell(one.problem.subject.clone())],
+        None => one.nodes.iter().cloned().map(Subject::Node).collect(),
+    }
+}
+
+fn of_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Option<Observation> {
+    let job = rule.job()?;
+    let record = ledger.jobs.get(&job).filter(|record| !record.is_ended())?;
+    let said = figures.by_rule.get(&(job.clone(), rule.rule.name.clone()));
+    let within = said.map_or(0, |said| said.within);
+    let is_service = !record.is_batch() && record.desired_indexes().next().is_some();
+    let missing = Sign::NoFigure { is_fault: is_service && within == 0 };
+    let (sign, text) = match (said, figures.silent.get(&job)) {
+        (Some(said), _) if said.above > 1 => (
+            Sign::Above { held_ms: said.held_ms },
+            format!("{}; likewise {} more", said.text, said.above - 1),
+        ),
+        (Some(said), _) if said.above == 1 => (Sign::Above { held_ms: said.held_ms }, said.text.clone()),
+        (_, Some(node)) => (missing, format!("there is no figure from {node}, which does not answer")),
+        _ if within > 0 => (Sign::Within, String::new()),
+        (Some(said), None) => (missing, format!("no task has a figure; {}", said.text)),
+        (None, None) if is_service => (missing, "no task has a figure: none with metrics runs".into()),
+        (None, None) => return None,
+    };
+    Some(observation(rule, Subject::Job(job), (sign, AlertSeverity::Warning), text))
+}

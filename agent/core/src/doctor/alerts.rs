@@ -1,0 +1,49 @@
+//! Findings about alerts: why somebody would not be told.
+
+use placement::ledger::Ledger;
+
+use super::{Finding, Severity, approximate_duration, finding, list};
+use crate::alerts::messages;
+
+/// Receivers whose requests fail. `now_ms`: milliseconds since 1970.
+pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+    let failing = ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
+        let failure = ledger.alerts.failures.get(&receiver.key(name))?;
+        let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
+        let text = format!("the receiver {name} has not taken alerts for {time}: {}", failure.text);
+        let waiting = messages::receiver(ledger, name, receiver).waiting;
+        let means =
+            format!("nobody is told through it; covey tries again, and alerts that wait for it: {waiting}");
+        let hint = format!(
+            "repair it, give it another URL with covey alert set, or: covey alert rm --receiver {name}"
+        );
+        Some(finding("receiver", Vec::new(), text, &means, &hint))
+    });
+    failing.collect()
+}
+
+/// All findings about alerts. `now_ms`: milliseconds since 1970.
+pub fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+    let mut found = failing_receivers(ledger, now_ms);
+    let mut note = |kind, text, means: &str, hint: &str| {
+        found.push(Finding { severity: Severity::Note, ..finding(kind, Vec::new(), text, means, hint) });
+    };
+    let rules = ledger.alert_rules();
+    let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());
+    let idle: Vec<String> = idle.map(|it| format!("{}/{}", it.owner, it.rule.name)).collect();
+    if !idle.is_empty() {
+        let text =
+            format!("rules of alerts are about jobs that do not exist, or have no metrics: {}", list(&idle));
+        note(
+            "alert_rule",
+            text,
+            "they have no figures",
+            "covey alert ls says more; covey alert rm deletes one",
+        );
+    }
+    if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {
+        let text = "alerts fire, and the cell has no receiver".to_owned();
+        note("receiver", text, "only covey alert ls and the page show them", "see covey alert set --help");
+    }
+    found
+}

@@ -1,0 +1,261 @@
+//! What a node keeps of the metrics of one run (`task.metrics`): some series with their recent values, and the figures of the rules
+//! of alerts. Its size does not depend on what the task answers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use placement::{
+    ids::JobKey,
+    job::{monitoring::Rule, update::Gate},
+    ledger::truncate,
+    time::Now,
+};
+use wire::monitoring::{MetricSeries, RuleFigures, TaskMetrics};
+
+use crate::{
+    gate::Meter,
+    metrics::{Matcher, Series, is_counter},
+};
+
+/// An answer with more series is refused.
+const MAX_SERIES: usize = 50_000;
+const MAX_KEPT: usize = 32;
+/// An hour, at the usual interval.
+const MAX_POINTS: usize = 360;
+/// Series in the answer to a selector.
+const MAX_SELECTED: usize = 1_000;
+/// Series with longer names and labels are neither kept nor selected.
+const MAX_NAME_BYTES: usize = 500;
+const MAX_TEXT_BYTES: usize = 600;
+/// A share whose divisor has not increased for this time counts as within its limit, in milliseconds.
+const MAX_IDLE_MS: u64 = 300_000;
+
+/// The readings of one run.
+#[derive(Debug)]
+pub struct Scraped {
+    keep: Vec<String>,
+    /// Those of `keep`. None: not compiled yet.
+    matchers: Option<Result<Vec<Matcher>, String>>,
+    times_ms: VecDeque<u64>,
+    kept: Vec<Kept>,
+    /// Of the last reading: the number of its series, whether more were chosen than kept, and why it has none.
+    series: usize,
+    is_truncated: bool,
+    error: Option<String>,
+    /// By the name of the rule.
+    judges: BTreeMap<String, Judge>,
+}
+
+#[derive(Debug)]
+struct Kept {
+    name: String,
+    is_counter: bool,
+    /// The last value, and its monotonic time.
+    last: Option<(f64, u64)>,
+    /// The last one belongs to the last of `times_ms`. NaN: there was no value.
+    points: VecDeque<f32>,
+}
+
+impl Kept {
+    fn push(&mut self, value: Option<f64>, at_ms: u64) {
+        let point = match (value, self.last) {
+            (Some(value), _) if !self.is_counter => value,
+            // A counter that has become smaller was reset.
+            (Some(value), Some((before, then_ms))) => {
+                (if value < before { value } else { value - before }) * 1000.0
+                    / at_ms.saturating_sub(then_ms) as f64
+            }
+            _ => f64::NAN,
+        };
+        self.last = value.map(|value| (value, at_ms)).or(self.last);
+        push(&mut self.points, point as f32);
+    }
+}
+
+fn push<T>(points: &mut VecDeque<T>, point: T) {
+    if points.len() == MAX_POINTS {
+        points.pop_front();
+    }
+    points.push_back(point);
+}
+
+/// The number of series in an answer.
+fn count(text: &str) -> Result<usize, String> {
+    match text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).take(MAX_SERIES + 1).count()
+    {
+        count if count > MAX_SERIES => Err(format!("it has more than {MAX_SERIES} series")),
+        count => Ok(count),
+    }
+}
+
+/// The series that one of the selectors matches. Without selectors: all but the buckets of histograms.
+fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Series<'t>> {
+    let may_match = move |line: &&str| {
+        matchers.is_empty() || matchers.iter().any(|matcher| line.starts_with(&matcher.metric))
+    };
+    let matches = move |series: &Series<'_>| match matchers {
+        [] => !series.metric.ends_with("_bucket"),
+        _ => matchers.iter().any(|matcher| matcher.metric == series.metric && matcher.matches(series)),
+    };
+    let all = text.lines().map(str::trim_ascii_start).filter(may_match).filter_map(Series::read);
+    all.filter(|series| series.id.len() <= MAX_NAME_BYTES).filter(matches)
+}
+
+/// The present values of the series that a selector matches.
+///
+/// # Errors
+/// The selector cannot be used, or the answer has too many series.
+pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
+    let (series, matchers) = (count(text)? as u32, [Matcher::small(selector)?]);
+    let counter = is_counter(text, &matchers[0].metric);
+    let item = |series: Series<'_>| {
+        let value = Some(series.value).filter(|value| value.is_finite());
+        MetricSeries { name: series.id.into(), counter, value, points: Vec::new() }
+    };
+    let mut found = chosen(text, &matchers);
+    let items = found.by_ref().take(MAX_SELECTED).map(item).collect();
+    let truncated = found.next().is_some();
+    Ok(TaskMetrics { enabled: true, series, items, truncated, ..TaskMetrics::default() })
+}
+
+impl Scraped {
+    /// `keep`: the selectors of the series that are kept.
+    pub fn new(keep: Vec<String>) -> Scraped {
+        Scraped {
+            keep,
+            matchers: None,
+            times_ms: VecDeque::new(),
+            kept: Vec::new(),
+            series: 0,
+            is_truncated: false,
+            error: Some("its metrics were not read yet".into()),
+            judges: BTreeMap::new(),
+        }
+    }
+
+    /// Takes an answer of the task, or why there is none. `rules`: those about the metrics of its job.
+    pub fn read(&mut self, answer: Result<&str, String>, rules: &[Rule], at: Now) {
+        let counted = answer.and_then(|text| Ok((text, count(text)?)));
+        self.series = counted.as_ref().map_or(0, |(_, series)| *series);
+        let answer = counted.map(|(text, _)| text);
+        push(&mut self.times_ms, at.wall_ms);
+        self.error = answer.clone().and_then(|text| self.keep_series(text, at.mono_ms)).err();
+        if self.error.is_some() {
+            self.kept.iter_mut().for_each(|kept| kept.push(None, at.mono_ms));
+        }
+        let mut before = std::mem::take(&mut self.judges);
+        for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
+            let known = before.remove(name).filter(|judge| judge.gate == gate);
+            let mut judge = known.unwrap_or_else(|| Judge::new(gate));
+            judge.read(answer.clone(), at.mono_ms);
+            self.judges.insert(name.clone(), judge);
+        }
+    }
+
+    /// A series that an answer does not have is dropped.
+    fn keep_series(&mut self, text: &str, at_ms: u64) -> Result<(), String> {
+        let compile = || self.keep.iter().map(|selector| Matcher::small(selector)).collect();
+        let matchers = self.matchers.get_or_insert_with(compile).as_ref().map_err(String::clone)?;
+        let (mut found, mut before) = (chosen(text, matchers), std::mem::take(&mut self.kept));
+        for series in found.by_ref().take(MAX_KEPT) {
+            let mut kept = match before.iter().position(|kept| kept.name == series.id) {
+                Some(at) => before.remove(at),
+                None => {
+                    let is_counter = is_counter(text, series.metric);
+                    Kept { name: series.id.into(), is_counter, last: None, points: VecDeque::new() }
+                }
+            };
+            kept.push(Some(series.value), at_ms);
+            self.kept.push(kept);
+        }
+        self.is_truncated = found.next().is_some();
+        Ok(())
+    }
+
+    /// The kept series.
+    pub fn document(&self) -> TaskMetrics {
+        let item = |kept: &Kept| {
+            let before = std::iter::repeat_n(None, self.times_ms.len().saturating_sub(kept.points.len()));
+            MetricSeries {
+                name: kept.name.clone(),
+                counter: kept.is_counter,
+                value: kept.last.map(|(value, _)| value).filter(|value| value.is_finite()),
+                points: before
+                    .chain(kept.points.iter().map(|it| Some(*it).filter(|it| it.is_finite())))
+                    .collect(),
+            }
+        };
+        TaskMetrics {
+            enabled: true,
+            error: self.error.clone(),
+            series: self.series as u32,
+            truncated: self.is_truncated,
+            times_ms: self.times_ms.iter().copied().collect(),
+            items: self.kept.iter().map(item).collect(),
+        }
+    }
+
+    /// What each rule says about this run, which belongs to the task `index` of `job`.
+    pub fn figures(&self, job: &JobKey, index: u32) -> Vec<RuleFigures> {
+        let figures = |(rule, judge): (&String, &Judge)| {
+            let within = judge.has_figure && judge.above.is_none();
+            let text = if within { String::new() } else { format!("{}/{index}: {}", job.name, judge.text) };
+            RuleFigures {
+                job: job.base(),
+                rule: rule.clone(),
+                above: judge.above.is_some().into(),
+                within: within.into(),
+                held_ms: judge.above.map_or(0, |(from, until)| until.saturating_sub(from)),
+                text: truncate(text, MAX_TEXT_BYTES),
+            }
+        };
+        self.judges.iter().map(figures).collect()
+    }
+}
+
+/// Judges the run by one rule, as a gate does.
+#[derive(Debug)]
+struct Judge {
+    gate: Gate,
+    meter: Result<Meter, String>,
+    /// The first reading of a counter says nothing.
+    was_read: bool,
+    has_figure: bool,
+    /// The monotonic times of the first and of the last reading since the figure is above the limit.
+    above: Option<(u64, u64)>,
+    /// The last figure, or why there is none.
+    text: String,
+}
+
+impl Judge {
+    fn new(gate: Gate) -> Judge {
+        let meter = Meter::small(&gate);
+        Judge { gate, meter, was_read: false, has_figure: false, above: None, text: String::new() }
+    }
+
+    fn read(&mut self, answer: Result<&str, String>, at_ms: u64) {
+        let figure = match (answer, &mut self.meter) {
+            (_, Err(why)) => Err(why.clone()),
+            (Err(why), _) => Err(why),
+            (Ok(text), Ok(meter)) => {
+                let figure = meter.read(text, at_ms);
+                if meter.is_idle() { Ok(None) } else { figure }
+            }
+        };
+        self.has_figure = figure.is_ok() && self.was_read;
+        self.was_read |= figure.is_ok();
+        let since_ms = self.above.map(|(since_ms, _)| since_ms);
+        match figure {
+            Ok(Some(figure)) => {
+                let is_above = i128::from(figure) > i128::from(self.gate.above);
+                self.above = is_above.then_some((since_ms.unwrap_or(at_ms), at_ms));
+                self.text = self.gate.describe(figure);
+            }
+            Ok(None) => self.above = self.above.filter(|(_, last_ms)| at_ms < last_ms + MAX_IDLE_MS),
+            // Not a sign of health: the time above the limit continues.
+            Err(why) => (self.above, self.text) = (since_ms.map(|since_ms| (since_ms, at_ms)), why),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

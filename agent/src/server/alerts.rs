@@ -1,0 +1,110 @@
+//! `covey alert`. `evaluate` fires and resolves alerts, and `deliver` sends them. No answer, event or error has a receiver's URL.
+
+mod deliver;
+mod evaluate;
+
+use std::collections::BTreeMap;
+
+use placement::{
+    ids::JobKey,
+    job::monitoring::{AlertFile, NewReceiver},
+    ledger::{Command, Monitoring, Receiver, Refusal, RequestStamp},
+};
+use serde_json::{Value, json};
+use wire::{
+    EventRecord,
+    monitoring::{AlertsChanged, MonitoringRequest, MonitoringResponse},
+};
+
+pub(crate) use self::evaluate::{HandOver, run};
+use super::{
+    Services,
+    change::{owner_of, propose},
+    forward::ForwardError,
+    invalid,
+};
+use crate::{journal::of_cell, secrets};
+
+pub(super) async fn set(
+    services: &Services,
+    stamp: &RequestStamp,
+    owner: Option<&String>,
+    document: &Value,
+) -> Result<Value, ForwardError> {
+    let AlertFile { rules, receivers } = AlertFile::from_document(document).map_err(Refusal::from)?;
+    let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(services, new)?)));
+    let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
+    let names = (rules.iter().map(|rule| rule.name.clone()).collect(), receivers.keys().cloned().collect());
+    change(services, stamp, Monitoring::Set { owner: owner_of(stamp, owner)?, rules, receivers }, names).await
+}
+
+/// The same URL keeps its ciphertext, so that the ledger sees no change.
+fn seal(
+    services: &Services,
+    NewReceiver { name, kind, url, owners }: NewReceiver,
+) -> Result<Receiver, Refusal> {
+    let parsed = reqwest::Url::parse(&url);
+    let parsed =
+        parsed.map_err(|why| invalid(format!("the URL of the receiver {name} is not valid: {why}")))?;
+    let old = services.cell.state().settings.alerts.receivers.get(&name).map(|old| old.url.clone());
+    let old = old.filter(|old| secrets::open(&services.identity, old).is_ok_and(|old| old == url.as_bytes()));
+    let url = old.map_or_else(|| secrets::seal(&services.identity, url.as_bytes()), Ok)?;
+    Ok(Receiver { kind, url, origin: parsed.origin().ascii_serialization(), owners, index: 0 })
+}
+
+pub(super) async fn remove_rule(
+    services: &Services,
+    stamp: &RequestStamp,
+    JobKey { owner, name }: JobKey,
+) -> Result<Value, ForwardError> {
+    let names = (vec![name.clone()], Vec::new());
+    change(services, stamp, Monitoring::RemoveRule { owner, name }, names).await
+}
+
+pub(super) async fn remove_receiver(
+    services: &Services,
+    stamp: &RequestStamp,
+    name: &str,
+) -> Result<Value, ForwardError> {
+    change(services, stamp, Monitoring::RemoveReceiver { name: name.into() }, (Vec::new(), vec![name.into()]))
+        .await
+}
+
+/// Commits the change of the rules and receivers with these names, and records its event.
+async fn change(
+    services: &Services,
+    stamp: &RequestStamp,
+    command: Monitoring,
+    (rules, receivers): (Vec<String>, Vec<String>),
+) -> Result<Value, ForwardError> {
+    let is_set = matches!(command, Monitoring::Set { .. });
+    let (kind, verb) = if is_set { ("alerts_set", "set") } else { ("alerts_removed", "removed") };
+    let owner = command.owner().cloned();
+    let (_, changed) = propose(services, stamp, Command::Monitoring(command)).await?;
+    if changed {
+        let named = rules.iter().map(|name| format!("the rule {name}"));
+        let named: Vec<String> =
+            named.chain(receivers.iter().map(|name| format!("the receiver {name}"))).collect();
+        let event = of_cell(kind, format!("{} {verb} {}", stamp.principal.0, named.join(", ")));
+        services.journal.by(&stamp.principal, EventRecord { owner, ..event });
+    }
+    let has_receiver = !services.cell.state().settings.alerts.receivers.is_empty();
+    Ok(json!(AlertsChanged { rules, receivers, changed, has_receiver }))
+}
+
+/// Answers another node.
+pub(super) async fn answer(
+    services: &Services,
+    request: MonitoringRequest,
+) -> Result<MonitoringResponse, Refusal> {
+    Ok(match request {
+        MonitoringRequest::Metrics { task, select } => {
+            MonitoringResponse::Metrics(Box::new(services.scraper.of_task(task, select).await))
+        }
+        MonitoringRequest::Figures => MonitoringResponse::Figures(services.scraper.figures().await),
+        MonitoringRequest::TakeAlerts(alerts) => {
+            services.hand_over.take(alerts)?;
+            MonitoringResponse::Taken
+        }
+    })
+}

@@ -1,0 +1,160 @@
+//! Sends alerts to their receivers. There is no queue: each attempt takes what the receiver does not know from the present alerts.
+
+use std::{collections::BTreeMap, error::Error, time::Duration};
+
+use agent_core::alerts::{Tracker, messages};
+use host::clock;
+use placement::{
+    job::monitoring::ReceiverKind,
+    ledger::{Alert, Ledger, Receiver},
+};
+use reqwest::{Client, Url, redirect::Policy};
+use serde_json::{Value, json};
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::Instant,
+};
+
+use crate::{identity::IdentityHandle, secrets};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failure grows by this with each further one, up to the maximum.
+const RETRY_STEP: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(20);
+/// An Alertmanager forgets its alerts when it restarts, so it gets those that fire again and again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// Alerts in one request to an Alertmanager.
+const MAX_BATCH: usize = 100;
+const ALERTMANAGER_PATH: &str = "/api/v2/alerts";
+
+/// The key of a receiver, the alerts that it has accepted, and why it has not accepted all.
+type Outcome = (String, Vec<(String, Alert)>, Option<String>);
+
+/// The attempts to reach the receivers: at most one for each at a time.
+#[derive(Default)]
+pub(super) struct Deliveries {
+    running: JoinSet<Outcome>,
+    /// By the receiver's key.
+    timers: BTreeMap<String, Timers>,
+}
+
+struct Timers {
+    /// None: an attempt is under way.
+    next_attempt: Option<Instant>,
+    next_repeat: Instant,
+    failures: u32,
+}
+
+impl Deliveries {
+    /// Tells the tracker the results of the attempts that have ended.
+    pub(super) fn collect(&mut self, tracker: &mut Tracker) {
+        while let Some(ended) = self.running.try_join_next() {
+            let Ok((key, accepted, failure)) = ended else {
+                // It is not known whose attempt has panicked.
+                self.timers.clear();
+                continue;
+            };
+            if let Some(timers) = self.timers.get_mut(&key) {
+                timers.failures = if failure.is_some() { timers.failures.saturating_add(1) } else { 0 };
+                let pause = (RETRY_STEP * timers.failures.saturating_sub(1)).min(MAX_PAUSE);
+                timers.next_attempt = Some(Instant::now() + pause);
+            }
+            tracker.delivered(&key, &accepted, failure, clock::now().wall_ms);
+        }
+    }
+
+    /// Starts an attempt for each receiver that has something to get.
+    pub(super) fn start(&mut self, tracker: &Tracker, ledger: &Ledger, identity: &IdentityHandle) {
+        let (now, mut before) = (Instant::now(), std::mem::take(&mut self.timers));
+        for (name, receiver) in &ledger.settings.alerts.receivers {
+            let (key, new) =
+                (receiver.key(name), Timers { next_attempt: Some(now), next_repeat: now, failures: 0 });
+            let timers = self.timers.entry(key.clone()).or_insert(before.remove(&key).unwrap_or(new));
+            if timers.next_attempt.is_none_or(|next| now < next) {
+                continue;
+            }
+            let repeat = receiver.kind == ReceiverKind::Alertmanager
+                && (now >= timers.next_repeat || timers.failures > 0);
+            let due = tracker.due(name, receiver, repeat);
+            if due.is_empty() {
+                continue;
+            }
+            timers.next_attempt = None;
+            if repeat {
+                timers.next_repeat = now + REPEAT_INTERVAL;
+            }
+            let (receiver, identity, cell) =
+                (receiver.clone(), identity.clone(), messages::cell_name(ledger).to_owned());
+            self.running.spawn(async move {
+                let mut accepted = Vec::new();
+                let failure = send((receiver, identity), &cell, &due, &mut accepted).await.err();
+                (key, accepted, failure)
+            });
+        }
+    }
+}
+
+/// An alert that the receiver refuses does not hold up the others.
+async fn send(
+    (receiver, identity): (Receiver, IdentityHandle),
+    cell: &str,
+    alerts: &[(String, Alert)],
+    accepted: &mut Vec<(String, Alert)>,
+) -> Result<(), String> {
+    let kind = receiver.kind;
+    let (client, url) =
+        spawn_blocking(move || connect(&receiver, &identity)).await.map_err(|why| why.to_string())??;
+    let mut result = Ok(());
+    for batch in alerts.chunks(if kind == ReceiverKind::Webhook { 1 } else { MAX_BATCH }) {
+        let mut items = batch.iter().map(|(id, alert)| messages::item(cell, id, alert));
+        let body: Value = match kind {
+            ReceiverKind::Webhook => json!(items.next()),
+            ReceiverKind::Alertmanager => {
+                items.map(|it| messages::for_alertmanager(&it, clock::now().wall_ms)).collect()
+            }
+        };
+        // Its answer is not read: only the status counts.
+        let status = client.post(url.clone()).json(&body).send().await.map_err(describe)?.status();
+        if status.is_success() {
+            accepted.extend_from_slice(batch);
+            continue;
+        }
+        result = Err(format!("it answered {status}"));
+        if !status.is_client_error() || status == reqwest::StatusCode::TOO_MANY_REQUESTS {
+            break;
+        }
+    }
+    result
+}
+
+/// Opens the URL, and makes a client for it. That reads files.
+fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Url), String> {
+    if receiver.url.authority != identity.identity().cell {
+        return Err("its URL was lost with the cell's earlier authority, and must be set again".into());
+    }
+    let text = secrets::open(identity, &receiver.url).map_err(|why| why.message)?;
+    let mut url =
+        Url::parse(&String::from_utf8_lossy(&text)).map_err(|why| format!("its URL is not valid: {why}"))?;
+    if receiver.kind == ReceiverKind::Alertmanager && !url.path().ends_with(ALERTMANAGER_PATH) {
+        let path = format!("{}{ALERTMANAGER_PATH}", url.path().trim_end_matches('/'));
+        url.set_path(&path);
+    }
+    let client = Client::builder()
+        // A receiver must not lead the agent to the node's loopback, or to a cloud's metadata service.
+        .redirect(Policy::none())
+        // With plain HTTP there is nothing to verify, and this machine needs no root certificates.
+        .tls_danger_accept_invalid_certs(url.scheme() == "http")
+        .timeout(REQUEST_TIMEOUT)
+        .user_agent(concat!("covey/", env!("CARGO_PKG_VERSION")));
+    Ok((client.build().map_err(describe)?, url))
+}
+
+/// The deepest cause, which has no URL.
+fn describe(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
+    }
+    let error = error.without_url();
+    let deepest = std::iter::successors(Some(&error as &dyn Error), |&why| why.source()).last();
+    deepest.map(ToString::to_string).unwrap_or_default().replace(char::is_control, " ")
+}

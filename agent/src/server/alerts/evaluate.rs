@@ -1,0 +1,253 @@
+//! Evaluates the rules of alerts. The placer does that, and stores the alerts in the ledger. While there is none, the first voter that
+//! is alive stands in: it fires alerts and resolves none, and hands them to the next placer.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use agent_core::{
+    alerts::{
+        Observation, Tracker, messages,
+        observe::{Affected, Figures, nodes_with, observe},
+    },
+    place::{PlacerCore, lease::MAX_QUORUM_AGE_MS},
+    summary::Survey,
+};
+use host::{clock, ticks::tick};
+use placement::{
+    ids::{Activation, JobKey, NodeId},
+    ledger::{ActiveRule, Alert, AlertState, Command, Entry, Ledger, Refusal, RuleSource, Subject},
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+use wire::{
+    EventRecord,
+    monitoring::{MonitoringRequest, MonitoringResponse},
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use super::deliver::Deliveries;
+use crate::{
+    journal::{of_cell, of_job, of_node},
+    server::{Services, gather, survey},
+};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+/// In a large cell the rules are evaluated less often: after this time for each node.
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(5);
+/// A voter stands in when no placer has answered for this time.
+const STAND_IN_AFTER: Duration = Duration::from_secs(6);
+/// For the answer of another node, and for an entry of the ledger.
+const TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Alerts that other nodes have handed over since the last round.
+const MAX_HANDED_OVER: usize = 10_000;
+
+/// The alerts that other nodes have handed to this one. None: it does not evaluate the rules as the placer.
+#[derive(Default)]
+pub(crate) struct HandOver(Mutex<Option<BTreeMap<String, Alert>>>);
+
+impl HandOver {
+    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<String, Alert>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn take(&self, alerts: BTreeMap<String, Alert>) -> Result<(), Refusal> {
+        let mut taken = self.lock();
+        let taken = taken.as_mut().ok_or_else(|| Refusal::new("conflict", "it is not the placer", None))?;
+        let room = MAX_HANDED_OVER.saturating_sub(taken.len());
+        taken.extend(alerts.into_iter().take(room));
+        Ok(())
+    }
+}
+
+/// What the rules are compared with.
+struct Look {
+    problems: Vec<Affected>,
+    /// The nodes that are asked for figures, with their jobs.
+    nodes: BTreeMap<NodeId, BTreeSet<JobKey>>,
+    /// Each node has reported, or is gone.
+    is_complete: bool,
+}
+
+struct Evaluator<'a> {
+    services: &'a Services,
+    /// None: another node evaluates the rules.
+    tracker: Option<Tracker>,
+    /// Of the placer whose state the tracker has.
+    activation: Option<Activation>,
+    placer_seen: Instant,
+    next_look: Instant,
+    deliveries: Deliveries,
+}
+
+/// Never returns. It has no timer while the cell has no rule and no receiver.
+pub(crate) async fn run(services: Arc<Services>) {
+    let (cell, mut applied) = (&services.cell, services.cell.ledger.applied_index());
+    loop {
+        while !cell.state().uses_alerts() {
+            if applied.changed().await.is_err() {
+                return pending().await;
+            }
+        }
+        let mut evaluator = Evaluator {
+            services: &services,
+            tracker: None,
+            activation: None,
+            placer_seen: Instant::now(),
+            next_look: Instant::now(),
+            deliveries: Deliveries::default(),
+        };
+        while cell.state().uses_alerts() {
+            evaluator.round().await;
+            tick(ROUND_INTERVAL).await;
+        }
+        *services.hand_over.lock() = None;
+    }
+}
+
+impl Evaluator<'_> {
+    async fn round(&mut self) {
+        let (services, cell) = (self.services, &self.services.cell);
+        let has_quorum = cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS);
+        let activation = match has_quorum {
+            true => services.placer.read(|core| core.activation()).await.flatten(),
+            false => None,
+        };
+        let handed = std::mem::replace(&mut *services.hand_over.lock(), activation.map(|_| BTreeMap::new()));
+        let from_ledger = || Tracker::new(AlertState::clone(&cell.state().alerts));
+        if activation.is_some() && activation != self.activation {
+            let own = self.tracker.take().map(|tracker| tracker.firing()).unwrap_or_default();
+            self.tracker.insert(from_ledger()).adopt(own);
+            self.activation = activation;
+        }
+        if let Some(tracker) = &mut self.tracker {
+            tracker.adopt(handed.unwrap_or_default());
+            self.deliveries.collect(tracker);
+        }
+        if activation.is_some() {
+            self.placer_seen = Instant::now();
+        } else if !self.stands_in().await {
+            return;
+        }
+        let (ledger, tracker) = (cell.state(), self.tracker.get_or_insert_with(from_ledger));
+        if Instant::now() >= self.next_look
+            && let Some((seen, is_complete)) = evaluate(services, &ledger, activation.is_some()).await
+        {
+            self.next_look = Instant::now() + INTERVAL_PER_NODE * ledger.roster.len() as u32;
+            let id = ledger.cell.as_ref().map_or("", |cell| &cell.id.0);
+            for alert in tracker.update(id, seen, is_complete, clock::now().wall_ms) {
+                services.journal.add(event(&ledger, &alert.key.id(id), &alert));
+            }
+        }
+        tracker.prune(&ledger.settings.alerts.receivers);
+        // First the entry, so that the next placer resolves what was sent. If that fails, the alerts are sent all the same.
+        if let Some(step) = activation.and_then(|_| tracker.step(&ledger.alerts)) {
+            let entry = Entry::new(None, clock::now().wall_ms, Command::Monitoring(step));
+            let _ = timeout(TIMEOUT, cell.ledger.propose(&entry)).await;
+        }
+        self.deliveries.start(tracker, &ledger, &services.identity);
+    }
+
+    /// Whether this node has to evaluate the rules although it is not the placer. If there is one, it gets this node's alerts.
+    async fn stands_in(&mut self) -> bool {
+        let (cell, identity) = (&self.services.cell, &self.services.identity);
+        let (me, voters) = (cell.me(), cell.ledger.voters());
+        let first = voters.iter().copied().find(|voter| cell.peers.is_alive(*voter));
+        let is_concerned = self.tracker.is_some() || voters.contains(&me) || first.is_none();
+        let mut has_placer = !is_concerned;
+        if let Some(placer) = cell.placer().filter(|placer| is_concerned && *placer != me) {
+            let alerts = self.tracker.as_ref().map(Tracker::firing).unwrap_or_default();
+            let request = PeerRequest::Monitoring(MonitoringRequest::TakeAlerts(alerts));
+            has_placer = cell.peers.ask_within(placer, &request, TIMEOUT).await.is_ok();
+        }
+        if has_placer {
+            (self.tracker, self.activation, self.placer_seen) = (None, None, Instant::now());
+        }
+        // Only the holders of the authority can open the URLs. Beside a single voter, a second node has it.
+        let has_key = || identity.authority_key().is_ok_and(|key| key.is_some());
+        self.placer_seen.elapsed() >= STAND_IN_AFTER
+            && first.map_or_else(has_key, |first| first == me)
+            && identity.identity().removed.is_none()
+    }
+}
+
+/// What the rules say, and whether all nodes were seen. None: this node has just lost its role.
+async fn evaluate(
+    services: &Services,
+    ledger: &Arc<Ledger>,
+    is_placer: bool,
+) -> Option<(Vec<Observation>, bool)> {
+    let mut rules = ledger.alert_rules();
+    let has_receiver = !ledger.settings.alerts.receivers.is_empty();
+    rules.retain(|rule| has_receiver || rule.source != RuleSource::Default);
+    let jobs: BTreeSet<JobKey> =
+        rules.iter().filter(|it| it.rule.is_about_metric()).filter_map(ActiveRule::job).collect();
+    let look = match is_placer {
+        true => as_placer(services, jobs).await?,
+        false => without_placer(services, ledger, jobs).await?,
+    };
+    let figures = figures(services, look.nodes).await;
+    let mut seen = observe(ledger, &rules, &look.problems, &figures);
+    if !is_placer {
+        let name = services.cell.name(services.cell.me());
+        seen.iter_mut().for_each(|one| one.text += &format!(" (as {name} sees it)"));
+    }
+    Some((seen, look.is_complete))
+}
+
+async fn as_placer(services: &Services, jobs: BTreeSet<JobKey>) -> Option<Look> {
+    let survey = survey::fresh(services, || gather::view_of(services, services.cell.state(), false)).await?;
+    let look =
+        move |core: &PlacerCore| core.view().map(|(_, view)| (nodes_with(view, &jobs), view.all_reported()));
+    let (nodes, is_complete) = services.placer.read(look).await??;
+    Some(Look { problems: survey.affected(), nodes, is_complete })
+}
+
+async fn without_placer(services: &Services, ledger: &Arc<Ledger>, jobs: BTreeSet<JobKey>) -> Option<Look> {
+    let parts = gather::parts_within(services, TIMEOUT).await.ok()?;
+    let seen = gather::view_of(services, ledger.clone(), true);
+    let core = PlacerCore::from_node_reports(ledger.clone(), parts, seen.now);
+    let (problems, nodes) = (Survey::new(&core, seen)?.affected(), nodes_with(core.view()?.1, &jobs));
+    Some(Look { problems, nodes, is_complete: false })
+}
+
+async fn figures(services: &Services, nodes: BTreeMap<NodeId, BTreeSet<JobKey>>) -> Figures {
+    let (cell, mut all, mut asked) = (&services.cell, Figures::default(), JoinSet::new());
+    for (node, jobs) in nodes {
+        if node == cell.me() {
+            all.add(services.scraper.figures().await);
+            continue;
+        }
+        let (peers, request) = (cell.peers.clone(), PeerRequest::Monitoring(MonitoringRequest::Figures));
+        asked.spawn(async move { (node, jobs, peers.ask_within(node, &request, TIMEOUT).await) });
+    }
+    while let Some(answer) = asked.join_next().await {
+        match answer {
+            Ok((.., Ok(PeerResponse::Monitoring(MonitoringResponse::Figures(figures))))) => all.add(figures),
+            Ok((node, jobs, _)) => all.add_silent(&cell.name(node), jobs),
+            Err(error) => tracing::debug!("a request for figures was interrupted: {error}"),
+        }
+    }
+    all
+}
+
+/// The event of an alert that has fired, or was resolved.
+fn event(ledger: &Ledger, id: &str, alert: &Alert) -> EventRecord {
+    let kind = if alert.is_firing() { "alert_fired" } else { "alert_resolved" };
+    let text = messages::item(messages::cell_name(ledger), id, alert).text;
+    let mut event = match &alert.key.subject {
+        Subject::Job(job) => of_job(kind, job, text),
+        Subject::Node(node) => of_node(kind, node, text),
+        Subject::Cell(_) | Subject::Others(_) => of_cell(kind, text),
+    };
+    event.owner = (!alert.key.is_public()).then(|| alert.key.audience().into());
+    event
+        .detail
+        .extend([("id", id), ("rule", &alert.key.rule)].map(|(name, it)| (name.to_owned(), it.into())));
+    event
+}

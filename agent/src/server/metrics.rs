@@ -1,0 +1,194 @@
+//! `covey metrics`, and what Prometheus reads: this node's metrics, and the lists of targets.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use agent_core::exposition::{self, Membership};
+use gossip::token::Token;
+use host::clock;
+use placement::{
+    ids::{JobKey, Principal, RequestId},
+    job::{Job, document::has_metrics, selector::Selector},
+    ledger::{Command, Ledger, Monitoring, ROOT, Refusal, RequestStamp},
+    node::HTTPS,
+};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use web::MetricsPage;
+use wire::{
+    Call, PROTOCOL, ReadCall, Request,
+    documents::{OpenEnum, cell},
+    monitoring::{MonitoringRequest, MonitoringResponse, TaskMetrics},
+    peer_request::{ForwardTarget, ForwardedRequest, PeerRequest, PeerResponse},
+    service::Service,
+};
+
+use super::{
+    Services,
+    change::propose,
+    forward::ForwardError,
+    gather, invalid,
+    locate::{Located, locate},
+    read::{Read, no_such_task},
+    survey,
+};
+use crate::journal::of_cell;
+
+/// `covey metrics`.
+pub(super) async fn of_task(
+    services: &Services,
+    forwarded: &ForwardedRequest,
+    (job, index): (JobKey, u32),
+    select: Option<String>,
+) -> Result<Value, Refusal> {
+    if let Some(text) = &select {
+        Selector::parse(text).map_err(|why| invalid(format!("the selector {why}")))?;
+    }
+    // The page asks for each task that it shows.
+    if services.cell.state().jobs.get(&job).is_some_and(|record| !has_metrics(&record.document)) {
+        return Ok(json!(TaskMetrics::default()));
+    }
+    let Located { task, row, node } = locate(services, forwarded, &job, index).await?;
+    row.ok_or_else(|| no_such_task(&services.cell.state(), &job, index))?;
+    let Some(node) = node.filter(|node| *node != services.cell.me()) else {
+        return Ok(json!(services.scraper.of_task(task, select).await));
+    };
+    let request = PeerRequest::Monitoring(MonitoringRequest::Metrics { task, select });
+    let why = match services.cell.peers.ask(node, &request).await {
+        Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(json!(metrics)),
+        Ok(_) => "it answered something else".into(),
+        Err(error) => error.of_it(),
+    };
+    let message = format!("the task is on {}, and {why}", services.cell.name(node));
+    Err(Refusal::new("unreachable", message, Some("`covey nodes` shows its state and its version")))
+}
+
+/// `covey token --metrics`.
+pub(super) async fn token(
+    services: &Services,
+    stamp: &RequestStamp,
+    hash: &str,
+    ttl_ms: u64,
+) -> Result<Value, ForwardError> {
+    let command = Command::Monitoring(Monitoring::Token { hash: hash.into(), ttl_ms });
+    let (_, changed) = propose(services, stamp, command).await?;
+    let ledger = services.cell.state();
+    let expires_ms = ledger.tokens.get(hash).map(|token| token.expires_ms);
+    let expires = clock::rfc3339(expires_ms.unwrap_or(clock::now().wall_ms.saturating_add(ttl_ms)));
+    if changed {
+        let text = format!("{} made a token for metrics, until {expires}", stamp.principal.0);
+        services.journal.by(&stamp.principal, of_cell("token_made", text));
+    }
+    Ok(json!(cell::Token {
+        cell: Some(services.identity.identity().cell),
+        cell_name: ledger.cell.as_ref().map(|cell| cell.name.clone()),
+        role: OpenEnum::Unknown(cell::METRICS_ROLE.into()),
+        expires,
+        ..cell::Token::default()
+    }))
+}
+
+/// A page for Prometheus. `token`: none for root on the socket.
+pub(super) async fn page(
+    services: Arc<Services>,
+    page: MetricsPage,
+    token: Option<String>,
+) -> Result<String, Refusal> {
+    let is_valid = |text: String| {
+        let hash = text.parse::<Token>().map(|token| Token::hash(token.secret()));
+        hash.is_ok_and(|hash| services.cell.state().may_read_metrics(&hash, clock::now().wall_ms))
+    };
+    if !token.is_none_or(is_valid) {
+        let message =
+            "the request needs the header `Authorization: Bearer TOKEN`, with a valid token for metrics";
+        return Err(Refusal::new("unauthenticated", message, Some("`covey token --metrics` prints one")));
+    }
+    match page {
+        MetricsPage::Own => own(&services).await,
+        MetricsPage::Nodes => nodes(&services).await,
+        MetricsPage::Tasks => {
+            let list = services.local_services.borrow().list.clone();
+            // It parses jobs.
+            let all = spawn_blocking(move || {
+                let ledger = services.cell.state();
+                list.iter().flat_map(|service| targets(&services, &ledger, service)).collect::<Value>()
+            });
+            Ok(all.await.map_err(|error| Refusal::new("internal", error, None))?.to_string())
+        }
+    }
+}
+
+async fn own(services: &Services) -> Result<String, Refusal> {
+    let (cell, own) = (&services.cell, gather::own(services).await?);
+    let survey = survey::fresh(services, || gather::view_of(services, cell.state(), false)).await;
+    let (ledger, voters) = (cell.state(), cell.ledger.voters());
+    let alive_voters = voters.iter().filter(|voter| cell.peers.is_alive(**voter)).count();
+    let knows_placer = cell.placer().is_some_and(|placer| placer != cell.me() && cell.peers.is_alive(placer));
+    let membership = Membership {
+        alive: ledger.roster.keys().filter(|node| cell.peers.is_alive(**node)).count(),
+        voters: voters.len(),
+        alive_voters,
+        has_placer: survey.is_some() || knows_placer && alive_voters * 2 > voters.len(),
+    };
+    let of_cell = survey.map(|survey| {
+        (survey.summary(&|_| false), survey.affected().into_iter().map(|it| it.problem).collect::<Vec<_>>())
+    });
+    Ok(exposition::page(
+        &own,
+        &ledger,
+        membership,
+        of_cell.as_ref().map(|(summary, all)| (summary, &all[..])),
+    ))
+}
+
+/// The nodes that serve HTTPS.
+async fn nodes(services: &Services) -> Result<String, Refusal> {
+    let (principal, id) = (Some(Principal(ROOT.into())), RequestId("metrics".into()));
+    let request = Request { protocol: PROTOCOL.into(), principal, id, call: Call::Read(ReadCall::Nodes) };
+    let forwarded =
+        ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
+    let list = gather::gather(services, &forwarded, &Read::Nodes).await?;
+    let target = |node: &Value| {
+        let labels = json!({"__scheme__": "https", "instance": node["name"]});
+        Some(json!({"targets": [node["labels"][HTTPS].as_str()?], "labels": labels}))
+    };
+    Ok(list["items"].as_array().into_iter().flatten().filter_map(target).collect::<Value>().to_string())
+}
+
+/// The ready tasks of a job that have the key `metrics` in their version.
+fn targets(services: &Services, ledger: &Ledger, service: &Service) -> Vec<Value> {
+    let (key, mut all) = (&service.job, Vec::new());
+    let Some(record) = ledger.jobs.get(key) else { return all };
+    let in_use = |version| service.endpoints.values().any(|endpoint| endpoint.version == version);
+    let older = record.versions.iter().filter(|old| old.version != record.version && in_use(old.version));
+    let older: Vec<_> = older.map(|old| (old.version, old.document.value())).collect();
+    for (version, document) in
+        older.iter().map(|(version, it)| (*version, it)).chain([(record.version, &record.document)])
+    {
+        let Some(job) = has_metrics(document).then(|| Job::from_document(document).ok()).flatten() else {
+            continue;
+        };
+        for (index, endpoint) in service.endpoints.iter().filter(|(_, endpoint)| endpoint.version == version)
+        {
+            let Some(metrics) = &job.template(*index).container.metrics else { continue };
+            let (Some(node), Some(port)) =
+                (services.address(endpoint.node), endpoint.ports.get(&metrics.port))
+            else {
+                continue;
+            };
+            let (path, query) = metrics.http.split_once('?').unwrap_or((&metrics.http, ""));
+            let mut labels = json!({
+                "__metrics_path__": path, "instance": format!("{key}/{index}"), "node": services.cell.name(endpoint.node),
+                "owner": key.owner, "job_name": key.name, "index": index.to_string(), "band": job.band,
+            });
+            // For one name that is not valid, Prometheus would refuse the tasks of all owners.
+            let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            for (name, value) in
+                query.split('&').filter_map(|pair| pair.split_once('=')).filter(|it| is_name(it.0))
+            {
+                labels[format!("__param_{name}")] = json!(value);
+            }
+            all.push(json!({"targets": [SocketAddr::new(node.ip(), *port)], "labels": labels}));
+        }
+    }
+    all
+}

@@ -1,0 +1,173 @@
+//! Reads the metrics of the tasks that have the key `metrics`. `agent_core::scraped` decides what is kept of them.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use agent_core::{
+    alerts::observe::Figures,
+    event::RunId,
+    eviction::snapshot::MetricsSource,
+    scraped::{Scraped, select},
+};
+use host::{clock, ticks::next_tick};
+use nix::time::{ClockId, clock_gettime};
+use placement::{ids::TaskKey, time::Now};
+use tokio::{
+    sync::{Mutex as AsyncMutex, Semaphore},
+    task::{AbortHandle, JoinSet, spawn_blocking},
+    time::{sleep, sleep_until},
+};
+use wire::monitoring::{RuleFigures, TaskMetrics};
+
+use crate::{
+    cell::Cell,
+    eviction::Snapshots,
+    scrape::{AddressOf, scrape},
+};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Limits the memory for answers. It is for each owner, so that tasks that hang hold up only those of their own owner.
+const MAX_AT_ONCE: usize = 8;
+/// A new run is read at this interval until it has answered twice, which gives its counters a rate; at most so often.
+const START_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_START_READINGS: u32 = 5;
+/// After an answer that was costly, the pause is this multiple of its CPU time. So no task takes more than 2 % of a core.
+const PAUSE_FACTOR: u32 = 50;
+
+/// The tasks whose metrics this node reads. Without such tasks it has no timer.
+#[derive(Default)]
+pub(crate) struct Scraper {
+    targets: Mutex<BTreeMap<RunId, (Arc<Target>, AbortHandle)>>,
+    /// Held while an answer is parsed, so that this takes one thread at most.
+    parsing: Arc<AsyncMutex<()>>,
+}
+
+struct Target {
+    source: MetricsSource,
+    address_of: Arc<AddressOf>,
+    /// Shared by the tasks of an owner.
+    turns: Arc<Semaphore>,
+    scraped: Arc<AsyncMutex<Scraped>>,
+}
+
+impl Target {
+    async fn get(&self) -> Result<String, String> {
+        let to = SocketAddr::from(((self.address_of)(self.source.run), self.source.port));
+        scrape(to, &self.source.metrics.http, ANSWER_TIMEOUT).await
+    }
+}
+
+impl Scraper {
+    /// Follows the node's tasks until its loop ends.
+    pub(crate) async fn run(self: Arc<Self>, mut tasks: Snapshots, address_of: AddressOf, cell: Cell) {
+        let (address_of, mut readers) = (Arc::new(address_of), JoinSet::new());
+        loop {
+            let snapshot = tasks.borrow_and_update().clone();
+            let wanted: BTreeMap<RunId, &MetricsSource> =
+                snapshot.metrics.iter().map(|it| (it.run, it)).collect();
+            {
+                let mut targets = self.targets();
+                let is_old = |run: &RunId, (target, _): &mut (Arc<Target>, _)| {
+                    wanted.get(run) != Some(&&target.source)
+                };
+                targets.extract_if(.., is_old).for_each(|(_, (_, reader))| reader.abort());
+                for (run, source) in wanted {
+                    if targets.contains_key(&run) {
+                        continue;
+                    }
+                    let sibling =
+                        targets.values().find(|(other, _)| other.source.job.owner == source.job.owner);
+                    let target = Arc::new(Target {
+                        source: source.clone(),
+                        address_of: address_of.clone(),
+                        turns: sibling
+                            .map_or_else(|| Arc::new(Semaphore::new(MAX_AT_ONCE)), |it| it.0.turns.clone()),
+                        scraped: Arc::new(AsyncMutex::new(Scraped::new(source.metrics.keep.clone()))),
+                    });
+                    let reader = readers.spawn(self.clone().follow(target.clone(), cell.clone()));
+                    targets.insert(run, (target, reader));
+                }
+            }
+            while readers.try_join_next().is_some() {}
+            if tasks.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn targets(&self) -> MutexGuard<'_, BTreeMap<RunId, (Arc<Target>, AbortHandle)>> {
+        self.targets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads one run; does not return.
+    async fn follow(self: Arc<Self>, target: Arc<Target>, cell: Cell) {
+        let (interval, job) =
+            (Duration::from_millis(target.source.metrics.interval_ms), target.source.job.base());
+        let (mut first, mut answers, mut readings) = (None, 0_u32, 0_u32);
+        loop {
+            let is_new = answers < 2 && readings < MAX_START_READINGS;
+            let due = next_tick(if is_new { interval.min(START_INTERVAL) } else { interval });
+            sleep_until(due).await;
+            // The planned time counts: else two readings could be a little less than a rule's `for` apart.
+            let mono_ms = (due - *first.get_or_insert(due)).as_millis() as u64;
+            let turn = target.turns.acquire().await;
+            let answer = target.get().await;
+            (answers, readings) = (answers.saturating_add(answer.is_ok().into()), readings.saturating_add(1));
+            let (at, ledger, job) =
+                (Now { mono_ms, wall_ms: clock::now().wall_ms }, cell.state(), job.clone());
+            let scraped = target.scraped.clone();
+            let cost = self.parse(move || {
+                let begun = cpu_time();
+                let answer = answer.as_deref().map_err(String::clone);
+                scraped.blocking_lock().read(answer, &ledger.metric_rules(&job), at);
+                cpu_time().saturating_sub(begun)
+            });
+            let pause = cost.await.unwrap_or_default() * PAUSE_FACTOR;
+            drop(turn);
+            if pause > interval / 2 {
+                sleep(pause).await;
+            }
+        }
+    }
+
+    /// A large answer takes longer than other parts of the agent can wait.
+    async fn parse<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = self.parsing.clone().lock_owned().await;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        spawn_blocking(work).await.ok()
+    }
+
+    /// The kept series of a task; with `selector`, the present values of those that match.
+    pub(crate) async fn of_task(&self, task: TaskKey, selector: Option<String>) -> TaskMetrics {
+        let failed = |why: String| TaskMetrics { enabled: true, error: Some(why), ..TaskMetrics::default() };
+        let target = self.targets().iter().rfind(|(run, _)| run.key == task).map(|(_, it)| it.0.clone());
+        let Some(target) = target else { return failed("no run of it with metrics is under way".into()) };
+        let Some(selector) = selector else { return target.scraped.lock().await.document() };
+        let _turn = target.turns.acquire().await;
+        let answer = target.get().await;
+        let selected = self.parse(move || select(&answer?, &selector)).await;
+        selected.unwrap_or_else(|| Err("the agent is ending".into())).unwrap_or_else(failed)
+    }
+
+    /// What the rules say about the tasks of this node.
+    pub(crate) async fn figures(&self) -> Vec<RuleFigures> {
+        let targets: Vec<Arc<Target>> = self.targets().values().map(|(target, _)| target.clone()).collect();
+        let mut all = Figures::default();
+        for target in targets {
+            all.add(target.scraped.lock().await.figures(&target.source.job, target.source.run.key.index));
+        }
+        all.into_sums()
+    }
+}
+
+/// Of this thread.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
+}

@@ -1,0 +1,53 @@
+//! The pages for Prometheus. They are outside of `/v1`: they have formats of Prometheus, and take only a token for metrics.
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::Request,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+
+use crate::{admission::Seat, backend::Backend, error::Error, guard::header};
+
+/// What Prometheus asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricsPage {
+    /// The metrics of this node, in the text format.
+    Own,
+    /// The targets for HTTP service discovery: the agents.
+    Nodes,
+    /// The same for tasks. They are apart, so that no task is sent the token.
+    Tasks,
+}
+
+const PAGES: [(&str, MetricsPage, &str); 3] = [
+    ("/metrics", MetricsPage::Own, "text/plain; version=0.0.4; charset=utf-8"),
+    ("/metrics/nodes", MetricsPage::Nodes, "application/json"),
+    ("/metrics/tasks", MetricsPage::Tasks, "application/json"),
+];
+
+/// Adds the pages. They answer to any `Host`, since no browser has the token. `is_root`: only root reaches the server.
+pub(crate) fn add_routes(mut router: Router, backend: &Arc<dyn Backend>, is_root: bool) -> Router {
+    for (path, page, kind) in PAGES {
+        let backend = backend.clone();
+        router = router.route(path, get(move |request| answer(backend, (page, kind), is_root, request)));
+    }
+    router
+}
+
+async fn answer(
+    backend: Arc<dyn Backend>,
+    (page, kind): (MetricsPage, &'static str),
+    is_root: bool,
+    request: Request,
+) -> Result<Response, Error> {
+    let (head, _) = request.into_parts();
+    let given = header(&head.headers, "authorization").and_then(|value| value.split_once(' '));
+    let token =
+        given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map_or("", |(_, token)| token);
+    let text = backend.metrics(page, (!is_root).then(|| token.to_owned())).await?;
+    head.extensions.get().into_iter().for_each(Seat::confirm);
+    Ok(([("content-type", kind), ("x-content-type-options", "nosniff")], text).into_response())
+}

@@ -1,0 +1,75 @@
+//! `covey alert` and `covey metrics`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use wire::JobName;
+
+use crate::names::TaskName;
+
+const FILE: &str = "\
+A file:
+  [[receiver]]                            # only admins may name one
+  name = \"ops\"
+  webhook = \"https://example.org/hook\"    # or: alertmanager = \"http://host:9093\"
+
+  [[alert]]
+  name = \"errors\"
+  job = \"web\"                             # its [task] needs `metrics`
+  metric = 'http_requests_total{code=~\"5..\"}'
+  of = \"http_requests_total\"
+  above = \"5%\"
+  for = \"1m\"
+
+  [[alert]]
+  name = \"waits\"
+  problem = \"pending\"                     # a kind of `covey why --json`
+
+Example: covey alert set alerts.toml";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Alert {
+    /// Create or replace the rules and receivers that a file describes
+    ///
+    /// Others stay as they are. A rule is about the jobs of its owner, and about nodes; those of root are about the whole cell. Some
+    /// rules of root are there from the start. A job file can have rules, too.
+    #[command(after_help = FILE)]
+    Set {
+        /// TOML or JSON; - for standard input
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// The owner of the rules [default: you]
+        #[arg(long, value_name = "OWNER")]
+        owner: Option<String>,
+    },
+    /// List the alerts that fire, the rules and the receivers
+    #[command(after_help = "Example: covey alert ls")]
+    Ls,
+    /// Delete a rule or a receiver; turn off a rule that is there from the start
+    #[command(after_help = "Examples:\n  covey alert rm errors\n  covey alert rm --receiver ops")]
+    Rm {
+        /// The rule
+        #[arg(value_name = "[OWNER/]NAME", value_parser = crate::names::parse_job, required_unless_present = "receiver")]
+        rule: Option<JobName>,
+        /// Delete this receiver instead
+        #[arg(long, value_name = "NAME", conflicts_with = "rule")]
+        receiver: Option<String>,
+    },
+}
+
+/// Show the metrics of a task
+///
+/// The job needs `metrics = { http = "/metrics", port = "http" }` below [task]. Its node reads them every 10 s, and keeps the last 360
+/// values of some series; NOW, MIN and MAX of a counter are its increase in a second. With a selector the task is asked now, for any series.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey metrics web/0\n  covey metrics web/0 'http_requests_total{code=~\"5..\"}'"
+)]
+pub(crate) struct Metrics {
+    /// The task
+    #[arg(value_name = "JOB/INDEX")]
+    pub(crate) task: TaskName,
+    /// A metric, with conditions on its labels as in Prometheus
+    #[arg(value_name = "SELECTOR")]
+    pub(crate) select: Option<String>,
+}

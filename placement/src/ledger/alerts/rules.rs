@@ -1,0 +1,192 @@
+//! The rules of alerts: those that are there from the start, those of `covey alert set`, and those in jobs.
+
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::AlertSettings;
+use crate::{
+    ids::JobKey,
+    job::{
+        document::{has_metrics, rules_in},
+        monitoring::{Condition, MAX_JOB_RULES, Rule},
+        name::is_label,
+    },
+    ledger::{Ledger, ROOT, Refusal},
+    text::nearest,
+};
+
+const MAX_OWNER_RULES: usize = 100;
+/// Of all owners. Root is not held up by it.
+const MAX_RULES: usize = 2_000;
+
+/// The rules of root that are there from the start: name, kinds of problems, and `for` in seconds.
+const DEFAULTS: [(&str, &[&str], u64); 7] = [
+    ("no-placer", &["no_majority", "no_placer"], 10),
+    ("node-gone", &["nodes_gone"], 10),
+    ("node-problem", &["finding"], 120),
+    ("job-failing", &["failing", "failed", "restarting"], 20),
+    ("job-unhealthy", &["unhealthy"], 300),
+    ("job-pending", &["pending"], 600),
+    ("update-failed", &["update_failed"], 0),
+];
+
+/// A rule that counts now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ActiveRule {
+    pub owner: String,
+    pub rule: Rule,
+    pub source: RuleSource,
+}
+
+/// Where a rule comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RuleSource {
+    /// It is there from the start.
+    Default,
+    /// `covey alert set`.
+    Set,
+    /// The file of its job.
+    Job,
+}
+
+impl ActiveRule {
+    /// The job that it is about, if it names one.
+    pub fn job(&self) -> Option<JobKey> {
+        Some(JobKey { owner: self.owner.clone(), name: self.rule.job.clone()? })
+    }
+}
+
+fn is_default(owner: &str, name: &str) -> bool {
+    owner == ROOT && DEFAULTS.iter().any(|(default, ..)| *default == name)
+}
+
+impl Ledger {
+    /// Whether anybody has set a rule or a receiver, or an alert is left. Else nothing has to be evaluated.
+    pub fn uses_alerts(&self) -> bool {
+        let AlertSettings { rules, receivers } = &*self.settings.alerts;
+        !receivers.is_empty()
+            || rules.values().flat_map(BTreeMap::values).any(Option::is_some)
+            || !self.index().with_alerts.is_empty()
+            || !crate::is_default(&*self.alerts)
+    }
+
+    /// All rules, without those in jobs that are stopped.
+    pub fn alert_rules(&self) -> Vec<ActiveRule> {
+        let set = &self.settings.alerts.rules;
+        let active = |owner: &str, rule, source| ActiveRule { owner: owner.into(), rule, source };
+        let mut all = Vec::new();
+        for (name, kinds, seconds) in DEFAULTS {
+            let condition = Condition::Problem(kinds.iter().map(ToString::to_string).collect());
+            let rule =
+                Rule { name: name.into(), job: None, condition, for_ms: seconds * 1000, severity: None };
+            if set.get(ROOT).is_none_or(|own| !own.contains_key(name)) {
+                all.push(active(ROOT, rule, RuleSource::Default));
+            }
+        }
+        for (owner, rules) in set {
+            all.extend(rules.values().flatten().map(|rule| active(owner, rule.clone(), RuleSource::Set)));
+        }
+        for key in self.index().with_alerts.keys() {
+            let rules = self.jobs.get(key).map(|record| rules_in(&record.document)).unwrap_or_default();
+            let is_replaced = |rule: &Rule| {
+                let other = set.get(&key.owner).and_then(|own| own.get(&rule.name)?.as_ref());
+                other.is_some_and(|other| other.job == rule.job)
+            };
+            let own = rules.into_iter().filter(|rule| !is_replaced(rule));
+            all.extend(own.map(|rule| active(&key.owner, rule, RuleSource::Job)));
+        }
+        all
+    }
+
+    /// The rules about the metrics of a job. One of `covey alert set` replaces that of its name in the job.
+    pub fn metric_rules(&self, job: &JobKey) -> Vec<Rule> {
+        let own = self.jobs.get(job).map(|record| rules_in(&record.document)).unwrap_or_default();
+        let set = self.settings.alerts.rules.get(&job.owner).into_iter().flat_map(BTreeMap::values).flatten();
+        let all = own.into_iter().chain(set.filter(|rule| rule.job.as_ref() == Some(&job.name)).cloned());
+        let by_name: BTreeMap<String, Rule> = all.map(|rule| (rule.name.clone(), rule)).collect();
+        by_name.into_values().filter(Rule::is_about_metric).collect()
+    }
+
+    /// Checks that a rule of this owner can fire.
+    ///
+    /// # Errors
+    /// Its job does not exist, or has no metrics.
+    pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Refusal> {
+        let Some(name) = &rule.job else { return Ok(()) };
+        let job = JobKey { owner: owner.into(), name: name.clone() };
+        let about = |why| format!("the rule `{}` is about the job {job}, which {why}", rule.name);
+        match self.jobs.get(&job) {
+            None => {
+                let names: Vec<&str> = self.jobs_of(owner).map(|(key, _)| key.name.as_str()).collect();
+                let hint = nearest(name, &names).map(|near| format!("did you mean `{near}`?"));
+                let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
+                Err(Refusal::new("not_found", about("does not exist"), Some(hint)))
+            }
+            Some(record)
+                if rule.is_about_metric() && !record.is_ended() && !has_metrics(&record.document) =>
+            {
+                let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
+                Err(Refusal::new("invalid", about("has no metrics"), Some(hint)))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn add_rules(
+        &self,
+        to: &mut AlertSettings,
+        owner: &str,
+        rules: &[Rule],
+    ) -> Result<(), Refusal> {
+        if rules.is_empty() {
+            return Ok(());
+        }
+        if !is_label(owner) {
+            return Err(Refusal::invalid(format_args!("`{}` cannot own a rule", owner.escape_debug())));
+        }
+        let before: usize = to.rules.values().map(BTreeMap::len).sum();
+        let own = to.rules.entry(owner.into()).or_default();
+        let others = before - own.len();
+        for rule in rules {
+            self.check_rule(owner, rule)?;
+            own.insert(rule.name.clone(), Some(rule.clone()));
+        }
+        let about = |job: &Option<String>| {
+            own.values().flatten().filter(|rule| rule.is_about_metric() && rule.job == *job).count()
+        };
+        let message = if own.len() > MAX_OWNER_RULES {
+            format!("`{owner}` may have at most {MAX_OWNER_RULES} rules")
+        } else if owner != ROOT && others + own.len() > MAX_RULES.max(before) {
+            format!("a cell has at most {MAX_RULES} rules beside those in jobs")
+        } else if rules.iter().any(|rule| about(&rule.job) > MAX_JOB_RULES) {
+            format!("at most {MAX_JOB_RULES} rules may be set about the metrics of one job")
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new("over_quota", message, Some("`covey alert rm NAME` deletes one")))
+    }
+}
+
+pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Result<(), Refusal> {
+    let own = from.rules.entry(owner.into()).or_default();
+    if is_default(owner, name) {
+        own.insert(name.into(), None);
+    } else if own.remove(name).is_none() {
+        let hint = "`covey alert ls` lists the rules; one in a job is removed from the job's file";
+        return Err(Refusal::new(
+            "not_found",
+            format_args!("`{owner}` has set no rule `{name}`"),
+            Some(hint),
+        ));
+    }
+    from.rules.retain(|_, own| !own.is_empty());
+    Ok(())
+}

@@ -1,0 +1,74 @@
+//! A receiver of alerts on a host of a lab.
+
+use std::io::{BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::spawn;
+use std::time::Instant;
+
+use serde_json::Value;
+
+use crate::Error;
+use crate::domains::address;
+use crate::https::read_head;
+use crate::lab::{Lab, Result};
+use crate::steady_load::enter_network;
+
+/// A webhook that accepts everything. Its thread ends with the process.
+#[derive(Debug)]
+pub struct Webhook {
+    /// Where it listens.
+    pub at: SocketAddr,
+    got: Arc<Mutex<Vec<(Instant, Value)>>>,
+}
+
+impl Webhook {
+    /// Listens in the network of a host whose agent runs.
+    ///
+    /// # Errors
+    /// When it cannot enter that network, or listen there.
+    pub fn start(lab: &Lab, host: &str) -> Result<Self> {
+        let (inside, at) = (lab.agent_pid(host)?.unwrap_or(0), address(lab, host, 9099)?);
+        let failed = |why: String| Error::Missing(format!("cannot start a webhook: {why}"));
+        let bound = spawn(move || {
+            enter_network(inside)?;
+            TcpListener::bind(at).map_err(|why| failed(why.to_string()))
+        });
+        let listener = bound.join().unwrap_or_else(|_| Err(failed("its thread panicked".into())))?;
+        let got = Arc::new(Mutex::new(Vec::new()));
+        let all = got.clone();
+        spawn(move || {
+            for body in listener.incoming().flatten().filter_map(accept) {
+                all.lock().unwrap_or_else(PoisonError::into_inner).push((Instant::now(), body));
+            }
+        });
+        Ok(Self { at, got })
+    }
+
+    /// The messages of this rule so far, each with the time of its arrival.
+    pub fn messages(&self, rule: &str) -> Vec<(Instant, Value)> {
+        let got = self.got.lock().unwrap_or_else(PoisonError::into_inner);
+        got.iter().filter(|(_, body)| body["rule"] == rule).cloned().collect()
+    }
+
+    /// The first message of a rule with this status; else all of its messages, as text.
+    ///
+    /// # Errors
+    /// There is no such message yet.
+    pub fn find(&self, rule: &str, status: &str) -> std::result::Result<(Instant, Value), String> {
+        let all = self.messages(rule);
+        all.iter().find(|(_, body)| body["status"] == status).cloned().ok_or_else(|| format!("{all:?}"))
+    }
+}
+
+fn accept(stream: TcpStream) -> Option<Value> {
+    // The sender's host may lose power in the middle of a request.
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(2))).ok()?;
+    let mut stream = BufReader::new(stream);
+    let head = read_head(&mut stream).ok()?;
+    let mut body =
+        vec![0; head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok())?];
+    stream.read_exact(&mut body).ok()?;
+    stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").ok()?;
+    serde_json::from_slice(&body).ok()
+}
