@@ -3,7 +3,8 @@ global:
 
 scrape_configs:
   - job_name: covey
-    authorization: &token { credentials_file: /run/secrets/metrics-token }
+    # In `http_sd_configs`, older versions of Prometheus have no default for `type`.
+    authorization: &token { type: Bearer, credentials_file: /run/secrets/metrics-token }
     # Agents sign their own certificates. If yours have others (--http-cert), write `ca_file` here.
     tls_config: &tls { insecure_skip_verify: true }
     http_sd_configs:

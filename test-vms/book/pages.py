@@ -69,6 +69,10 @@ def bad_toml(scratch):
                 # It has read all of the file when it misses the token.
                 said = covey("agent", "--config", "agent.toml", "--data", "empty", "--join", "127.0.0.1:1")
                 is_valid = "joining a cell needs a token" in said.stderr
+            elif document.keys() <= {"alert", "receiver"}:
+                (scratch / "alerts.toml").write_text(block)
+                said = covey("alert", "set", "alerts.toml", "--socket", "none")
+                is_valid = "no agent" in said.stderr
             else:
                 job = {"name": "part"} | (document if document.keys() & job_keys else {"band": "production", "task": document})
                 job["task"] = ({} if job.get("kind") == "alloc" else {"image": "app:1", "ports": ["http"]}) | job.get("task", {})

@@ -76,7 +76,7 @@ REPLACE = [
     # `make test-deb` installs the package.
     (r": apt install \./covey\.deb && ", "apt install ./covey.deb && ", ""),
     (r"^between-machines\.md: covey join", "TOKEN", "$(cat token)"),
-    (r"^(api|service-discovery)\.md: .*curl ", "curl ", "curl --fail "),
+    (r"^(api|metrics|service-discovery)\.md: .*curl ", "curl ", "curl --fail "),
     (r"^service-discovery\.md: curl", "curl ", "covey run curl:1 -- curl "),
     (r"^api\.md: covey ui --key$", "--key", "--key --json > >(tee ui.json)"),
     (r"^api\.md: curl -H", "$KEY", "$(jq -r .key ui.json)"),
@@ -88,7 +88,7 @@ REPLACE = [
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes)\.md"
+WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes|metrics|alerts)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.
@@ -135,6 +135,7 @@ BEFORE = {
 AFTER = {
     "install.md": ["test $(covey nodes --json | jq '[.items[] | select(.state == \"alive\")] | length') = 2"],
     "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
+    "metrics.md": ["covey secret rm metrics-token"],
     "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],
 }
 

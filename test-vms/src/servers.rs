@@ -4,7 +4,7 @@
 use std::{
     fs,
     os::unix::fs::{PermissionsExt as _, symlink},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use serde_json::json;
@@ -63,9 +63,14 @@ pub fn postgres_image() -> ImageLayout {
     ImageBuilder::new("postgres:17", config).dir(&base()).dir(&app).dir(entry.path()).finish()
 }
 
+/// The files of Prometheus and of `promtool`.
+pub fn prometheus_layer() -> PathBuf {
+    layer("prometheus", |root| owned_dir(root, "/prometheus", 65534))
+}
+
 /// A user without rights, and arguments after the entry point.
 pub fn prometheus_image() -> ImageLayout {
-    let app = layer("prometheus", |root| owned_dir(root, "/prometheus", 65534));
+    let app = prometheus_layer();
     let config = json!({"Entrypoint": ["prometheus", "--storage.tsdb.path=/prometheus"], "User": "nobody",
         "Cmd": ["--config.file=/etc/prometheus/prometheus.yml"], "WorkingDir": "/prometheus",
         "ExposedPorts": {"9090/tcp": {}}, "Volumes": {"/prometheus": {}}});

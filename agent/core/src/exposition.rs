@@ -98,12 +98,13 @@ pub fn page(
         ("node_ledger_index", "The last entry of the ledger that the node has applied.", own.applied as f64),
         ("cell_members", "Nodes in the roster.", ledger.roster.len() as f64),
         ("cell_members_alive", "Members that this node sees alive.", cell.alive as f64),
-        ("cell_voters", "Voters, as far as this node knows.", cell.voters as f64),
-        ("cell_voters_alive", "Voters that this node sees alive.", cell.alive_voters as f64),
         ("cell_has_placer", "1 if this node knows a placer that is alive.", flag(cell.has_placer)),
     ] {
         page.add(name, help, [(node.clone(), value)]);
     }
+    let of_voter = |count: usize| own.voter.then(|| (node.clone(), count as f64));
+    page.add("cell_voters", "The voters. Only they know it.", of_voter(cell.voters));
+    page.add("cell_voters_alive", "Voters that this one sees alive.", of_voter(cell.alive_voters));
     page.add_resources(("node", "capacity"), "What tasks may use.", &[(node.clone(), &own.node.capacity)]);
     page.add_resources(("node", "usage"), "What all tasks use.", &[(node.clone(), &own.usage)]);
     let peak: Vec<_> = own.allocations.predicted.iter().map(|it| (node.clone(), &it.peak)).collect();

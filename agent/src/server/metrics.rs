@@ -127,7 +127,7 @@ async fn own(services: &Services) -> Result<String, Refusal> {
         alive: ledger.roster.keys().filter(|node| cell.peers.is_alive(**node)).count(),
         voters: voters.len(),
         alive_voters,
-        has_placer: survey.is_some() || knows_placer && alive_voters * 2 > voters.len(),
+        has_placer: survey.is_some() || knows_placer && (!own.voter || alive_voters * 2 > voters.len()),
     };
     let of_cell = survey.map(|survey| {
         (survey.summary(&|_| false), survey.affected().into_iter().map(|it| it.problem).collect::<Vec<_>>())

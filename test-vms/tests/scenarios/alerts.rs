@@ -29,12 +29,15 @@ fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     let set = PackageSet::get("alertmanager-1", &[(ALERTMANAGER, "--version")], &|| {
         with_dependencies(ALERTMANAGER)
     });
-    let (program, cell) = (set.unwrap().root.join("usr/bin").join(ALERTMANAGER), Cell::new("alerts", 3));
+    let (root, cell) = (set.unwrap().root, Cell::new("alerts", 3));
     let placer = cell.placer("h1");
     let [safe, other] = &cell.others(&[&placer])[..] else { panic!("there are three hosts") };
     let hook = Webhook::start(&cell, safe).unwrap();
     let config = cell.file("alertmanager.yml", "route: { receiver: none }\nreceivers: [{ name: none }]\n");
-    let mut alertmanager = cell.exec(safe, program.to_str().unwrap()).unwrap();
+    // It reads its templates from /usr/share.
+    let script = format!(r#"mount --bind "$0/usr/share" /usr/share; exec "$0/usr/bin/{ALERTMANAGER}" "$@""#);
+    let mut alertmanager = cell.exec(safe, "unshare").unwrap();
+    alertmanager.args(["--mount", "sh", "-ec", &script]).arg(root).arg("--log.level=warn");
     alertmanager.args([
         "--config.file",
         &config,
@@ -62,8 +65,9 @@ fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     let job = std::fs::read_to_string(cell.band_job("web", "batch", RULES)).unwrap();
     cell.run(safe, &cell.file("web.toml", &format!("prefer = ['node={placer}']\n{job}")));
     let task = cell.wait_running(safe, "web", 1, std::slice::from_ref(&placer)).remove(&0).unwrap();
+    let old = got("old", "firing");
     cell.http_get(&task, "/alloc?mib=1");
-    let (old, full) = (got("old", "firing"), got("full", "firing"));
+    let full = got("full", "firing");
     managed("full", &[&full["id"]]);
     assert_eq!(
         cell.json(safe, &["metrics", "web/0", "hello_kept_bytes"]).unwrap()["items"][0]["value"],

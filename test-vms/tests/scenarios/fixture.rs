@@ -64,6 +64,7 @@ impl Cell {
 
     /// The same with this configuration file for all agents.
     pub(crate) fn with_config(story: &str, hosts: u32, text: &str) -> Self {
+        // Agents read it only at their start, so the hosts of such a cell cannot boot again.
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, text).unwrap();
         let agent_config = || Some(file.path().to_owned());

@@ -1,17 +1,35 @@
 use std::{fs, process::Command};
 
-use serde_json::Value;
-use test_vms::{domains::address, packages::layer, servers::prometheus_image};
+use serde_json::{Value, json};
+use test_vms::{
+    domains::address,
+    image::{ImageBuilder, ImageLayout},
+    packages::owned_dir,
+    servers::prometheus_layer,
+};
 
 use crate::fixture::{Cell, stdout_of};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/metrics");
 
+/// Only the program and its libraries: the whole package would take a minute to reach both nodes.
+fn image() -> ImageLayout {
+    let root = tempfile::tempdir().unwrap();
+    let copy = r#"cd "$1"; chmod 755 .; install -D "$0" bin/prometheus; cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') ."#;
+    stdout_of(
+        Command::new("sh")
+            .args(["-ec", copy])
+            .arg(prometheus_layer().join("usr/bin/prometheus"))
+            .arg(root.path()),
+    );
+    owned_dir(root.path(), "/prometheus", 65534);
+    ImageBuilder::new("prom/prometheus", json!({"User": "65534:65534"})).dir(root.path()).finish()
+}
+
 /// The example with a real Prometheus. Debian has no Grafana, so the queries of its dashboard are sent by the test.
 #[test]
 fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
-    let (image, cell) =
-        (prometheus_image(), Cell::with_config("metrics", 2, "[http]\nlisten = '0.0.0.0:7412'\n"));
+    let (image, cell) = (image(), Cell::with_config("metrics", 2, "[http]\nlisten = '0.0.0.0:7412'\n"));
     let made = cell.json("h1", &["token", "--metrics"]).unwrap();
     let token = made["token"].as_str().unwrap();
     cell.run_script("h1", &format!("echo {token} | covey secret set metrics-token"));
@@ -54,7 +72,7 @@ fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
     };
     for host in ["h1", "h2"] {
         let page = cell.file("page", &get(host, "/metrics", token));
-        let promtool = layer("prometheus", |_| {}).join("usr/bin/promtool");
+        let promtool = prometheus_layer().join("usr/bin/promtool");
         stdout_of(Command::new(promtool).args(["check", "metrics"]).stdin(fs::File::open(&page).unwrap()));
         assert!(
             fs::read_to_string(page)

@@ -158,7 +158,9 @@ impl Evaluator<'_> {
         let (cell, identity) = (&self.services.cell, &self.services.identity);
         let (me, voters) = (cell.me(), cell.ledger.voters());
         let first = voters.iter().copied().find(|voter| cell.peers.is_alive(*voter));
-        let is_concerned = self.tracker.is_some() || voters.contains(&me) || first.is_none();
+        // Only the holders of the authority can open the URLs. Beside a single voter, a second node has it, and may know no voter.
+        let has_key = voters.contains(&me) || identity.authority_key().is_ok_and(|key| key.is_some());
+        let is_concerned = has_key || self.tracker.is_some();
         let mut has_placer = !is_concerned;
         if let Some(placer) = cell.placer().filter(|placer| is_concerned && *placer != me) {
             let alerts = self.tracker.as_ref().map(Tracker::firing).unwrap_or_default();
@@ -168,10 +170,9 @@ impl Evaluator<'_> {
         if has_placer {
             (self.tracker, self.activation, self.placer_seen) = (None, None, Instant::now());
         }
-        // Only the holders of the authority can open the URLs. Beside a single voter, a second node has it.
-        let has_key = || identity.authority_key().is_ok_and(|key| key.is_some());
         self.placer_seen.elapsed() >= STAND_IN_AFTER
-            && first.map_or_else(has_key, |first| first == me)
+            && has_key
+            && first.is_none_or(|first| first == me)
             && identity.identity().removed.is_none()
     }
 }
