@@ -47,6 +47,7 @@ mod server;
 pub mod session;
 pub mod store;
 mod task_dns;
+mod task_metrics;
 pub mod upgrade;
 mod volumes;
 

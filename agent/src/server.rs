@@ -4,6 +4,7 @@
 
 mod access;
 mod advise;
+pub(crate) mod alerts;
 mod attach;
 mod audit;
 pub(crate) mod backups;
@@ -26,6 +27,7 @@ mod listen;
 mod locate;
 mod log;
 mod member;
+mod metrics;
 mod misspelt;
 mod orphans;
 mod past;
@@ -118,6 +120,8 @@ pub(crate) struct Services {
     pub(crate) statements: sql::Turns,
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
+    pub(crate) scraper: Arc<crate::task_metrics::Scraper>,
+    pub(crate) hand_over: alerts::HandOver,
     pub(crate) recovery: recover::State,
     pub(crate) upgrades: crate::upgrade::Upgrades,
     pub(crate) backups: backups::State,

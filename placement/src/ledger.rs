@@ -6,6 +6,7 @@
 //! remembers answers. `service_address` assigns an address to each job.
 
 mod access;
+mod alerts;
 mod allocs;
 mod answer;
 mod apply;
@@ -53,6 +54,10 @@ use serde_json::Value;
 
 pub use crate::text::truncate;
 pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
+pub use alerts::{
+    ActiveRule, Alert, AlertKey, AlertSettings, AlertState, DeliveryFailure, Episode, Monitoring,
+    PendingAlert, Receiver, RuleSource, Subject,
+};
 pub(crate) use allocs::ALLOC_LEVEL;
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use backups::{BackupSettings, BackupStep, BackupStore, SnapshotSchedule};
@@ -319,6 +324,8 @@ pub enum Command {
     RemoveSecret {
         secret: SecretKey,
     },
+    /// Rules, receivers and the state of alerts; tokens for metrics.
+    Monitoring(Monitoring),
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
     /// What follows a recovery.
@@ -394,6 +401,8 @@ pub struct Ledger {
     pub fencing_offset: u64,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub alerts: Arc<AlertState>,
     /// Orders and certificates, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub domains: Arc<BTreeMap<String, DomainRecord>>,
@@ -451,6 +460,7 @@ impl Default for Ledger {
             leases: Leases::default(),
             fencing_offset: 0,
             secrets: Secrets::default(),
+            alerts: Arc::default(),
             domains: Arc::default(),
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),

@@ -17,5 +17,6 @@ pub mod servers;
 pub mod sql;
 pub mod steady_load;
 pub mod vm;
+pub mod webhook;
 
 pub use error::{Error, Result};

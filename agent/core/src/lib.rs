@@ -5,9 +5,11 @@
 //! node is the placer, [`eviction`] which tasks are evicted when memory or disk is short. [`metrics`] and [`gate`] read what tasks
 //! say about themselves.
 //!
-//! A module uses only modules further up in this list: `metrics`, `gate`, `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
+//! A module uses only modules further up in this list: `metrics`, `gate`, `scraped`, `exposition`, `alerts`,
+//! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
 //! `services`, `node`, `decision`, `place`, `recovery`, `domains`, `doctor`, `upgrade`, `api`, `problems`, `summary`, `replay`.
 
+pub mod alerts;
 pub mod api;
 pub mod cell;
 pub mod copy_sources;
@@ -17,6 +19,7 @@ pub mod doctor;
 pub mod domains;
 pub mod event;
 pub mod eviction;
+pub mod exposition;
 pub mod gate;
 pub mod history;
 pub mod metrics;
@@ -27,6 +30,7 @@ pub mod record;
 pub mod recovery;
 mod refusal;
 pub mod replay;
+pub mod scraped;
 pub mod services;
 pub mod slowness;
 pub mod summary;

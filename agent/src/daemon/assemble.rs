@@ -134,6 +134,8 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         statements: Default::default(),
         computations: Default::default(),
         survey: Default::default(),
+        scraper: Default::default(),
+        hand_over: Default::default(),
         recovery: Default::default(),
         upgrades,
         backups: Default::default(),

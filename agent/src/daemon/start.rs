@@ -78,6 +78,7 @@ impl Agent {
         start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
         supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
+        start_monitoring(supervisor, &services, tasks.clone());
         start_evictors(supervisor, &services, tasks, config);
 
         let (node, store, journal) = (node.clone(), store.clone(), journal.clone());
@@ -156,6 +157,14 @@ fn start_upgrades(
     tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since().clone()));
     tokio::spawn(upgrades.clone().end_trial());
     upgrades.next_binary()
+}
+
+/// Starts the parts that read the metrics of tasks, and that evaluate the rules of alerts.
+fn start_monitoring(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
+    let containers = services.containers.clone();
+    let address_of = Box::new(move |run| containers.reach(run).into());
+    supervisor.spawn("task metrics", services.scraper.clone().run(tasks, address_of, services.cell.clone()));
+    supervisor.spawn("alerts", server::alerts::run(services.clone()));
 }
 
 /// Starts the parts that follow a recovery, or make one. `dir`: the data directory.

@@ -1,6 +1,7 @@
 //! All routes. A test fails if a `wire::Call` has none.
 
 mod access;
+mod alerts;
 mod backups;
 mod cell;
 mod jobs;
@@ -27,6 +28,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         cell::images,
         upgrade::routes,
         access::routes,
+        alerts::routes,
         secrets::routes,
         backups::volumes,
         backups::snapshots,

@@ -18,15 +18,15 @@ Change jobs
   rollback, history          earlier versions
 See what runs
   jobs, job, tasks, task     list jobs and tasks; show one
-  ui, endpoints              the cell in a browser; where ready tasks listen
-  why, whatif                what is wrong, and why; what a change would do
+  ui, endpoints, metrics     the cell in a browser; ports and metrics of tasks
+  why, whatif, alert         what is wrong; what a change would do; who is told
   logs, events, sql, export  output of tasks; what has happened; its history
 Work in a task; images and data
   exec, cp, port-forward     run a command, copy files, reach its ports
-  image, volume, secret      load, pull or set them; list and remove them
+  image, volume, secret      load, pull, back up or set them; list, remove
 Resources
   usage, top, advise         what tasks use; live; better limits
-  snapshot, simulate         save the cell's state; try policies offline
+  snapshot, simulate         save or restore the cell; try policies offline
 Nodes and the cell
   init, join                 make this machine a node of a new or existing cell
   nodes, doctor, recover     list nodes; find problems; replace a lost majority

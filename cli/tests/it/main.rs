@@ -19,6 +19,7 @@ mod freeze;
 mod gate;
 mod http;
 mod limits;
+mod monitoring;
 mod once;
 mod orphans;
 mod power;

@@ -81,6 +81,7 @@ verbs! {
     QuotaLs: "quota ls", Login, IfDenied;
     ImageLs: "image ls", Login, IfDenied;
     SecretLs: "secret ls", Login, IfDenied;
+    AlertLs: "alert ls", Login, IfDenied;
     ImagePull: "image pull", Login, AtEnd;
     ImageUpload: "image upload", Login, AtEnd;
     UiKey: "ui --on-node", Login, AtEnd;
@@ -90,6 +91,7 @@ verbs! {
     WhatIfMore: "whatif more", Read, IfDenied;
     Logs: "logs", Read, IfDenied;
     VolumeBackups: "volume backups", Read, IfDenied;
+    Metrics: "metrics", Read, IfDenied;
     Watch: "run --wait", Read, IfDenied;
     Run: "run", Change, AtEnd;
     WhatIfRun: "whatif run", Change, IfDenied;
@@ -112,6 +114,8 @@ verbs! {
     VolumeMove: "volume move", Change, AtStart;
     SecretSet: "secret set", Change, AtEnd;
     SecretRm: "secret rm", Change, AtEnd;
+    AlertSet: "alert set", Change, AtEnd;
+    AlertRm: "alert rm", Change, AtEnd;
     Audit: "audit", Admin, IfDenied;
     SnapshotSave: "snapshot save", Admin, AtStart;
     SnapshotLs: "snapshot ls", Admin, IfDenied;
@@ -133,6 +137,8 @@ verbs! {
     Freeze: "freeze", Admin, AtEnd;
     Thaw: "thaw", Admin, AtEnd;
     ReplaySave: "replay --save", Admin, AtStart;
+    ReceiverSet: "alert set (receivers)", Admin, AtEnd;
+    ReceiverRm: "alert rm --receiver", Admin, AtEnd;
     Label: "label", Admin, AtEnd;
     Drain: "drain", Admin, AtEnd;
     Undrain: "undrain", Admin, AtEnd;

@@ -130,6 +130,9 @@ impl Call {
             Call::Audit { filter: AuditFilter { user, since_ms: _, until_ms: _, limit: _ }, follow: _ } => {
                 each(user, |user| text("user", user, MAX_NAME))
             }
+            Call::Metrics { job, index: _, select } => {
+                job.check().and_then(|()| each(select, |select| text("select", select, MAX_URL)))
+            }
             Call::Events(call) => call.check(),
             Call::Sql(SqlCall { sql, timeout_ms: _ }) | Call::Export(SqlCall { sql, timeout_ms: _ }) => {
                 text("sql", sql, MAX_SQL_BYTES)
@@ -179,6 +182,7 @@ impl ReadCall {
             | ReadCall::Jobs
             | ReadCall::Fit
             | ReadCall::Problems
+            | ReadCall::Alerts
             | ReadCall::Summary
             | ReadCall::Cell
             | ReadCall::Principals
@@ -216,6 +220,10 @@ impl ChangeCall {
             ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw => Ok(()),
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
             ChangeCall::Backup(change) => change.check(),
+            ChangeCall::SetAlerts { owner, document } => job_documents(std::slice::from_ref(document), owner),
+            ChangeCall::RemoveRule { rule } => rule.check(),
+            ChangeCall::RemoveReceiver { name } => text("name", name, MAX_NAME),
+            ChangeCall::MetricsToken { hash, ttl_ms: _ } => text("hash", hash, MAX_HASH),
             ChangeCall::Stop { job, index: _ }
             | ChangeCall::Delete { job }
             | ChangeCall::Trigger { job }

@@ -60,6 +60,12 @@ pub enum Call {
     Export(crate::sql::SqlCall),
     /// The tables and examples of `Sql`: a `sql::SqlCatalog`.
     SqlCatalog,
+    /// The kept series of a task, or the present values of those that the selector matches: a `monitoring::TaskMetrics`.
+    Metrics {
+        job: JobName,
+        index: u32,
+        select: Option<String>,
+    },
     /// The audit log, oldest first: a `List<audit::AuditEntry>`. With `follow` each entry is an `Item`, without end.
     Audit {
         filter: AuditFilter,
@@ -239,6 +245,8 @@ pub enum ReadCall {
     Tokens,
     /// All that is wrong in the cell: a `problems::Problems`.
     Problems,
+    /// A `monitoring::Alerts`.
+    Alerts,
     /// A `summary::CellSummary`.
     Summary,
     /// A `summary::FoundJobs`.
@@ -324,6 +332,24 @@ pub enum ChangeCall {
     },
     /// Sets the store of backups, or restores a snapshot.
     Backup(crate::backup::BackupChange),
+    /// Creates or replaces the rules and receivers of a file. Answered by a `monitoring::AlertsChanged`.
+    SetAlerts {
+        owner: Option<String>,
+        document: Value,
+    },
+    /// Answered like `SetAlerts`.
+    RemoveRule {
+        rule: JobName,
+    },
+    /// Answered like `SetAlerts`.
+    RemoveReceiver {
+        name: String,
+    },
+    /// Creates a token that may only read metrics. As `Token`.
+    MetricsToken {
+        hash: String,
+        ttl_ms: u64,
+    },
     /// Changes settings of the cell. Absent ones keep their value. Answered by a `documents::cell::Cell`.
     CellSet {
         lost_after_ms: Option<u64>,

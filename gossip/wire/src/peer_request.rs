@@ -21,6 +21,7 @@ use super::{
     history::{Answer, Batch, FileId, Position, Query},
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
+    monitoring::{MonitoringRequest, MonitoringResponse},
     recovery::{RecoveryRequest, Standing},
     sql::{DailySum, Page, PageRequest},
     usage::EndedRuns,
@@ -127,6 +128,7 @@ pub enum PeerRequest {
     Upgrade(crate::upgrade::UpgradeRequest),
     Image(ImageRequest),
     Backup(crate::backup::BackupRequest),
+    Monitoring(MonitoringRequest),
     /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
     StoreAudit {
         entries: Vec<AuditEntry>,
@@ -230,6 +232,7 @@ pub enum PeerResponse {
     KnownLevel(crate::upgrade::KnownLevel),
     Image(ImageResponse),
     Backup(Box<crate::backup::BackupResponse>),
+    Monitoring(MonitoringResponse),
     /// How much of the audit log it has on its disk.
     AuditStored {
         positions: Positions,

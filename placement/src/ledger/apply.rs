@@ -165,6 +165,7 @@ impl Ledger {
             }),
             Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
             Command::RemoveSecret { secret } => self.remove_secret(secret),
+            Command::Monitoring(command) => self.monitor(at, command),
             Command::Recovery(step) => self.step_recovery(at, step),
             Command::Backup(step) => self.step_backup(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),

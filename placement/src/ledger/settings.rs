@@ -1,10 +1,12 @@
 //! Settings of the cell.
 
+use alloc::sync::Arc;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields,
+    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, UNCHANGED},
 };
 
@@ -29,6 +31,8 @@ pub struct Settings {
     pub domains: DomainSettings,
     #[serde(skip_serializing_if = "BackupSettings::is_empty")]
     pub backups: BackupSettings,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub alerts: Arc<AlertSettings>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -112,6 +116,7 @@ impl Default for Settings {
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
             backups: BackupSettings::default(),
+            alerts: Arc::default(),
             unknown_fields: UnknownFields::new(),
         }
     }

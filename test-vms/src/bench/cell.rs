@@ -1,5 +1,6 @@
 //! Benchmarks of a cell on the five hosts of a lab.
 
+pub(crate) mod alerts;
 pub(crate) mod allocs;
 pub(crate) mod backup;
 pub(crate) mod batch;
@@ -15,8 +16,8 @@ pub(crate) mod reclaimed;
 pub(crate) mod recover;
 pub(crate) mod replay;
 pub(crate) mod secrets;
-pub(crate) mod sql;
 pub(crate) mod snapshot;
+pub(crate) mod sql;
 pub(crate) mod strict;
 pub(crate) mod submissions;
 pub(crate) mod submit;

@@ -67,6 +67,19 @@ impl Cell {
         Self::create(|name, hosts, _| LabConfig::new(name, hosts, binary.into()), story, hosts, TIMEOUT)
     }
 
+    /// The same with this configuration file for all agents.
+    pub(crate) fn with_config(story: &str, hosts: u32, text: &str) -> Self {
+        // Agents read it only at their start, so the hosts of such a cell cannot boot again.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let agent_config = || Some(file.path().to_owned());
+        let kind = |name: &str, hosts, binary| LabConfig {
+            agent_config: agent_config(),
+            ..LabConfig::new(name, hosts, binary)
+        };
+        Self::create(kind, story, hosts, TIMEOUT)
+    }
+
     /// The same with virtual machines.
     pub(crate) fn with_vms(story: &str, hosts: u32) -> Self {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)

@@ -61,6 +61,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.promised());
     found.extend(cell.brake());
     found.extend(cell.freeze());
+    found.extend(cell.receivers());
     found
 }
 
@@ -286,6 +287,14 @@ impl Cell<'_> {
         found.fix("covey thaw", "ends the freeze");
         found.fix(format!("covey why {}", jobs.first()?), "shows what waits, and how to let only that go on");
         Some(found)
+    }
+
+    fn receivers(&self) -> impl Iterator<Item = Found> {
+        doctor::failing_receivers(&self.seen.ledger, self.seen.now.wall_ms).into_iter().map(|finding| {
+            let mut found = Found::new(Waiting, ProblemKind::Finding, "receivers".into(), finding.text);
+            found.fix("covey alert ls", "shows the receivers, and the alerts that wait for them");
+            found
+        })
     }
 
     fn promised(&self) -> Option<Found> {
