@@ -1,5 +1,6 @@
 //! Seals and opens secrets with age (PROTOCOL 160). The cell's key is derived from the key of its certificate authority, so the
 //! same nodes have it. `cache` gets values for the tasks of a node.
+#![expect(deprecated, reason = "age prefers its post-quantum keys; ledgers and `age-keygen` have X25519")]
 
 mod cache;
 pub mod saved;

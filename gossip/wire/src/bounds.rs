@@ -3,6 +3,7 @@
 //! The patterns name every field and have no `..`: a new call or field does not compile until its limit is given here.
 
 mod backup;
+mod change;
 
 use std::collections::BTreeMap;
 
@@ -12,18 +13,17 @@ use placement::{
         document::{self, CONTENT_KEYS, MAX_DOCUMENT_BYTES},
         files::MAX_SECRET_NAME,
     },
-    ledger::{MAX_ORIGIN_BYTES, MAX_SECRET_BYTES, grants::MAX_RIGHTS},
+    ledger::MAX_ORIGIN_BYTES,
 };
 use serde_json::Value;
 
 use super::{
-    AttachCall, Call, ChangeCall, EventsCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob,
-    Secret, WhatIfCall,
+    AttachCall, Call, EventsCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob, Secret,
+    WhatIfCall,
     audit::AuditFilter,
     recovery::RecoverCall,
     series::{SeriesCall, UsageSinceCall},
     sql::{MAX_SQL_BYTES, SqlCall},
-    upgrade::UpgradeCall,
 };
 
 /// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
@@ -201,100 +201,6 @@ impl ReadCall {
             ReadCall::Diff { documents, owner, keep_images: _ } => job_documents(documents, owner),
             ReadCall::WhatIf(call) => call.check(),
         }
-    }
-}
-
-impl ChangeCall {
-    fn check(&self) -> Checked {
-        match self {
-            ChangeCall::CellSet { lost_after_ms: _, host_network: _, node_loss: _, domains } => {
-                let placement::ledger::DomainSettings { acme, acme_ca, proxy_image } = domains;
-                each(acme, |url| text("acme", url, MAX_URL))?;
-                each(acme_ca, |pem| text("acme_ca", pem, MAX_AUTHORITIES))?;
-                each(proxy_image, |image| text("proxy_image", image, MAX_IMAGE))
-            }
-            ChangeCall::SetSecret { secret, value: Secret(value) } => {
-                secret_name(secret)?;
-                over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
-            }
-            ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw => Ok(()),
-            ChangeCall::RemoveSecret { secret } => secret_name(secret),
-            ChangeCall::Backup(change) => change.check(),
-            ChangeCall::SetAlerts { owner, document } => job_documents(std::slice::from_ref(document), owner),
-            ChangeCall::RemoveRule { rule } => rule.check(),
-            ChangeCall::RemoveReceiver { name } => text("name", name, MAX_NAME),
-            ChangeCall::MetricsToken { hash, ttl_ms: _ } => text("hash", hash, MAX_HASH),
-            ChangeCall::Stop { job, index: _ }
-            | ChangeCall::Delete { job }
-            | ChangeCall::Trigger { job }
-            | ChangeCall::Restart { job, index: _ }
-            | ChangeCall::Scale { job, count: _, read: _ }
-            | ChangeCall::Update { job, verb: _ } => job.check(),
-            ChangeCall::Run {
-                document,
-                owner,
-                create: _,
-                read: _,
-                keep_images: _,
-                keep_origin: _,
-                again: _,
-                force: _,
-            } => {
-                each(owner, |owner| text("owner", owner, MAX_NAME))?;
-                job_document(document)
-            }
-            ChangeCall::RunAll { jobs, owner, again: _, force: _ } => {
-                each(owner, |owner| text("owner", owner, MAX_NAME))?;
-                items("jobs", jobs.len(), MAX_JOBS)?;
-                jobs.iter().try_for_each(RunJob::check)
-            }
-            ChangeCall::Token { hash, role: _, name, uses: _, ttl_ms: _ } => {
-                text("hash", hash, MAX_HASH)?;
-                each(name, |name| text("name", name, MAX_NAME))
-            }
-            ChangeCall::Grant { principal: Principal(name), give, take } => {
-                text("principal", name, MAX_NAME)?;
-                for (field, rights) in [("give", give), ("take", take)] {
-                    items(field, rights.len(), MAX_RIGHTS)?;
-                    rights.iter().try_for_each(|right| text(field, right, MAX_RIGHT))?;
-                }
-                Ok(())
-            }
-            ChangeCall::SetQuota { owner, band: _, limits, until_ms: _, force: _ } => {
-                text("owner", owner, MAX_NAME)?;
-                items("limits", limits.0.len(), MAX_RIGHTS)?;
-                limits.0.keys().try_for_each(|name| text("limits", name, MAX_NAME))
-            }
-            ChangeCall::RemoveUser { principal: Principal(name), login } => {
-                text("principal", name, MAX_NAME)?;
-                each(login, |login| text("login", login, MAX_NAME))
-            }
-            ChangeCall::RemoveQuota { owner: name, band: _ }
-            | ChangeCall::SetBounds { owner: name, bounds: _ }
-            | ChangeCall::RemoveToken { id: name } => text("name", name, MAX_NAME),
-            ChangeCall::Label { node, labels } => {
-                text("node", node, MAX_NAME)?;
-                check_labels(labels)
-            }
-            ChangeCall::NodeRemove { node, leaves: _, force: _ }
-            | ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ } => text("node", node, MAX_NAME),
-            ChangeCall::Upgrade(call) => call.check(),
-            ChangeCall::Resolve { names, verb: _, all: _ } => check_names(names),
-        }
-    }
-}
-
-impl UpgradeCall {
-    fn check(&self) -> Checked {
-        let placement::ledger::Release { version, level: _, binaries } = match self {
-            UpgradeCall::Plan(release) | UpgradeCall::Start { release, source: _ } => release,
-            UpgradeCall::Abort | UpgradeCall::Finish => return Ok(()),
-        };
-        text("version", version, MAX_NAME)?;
-        items("binaries", binaries.len(), placement::image::Architecture::ALL.len())?;
-        binaries.iter().try_for_each(|placement::ledger::Binary { arch, digest, bytes: _ }| {
-            text("arch", arch, MAX_NAME).and_then(|()| text("digest", digest, MAX_DIGEST))
-        })
     }
 }
 
