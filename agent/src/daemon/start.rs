@@ -107,8 +107,7 @@ impl Agent {
         warnings.iter().for_each(|warning| journal.warn(warning.clone()));
         let report = Ready { node: info, cell: cell_name, socket: config.socket.clone(), warnings };
         let (containers, ledger) = (containers.clone(), cell.ledger.clone());
-        let discovery = discovery.abort_handle();
-        let (me, record) = (cell.me(), record.ok());
+        let (me, record, discovery) = (cell.me(), record.ok(), discovery.abort_handle());
         let running = Running {
             me,
             dir,

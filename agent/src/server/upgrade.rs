@@ -39,6 +39,11 @@ pub(super) async fn decide(
         nodes.ok_or_else(|| ForwardError::Broken("it does not know yet which nodes are alive".into()))?;
     let ledger = services.cell.state();
     let (command, kind, text) = match call {
+        // The same command again follows the upgrade.
+        UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
+            ledger.check_release(release)?;
+            return Ok(json!(status(&ledger)));
+        }
         UpgradeCall::Plan(release) => {
             return Ok(json!(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?)));
         }

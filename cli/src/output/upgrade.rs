@@ -24,6 +24,9 @@ fn names_in(upgrade: &Upgrade, state: UpgradedNodeState) -> String {
 }
 
 pub(crate) fn upgrade_plan(plan: &Upgrade) -> String {
+    if plan.state.is(UpgradeState::Running) {
+        return upgrade(plan);
+    }
     let mut table = Table::fitting(&[">TURN", "NODE", "ROLE", "VERSION", "RACK"], false);
     for node in &plan.nodes {
         let turn = node.turn.map_or_else(|| "away".to_owned(), |turn| turn.to_string());

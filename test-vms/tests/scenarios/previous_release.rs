@@ -106,7 +106,7 @@ fn the_previous_release_and_this_version_work_together_both_ways() {
     others.iter().for_each(|host| install(&cell, host, &old));
     use_verbs(&cell, &others[0], &old);
     use_verbs(&cell, &placer, &new);
-    assert!(cell.refused(&placer, &["upgrade", "--finish"]).contains("upgrade"));
+    assert!(cell.refused(&placer, &["upgrade", "--finish"]).contains(&others[0]));
     install(&cell, &placer, &old);
     use_verbs(&cell, &placer, &old);
     assert_untouched(&cell, &before);

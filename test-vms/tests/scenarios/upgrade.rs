@@ -81,13 +81,19 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
         cell.run_script(&placer, "covey doctor || true").contains("the upgrade to covey 9.0.3 has failed")
     );
 
+    // The placer is killed outside of its turn, which would move its tasks.
+    cell.covey("h1", &["cell", "set", "lost-after=60s"]).unwrap();
     let id = cell.json(&order[1], &["upgrade", &good, "--no-wait"]).unwrap()["id"].clone();
     let placer = cell.placer("h1");
     let states = |status: &Value| status["nodes"].to_string();
     wait_status(&cell, &placer, "a node has its turn", |it| {
         it["id"] == id && states(it).contains("switching")
     });
-    assert!(cell.refused(&placer, &["upgrade"]).contains("upgrade"), "another binary has to wait");
+    assert!(
+        cell.refused(&placer, &["upgrade"]).contains("covey upgrade --status"),
+        "another binary has to wait"
+    );
+    assert_eq!(cell.json(&placer, &["upgrade", &good, "--dry-run"]).unwrap()["id"], id);
     // The lab starts it again.
     cell.run_script(&placer, &format!("kill -9 {}", cell.agent_pid(&placer).unwrap().unwrap()));
     let status =
@@ -97,21 +103,24 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     let lost = load.stop();
     assert!(lost.failed.is_empty() && lost.requests > 0, "{}", lost.first_failure());
     assert_eq!(cell.wait_running("h1", "strict", 1, &all)[&0], strict);
-    // The placer's own tasks may have moved while it was dead.
-    let after = cell.wait_running("h1", "web", 6, &all);
-    assert!(before.iter().all(|(index, task)| task.node == placer || after[index] == *task), "{after:#?}");
+    assert_eq!(cell.wait_running("h1", "web", 6, &all), before);
+    after_the_upgrade(&cell, &make("9.1.0", Defect::None));
+}
 
+/// All nodes run 9.0.0 from their data directories. `package`: a binary of 9.1.0.
+fn after_the_upgrade(cell: &Cell, package: &str) {
+    let (all, own) = (cell.hosts().unwrap(), env!("CARGO_PKG_VERSION"));
     // Shims, supervisors and `hello:1` are made of the binary in the data directory.
     let side = "\nuser = \"1000\"\n[[task.process]]\nname = \"side\"\nkind = \"side\"\ncommand = [\"/hello\", \"--listen\", \":0\"]";
     cell.run("h1", &cell.band_job("later", "batch", side));
 
     // The installed binary hands over, unless the other one is damaged or the package is newer.
-    cell.install_covey("h3", make("9.1.0", Defect::None).as_ref()).unwrap();
+    cell.install_covey("h3", package.as_ref()).unwrap();
     all.iter().for_each(|host| cell.kill_agent(host).unwrap());
     let damage = "for f in data/binaries/*/covey; do cp $f copy; echo >> copy; mv copy $f; done";
     cell.run_script("h2", &format!("cd {}; {damage}", cell.dir("h2").display()));
     all.iter().for_each(|host| cell.start_agent(host).unwrap());
-    wait_versions(&cell, |host| match host {
+    wait_versions(cell, |host| match host {
         "h1" => "9.0.0",
         "h2" => own,
         _ => "9.1.0",
