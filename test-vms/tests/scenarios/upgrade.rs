@@ -64,7 +64,11 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     }
     let plan = cell.json("h1", &["upgrade", &good, "--dry-run"]).unwrap();
     let order = [0, 1, 2].map(|turn| plan["nodes"][turn]["name"].as_str().unwrap().to_owned());
-    assert_eq!((&order[2], &plan["nodes"][2]["turn"]), (&placer, &3.into()), "{plan}");
+    assert_eq!(
+        (&plan["nodes"][2]["role"], &plan["nodes"][2]["turn"]),
+        (&"placer".into(), &3.into()),
+        "{plan}"
+    );
 
     // The command runs on the node that crashes.
     let refused = cell.refused(&order[0], &["upgrade", &make("9.0.3", Defect::Crashes)]);
