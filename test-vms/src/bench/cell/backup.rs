@@ -31,6 +31,7 @@ cpu = 2
 memory = "2GiB"
 grace = "60s"
 network = "private"
+env = { PGUSER = "postgres" }
 ready = { command = ["pg_isready", "-q"] }
 volumes = [{ name = "data", path = "/var/lib/postgresql/data" }]
 "#;
@@ -135,21 +136,25 @@ impl Site {
         let committed = self
             .sql(&format!("select count(*) - 1 from pgbench_history where mtime < timestamptz '{time}'"))?;
         self.cell.stop("h1", "db")?;
-        let target = self.cell.dir("h2").join("data/restic");
+        let (target, mut flushed) =
+            (self.cell.dir("h2").join("data/restic"), Series::new("restic, then sync".into()));
+        let shell = |script: &str| -> Result<Duration> {
+            Ok(timed(self.cell.exec("h2", "sh")?.args(["-c", script]).arg(&target))?)
+        };
         for _ in 0..ROUNDS {
             self.covey(&["volume", "rm", "db/0"])?;
-            restores[1].push(self.restic(
-                "h2",
-                &store,
-                &format!("restore latest --target {}", target.display()),
-            )?);
-            timed(
-                self.cell.exec("h2", "sh")?.args(["-c", r#"rm -r "$0" && sync -f "${0%/*}""#]).arg(&target),
-            )?;
+            let took = self.restic("h2", &store, &format!("restore latest --target {}", target.display()))?;
+            restores[1].push(took);
+            // covey returns when the data is on the disk, restic before.
+            flushed.push(took + shell(r#"sync -f "$0""#)?);
+            shell(r#"rm -r "$0" && sync -f "${0%/*}""#)?;
             restores[0].push(self.covey(&["volume", "restore", "db/0", "--on", "h2", "--replace"])?);
         }
+        let [covey, restic] = restores;
         println!("  the volume has {} MiB", last["bytes"].as_u64().unwrap_or(0) >> 20);
-        let met = [first, second, restores].iter().filter(|pair| show_ratio(*pair, MAX_RATIO)).count() == 3;
+        let met = show_ratio(&first, MAX_RATIO)
+            & show_ratio(&second, MAX_RATIO)
+            & show_ratio(&[covey, restic, flushed], MAX_RATIO);
         let pause = |backup: &Value| backup["pause_ms"].as_f64().unwrap_or(f64::INFINITY);
         let longest = backups.iter().map(pause).fold(0.0, f64::max);
         Ok(met
