@@ -230,7 +230,7 @@ def generated():
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, kinds, reads, dry_runs, changes, backups, refusals, generated]:
+for step in [submit, users, streams, kinds, backups, reads, dry_runs, changes, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

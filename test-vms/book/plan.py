@@ -101,7 +101,7 @@ BEFORE = {
     r"^volumes\.md: covey volume rm db/0/data": [("", "covey stop db/0")],
     r"^volumes\.md: covey stop db/0": [("", "covey restart db/0 && covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
     r"^backups\.md: covey run db": [("", "covey volume rm db/0 || true")],
-    r"^backups\.md: covey volume store set": [("", "mkdir -p store")],
+    r"^backups\.md: covey volume store set": [("", "mkdir -p store && echo correct horse > password")],
     r"^backups\.md: covey volume restore db/0 --on": [("", "covey stop db && (covey volume rm db/0 || covey volume ls | grep 'no volumes')")],
     r"^configurations\.md: covey render web.star": [("", "covey label n1 zone=a")],
     r"^users\.md: covey grant robot": [("me", "covey login --node n1 --token $(covey token --role user --name robot --socket /run/covey/agent.sock) --context robot")],
