@@ -138,7 +138,7 @@ BEFORE = {
 # The same after a page: to check its result, or so that the next one finds the cell as it was.
 AFTER = {
     "install.md": ["test $(covey nodes --json | jq '[.items[] | select(.state == \"alive\")] | length') = 2"],
-    "backups.md": ["test -s restored/data/dump && covey snapshot show cell.json", "covey snapshot schedule never && covey volume store rm"],
+    "backups.md": ["restic --no-cache -r store/cell -p password dump latest --tag covey /cell/snapshot.json > cell.json && covey snapshot show cell.json", "covey snapshot schedule never && covey volume store rm"],
     "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
     "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],
 }
