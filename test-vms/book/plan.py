@@ -104,7 +104,7 @@ BEFORE = {
     r"^volumes\.md: covey volume rm db/0/data": [("", "covey stop db/0")],
     r"^volumes\.md: covey stop db/0": [("", "covey restart db/0 && covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
     r"^backups\.md: covey run db": [("", "covey volume rm db/0 || true")],
-    r"^backups\.md: covey volume store set": [("", "mkdir -p store")],
+    r"^backups\.md: covey volume store set": [("", "mkdir -p store && echo correct horse > password")],
     r"^backups\.md: covey volume restore db/0 --on": [("", "covey stop db && (covey volume rm db/0 || covey volume ls | grep 'no volumes')")],
     r"^configurations\.md: covey render web.star": [("", "covey label n1 zone=a")],
     r"^users\.md: covey grant robot": [("me", "covey login --node n1 --token $(covey token --role user --name robot --socket /run/covey/agent.sock) --context robot")],
@@ -141,7 +141,7 @@ BEFORE = {
 # The same after a page: to check its result, or so that the next one finds the cell as it was.
 AFTER = {
     "install.md": ["test $(covey nodes --json | jq '[.items[] | select(.state == \"alive\")] | length') = 2"],
-    "backups.md": ["test -s restored/data/dump && covey snapshot show cell.json", "covey snapshot schedule never && covey volume store rm"],
+    "backups.md": ["restic --no-cache -r store/cell -p password dump latest --tag covey /cell/snapshot.json > cell.json && covey snapshot show cell.json", "covey snapshot schedule never && covey volume store rm"],
     "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
     "metrics.md": ["covey secret rm metrics-token"],
     "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],
