@@ -22,7 +22,7 @@ use crate::{
 
 fn job(name: &str, path: &str) -> String {
     format!(
-        "name = '{name}'\n[task]\nimage = 'hello:1'\ncpu = 1\nports = ['http']\nsettle = '0s'\ngrace = '0s'\n\
+        "name = '{name}'\n[task]\nimage = 'hello:1'\ncpu = '500m'\nports = ['http']\nsettle = '0s'\ngrace = '0s'\n\
          metrics = {{ http = '{path}', port = 'http', interval = '1s' }}\n"
     )
 }
@@ -50,7 +50,7 @@ fn file(node: &Node, text: &str) -> String {
 fn pages_that_are_huge_or_never_end_are_named_and_the_others_are_read() {
     let node = Node::start("cpu=4,memory=1GiB");
     for (name, path) in
-        [("huge", "/vars?series=1000000"), ("hangs", "/sleep?seconds=9999"), ("web", "/vars?series=5000")]
+        [("huge", "/vars?series=80000"), ("hangs", "/sleep?seconds=9999"), ("web", "/vars?series=5000")]
     {
         node.run_job(&job(name, path));
     }

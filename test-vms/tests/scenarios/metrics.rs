@@ -82,7 +82,8 @@ fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
     }
     // The token can do nothing else, and nothing else reads metrics.
     assert!(get("h1", "/v1/jobs", token).ends_with("# 401\n"));
-    let login = cell.refused("h1", &["login", "--node", "127.0.0.1:7411", "--token", token]);
+    let node = address(&cell, "h1", 7411).unwrap().to_string();
+    let login = cell.refused("h1", &["login", "--node", &node, "--token", token]);
     assert!(login.contains("may only read metrics"), "{login}");
     let for_nodes = cell.create_token("h1", 1).unwrap();
     assert!(
