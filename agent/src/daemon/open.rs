@@ -15,7 +15,7 @@ use gossip::{
 };
 use history::History;
 use host::{clock, supervision::unsupervised};
-use ledger::{LedgerCopy, LedgerHandle, known_level};
+use ledger::{DiskError, LedgerCopy, LedgerHandle, ProposeError, known_level};
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 use oci::cgroup::Tree;
 use placement::{
@@ -114,8 +114,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     if let Err(error) = duplicate_node::remember(&dir, addr) {
         warnings.push(format!("{error}: a copy of this data directory may not be recognised"));
     }
-    let raft = raft_transport::ask(peers.clone());
-    let ledger = LedgerHandle::open_with_peers(&dir.join("ledger.redb"), identity.node, raft).await?;
+    let ledger = open_ledger(&dir, &identity, &peers).await?;
     create_cell(&ledger, &dir, &identity, state.promise).await?;
     let copy = ledger.open_copy(&dir.join("copy.redb")).await?;
     let cell = Cell::new(peers, ledger);
@@ -137,6 +136,21 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
         journal,
         warnings,
     })
+}
+
+/// A damaged ledger is quarantined if other nodes have its entries. Such a voter gives no vote until it has them again.
+async fn open_ledger(dir: &DataDir, identity: &Identity, peers: &Peers) -> Result<LedgerHandle, AgentError> {
+    let path = dir.join("ledger.redb");
+    let open = || LedgerHandle::open_with_peers(&path, identity.node, raft_transport::ask(peers.clone()));
+    match open().await {
+        Err(ProposeError::Disk(damage @ (DiskError::Damaged { .. } | DiskError::LastCommitLost { .. })))
+            if !member_events::kept(dir).is_empty() =>
+        {
+            quarantine::put(dir.path(), &path, &damage.to_string())?;
+            Ok(open().await?)
+        }
+        opened => Ok(opened?),
+    }
 }
 
 /// Opens the agent's own records. The machine also stores the number of the agent's starts, so that a

@@ -77,16 +77,13 @@ impl Agent {
         start_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
-        supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
+        start_copies(supervisor, &services);
         start_monitoring(supervisor, &services, tasks.clone());
         start_evictors(supervisor, &services, tasks, config);
 
         let (node, store, journal) = (node.clone(), store.clone(), journal.clone());
         supervisor.spawn("estimates", measure::learned::keep(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
-        supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
-        supervisor.spawn("daily sums", crate::daily_sums::keep(journal.history().clone(), cell.clone()));
-        supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
         supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));
         supervisor.spawn("fork server", containers.clone().keep_server());
@@ -139,6 +136,15 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
     };
     supervisor.spawn("proxy", keeper.clone().keep_proxy());
     supervisor.spawn("domain certificates", keeper.keep_certificates());
+}
+
+/// Starts the parts that record usage, and that copy the history and the volumes.
+fn start_copies(supervisor: &Supervisor, services: &Arc<Services>) {
+    let Services { node, cell, journal, .. } = &**services;
+    supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
+    supervisor.spawn("daily sums", crate::daily_sums::keep(journal.history().clone(), cell.clone()));
+    supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
+    supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
 }
 
 /// Starts the parts of upgrades. `dir`: the data directory.

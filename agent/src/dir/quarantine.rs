@@ -10,7 +10,7 @@ use super::{DirError, io_error};
 pub(super) const DIRECTORY: &str = "quarantine";
 
 /// The files that may be quarantined, and what their loss means.
-const EFFECTS: [(&str, &str); 5] = [
+const EFFECTS: [(&str, &str); 6] = [
     ("agent.redb", "the node's tasks were placed again"),
     (
         "authority.json",
@@ -18,6 +18,10 @@ const EFFECTS: [(&str, &str); 5] = [
     ),
     ("choice.json", "the installed binary runs: repeat `covey upgrade`"),
     ("http-keys.json", "the keys of the HTTP API on this node have ended"),
+    (
+        "ledger.redb",
+        "the other voters send theirs; if this node was the only one, run `covey recover` on another",
+    ),
     ("registries.json", "repeat `covey image login` if pulls are refused"),
 ];
 

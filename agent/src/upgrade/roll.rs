@@ -43,6 +43,12 @@ pub(crate) async fn run(upgrades: Upgrades, cell: Cell, placer: PlacerHandle, jo
             }
             continue;
         };
+        // One that was started during the freeze is a command like any other.
+        if cell.state().freeze.as_ref().is_some_and(|freeze| freeze.since_ms > upgrade.started_ms) {
+            last = None;
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
         let now = clock::now().mono_ms;
         last.take_if(|(known, _)| *known != upgrade);
         let since = last.get_or_insert_with(|| (upgrade.clone(), now)).1;

@@ -1,6 +1,6 @@
 use crate::fixture::Cell;
 
-/// The ledger of the node that created the cell is cut short. Its agent says what to do, and that brings the node back.
+/// The ledger of the node that created the cell is cut short. Its agent quarantines it, and the node comes back.
 #[test]
 fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
     let cell = Cell::new("ledger-damaged", 3);
@@ -14,11 +14,6 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
     });
     cell.kill_agent("h1").unwrap();
     cell.run_script("h1", &format!("truncate -s 8192 {ledger}"));
-    let refused =
-        cell.start_agent("h1").and_then(|()| cell.wait_agent_answers("h1")).unwrap_err().to_string();
-    assert!(refused.contains("move it away and start the agent again"), "{refused}");
-
-    cell.run_script("h1", &format!("mv {ledger} {ledger}.damaged"));
     cell.start_agent("h1").unwrap();
     cell.wait_settled("h1", &all);
     // Doctor asks the node itself. The others take it for a voter also before they have noticed the loss.
@@ -28,6 +23,8 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
         let voters = found["nodes"].as_array().into_iter().flatten().filter(|node| node["voter"] == true);
         if voters.count() == 3 { Ok(()) } else { Err(doctor) }
     });
+    let doctor = cell.run_script("h1", "covey doctor || true");
+    assert!(doctor.contains("quarantine/ledger.redb"), "{doctor}");
     // Without its vote there would be no majority.
     cell.crash("h2").unwrap();
     cell.covey("h1", &["scale", "web", "2"]).unwrap();
