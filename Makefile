@@ -24,7 +24,7 @@ endif
 help:
 	@printf '%s\n' \
 	  'make build                      build target/release/covey (agent and command line in one static binary) and covey-lab' \
-	  'make deb [ARCH=amd64|arm64]     build a small binary, and a package of it in target/debian' \
+	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and a package of it in target/debian' \
 	  'make test-deb [AGAIN=1]         install, upgrade and remove the package in virtual machines; AGAIN: compare it with a second build' \
 	  'make test                       install missing packages and run all tests' \
 	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \

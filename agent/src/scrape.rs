@@ -44,9 +44,17 @@ async fn get(to: SocketAddr, path: &str) -> Result<String, String> {
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     match status(head.lines().next().unwrap_or_default().as_bytes())? {
+        200 if content_length(head).is_some_and(|length| body.len() < length) => {
+            Err("the answer is cut short".into())
+        }
         200 => Ok(body.to_string()),
         status => Err(format!("it answered {status}")),
     }
+}
+
+fn content_length(head: &str) -> Option<usize> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"))?.1.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -84,5 +92,12 @@ mod tests {
         ] {
             assert_eq!(answer(text).await.unwrap_err(), format!("GET http://TO/metrics: {why}"));
         }
+    }
+
+    #[tokio::test]
+    async fn an_answer_below_its_length_is_refused() {
+        let with = |length| answer(format!("HTTP/1.0 200 OK\r\nContent-Length: {length}\r\n\r\nt 1").into());
+        assert_eq!(with(3).await.unwrap(), "t 1");
+        assert!(with(4).await.unwrap_err().contains("cut short"));
     }
 }

@@ -85,7 +85,7 @@ impl Tracker {
     pub fn update(
         &mut self,
         cell: &str,
-        seen: Vec<Observation>,
+        mut seen: Vec<Observation>,
         is_complete: bool,
         now_ms: u64,
     ) -> Vec<Alert> {
@@ -94,10 +94,13 @@ impl Tracker {
         for alert in self.state.alerts.values().filter(|alert| is_open(alert)) {
             *subjects.entry(others(&alert.key)).or_default() += 1;
         }
+        // A job's rule and its owner's may have one name, and so one alert. The one that holds counts.
+        seen.sort_by_key(|one| matches!(one.sign, Sign::Within | Sign::NoFigure { .. }));
         for mut one in seen {
             let mut id = one.key.id(cell);
             let known = self.state.alerts.get_mut(&id).filter(|alert| is_open(alert));
             match (one.sign, known) {
+                (Sign::Within, Some(_)) if present.contains(&id) => continue,
                 (Sign::Within, Some(alert)) => {
                     alert.pending = None;
                     continue;
@@ -232,11 +235,21 @@ fn others(key: &AlertKey) -> AlertKey {
 fn advance(alert: &mut Alert, seen: Observation, now_ms: u64) -> bool {
     let text = truncate(seen.text, MAX_TEXT_BYTES);
     if let Some(episode) = alert.episode.as_mut().filter(|episode| episode.ended_ms.is_none()) {
-        episode.text = text;
+        // The cause says more than a figure that is missing for a moment.
+        if !matches!(seen.sign, Sign::NoFigure { .. }) {
+            episode.text = text;
+        }
         return false;
     }
     let from = |since_ms: u64, wait_ms| PendingAlert { since_ms, due_ms: since_ms.saturating_add(wait_ms) };
     let pending = match (seen.sign, alert.pending) {
+        // A node counts from zero again when its agent restarts.
+        (Sign::Above { held_ms }, Some(pending))
+            if pending == from(pending.since_ms, seen.for_ms)
+                && pending.since_ms <= now_ms.saturating_sub(held_ms) =>
+        {
+            pending
+        }
         (Sign::Above { held_ms }, _) => from(now_ms.saturating_sub(held_ms), seen.for_ms),
         // After a clock was set back, the time begins again.
         (_, Some(pending)) if pending.since_ms <= now_ms => pending,

@@ -142,6 +142,8 @@ impl Watched {
     /// Reports a failed start. The run is removed first, so that nothing is left of it when the core receives
     /// the event.
     async fn failed(&self, failure: prepare::Failure) {
+        // It may have created volumes, to which the task is bound from now on.
+        self.containers.storage.volumes.request_report();
         let (containers, run) = (self.containers.clone(), self.run);
         // A full disk causes all kinds of errors: overlayfs, for one, mounts read-only. They must not count against the version.
         let failure = match failure.fault != Fault::Job && is_disk_full(&containers.bundles) {

@@ -32,6 +32,9 @@ pub(super) async fn set(
     document: &Value,
 ) -> Result<Value, ForwardError> {
     let AlertFile { rules, receivers } = AlertFile::from_document(document).map_err(Refusal::from)?;
+    for gate in rules.iter().filter_map(|rule| rule.gate()) {
+        agent_core::gate::Meter::small(&gate).map_err(invalid)?;
+    }
     let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(services, new)?)));
     let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
     let names = (rules.iter().map(|rule| rule.name.clone()).collect(), receivers.keys().cloned().collect());

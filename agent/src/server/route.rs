@@ -110,7 +110,10 @@ pub(super) async fn route(
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
         Call::Snapshot => snapshot::save(services, &stamp, None, out).await,
-        Call::UpgradeStatus => out.item(json!(upgrade::status(&services.cell.state()))).await,
+        Call::UpgradeStatus => {
+            let status = json!(upgrade::status(&services.cell.state()));
+            out.item(super::freeze::noted(status, out.frozen.as_deref())).await
+        }
         Call::Decisions { node, since_ms, until_ms } => {
             super::decisions::of_node(services, &forwarded, (&node, (since_ms, until_ms)), out).await
         }

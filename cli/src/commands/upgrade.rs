@@ -162,7 +162,9 @@ async fn until_ended(id: u64, session: &Session, display: &mut Display) -> Resul
                 if upgrade.id == id && !upgrade.state.is(UpgradeState::Running) {
                     return Ok(answer);
                 }
-                if let Some(line) = output::upgrade_progress(&upgrade).filter(|line| *line != shown) {
+                let held = if answer.get("frozen").is_some() { "; the cell is frozen" } else { "" };
+                let line = output::upgrade_progress(&upgrade).map(|line| line + held);
+                if let Some(line) = line.filter(|line| *line != shown) {
                     shown.clone_from(&line);
                     display.show(line);
                 }

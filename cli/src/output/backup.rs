@@ -180,6 +180,20 @@ pub(crate) fn restore_plan(
     lines.extend((omitted > 0).then(|| {
         format!("note: secrets that are left out: {omitted}; tasks wait for those that the cell lacks")
     }));
+    let receivers: Vec<String> = snapshot.ledger.settings.alerts.receivers.keys().map(text).collect();
+    if !receivers.is_empty() {
+        let names = receivers.join(", ");
+        lines.push(format!(
+            "note: receivers of alerts are not restored: {names}; `covey alert set` names them"
+        ));
+    }
+    lines.extend(
+        snapshot
+            .ledger
+            .freeze
+            .is_some()
+            .then(|| "note: that cell was frozen; the freeze is not restored".into()),
+    );
     if !plan.with_volumes.is_empty() {
         let jobs = named(&plan.with_volumes);
         lines.push(format!(

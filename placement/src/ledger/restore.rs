@@ -41,7 +41,7 @@ pub struct RestorePart {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoredCell {
-    /// The cell keeps its own store.
+    /// The cell keeps its own store and its receivers of alerts: their passwords are sealed to one cell.
     pub settings: Settings,
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
     pub bounds: BTreeMap<String, Share>,
@@ -103,10 +103,17 @@ impl Ledger {
     }
 
     fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Refusal> {
-        let Settings { lost_after_ms, host_network, node_loss, domains, backups, .. } = &cell.settings;
+        let Settings { lost_after_ms, host_network, node_loss, domains, backups, alerts, .. } =
+            &cell.settings;
         (self.settings.node_loss, self.settings.domains) = Default::default();
         self.set(Some(*lost_after_ms), Some(*host_network), *node_loss, domains)?;
-        self.schedule_snapshots(backups.snapshots.as_ref())?;
+        if let Some(schedule) = &backups.snapshots {
+            self.schedule_snapshots(Some(schedule))?;
+        }
+        for (owner, rules) in &alerts.rules {
+            check_owner(owner)?;
+            Arc::make_mut(&mut self.settings.alerts).rules.insert(owner.clone(), rules.clone());
+        }
         for (owner, quotas) in &cell.quotas {
             check_owner(owner)?;
             self.quotas.insert(owner.clone(), quotas.clone());

@@ -217,3 +217,13 @@ fn the_entries_are_as_they_were() {
     );
     frozen("backups", &(steps.into_iter().map(Command::Backup).collect::<Vec<_>>(), settings));
 }
+
+#[test]
+fn rules_of_alerts_come_back() {
+    let (mut saved, mut present) = (cell("a", 8), cell("b", 8));
+    let off = placement::ledger::Monitoring::RemoveRule { owner: "root".into(), name: "job-pending".into() };
+    apply(&mut saved, Command::Monitoring(off));
+    assert_ne!(present.settings.alerts, saved.settings.alerts);
+    restore(&saved, &mut present, 0);
+    assert_eq!(present.settings.alerts, saved.settings.alerts);
+}

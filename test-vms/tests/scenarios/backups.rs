@@ -34,6 +34,10 @@ fn a_volume_moves_and_outlives_its_node() {
     cell.run(via, &cell.file("db.toml", &format!("prefer = ['node={first}']\n{JOB}")));
     wait_log(first, first);
 
+    covey(&format!("label {far} taint=repair"));
+    assert!(cell.refused(via, &["volume", "move", "db/0", far]).contains("does not tolerate"));
+    covey(&format!("label {far} taint-"));
+
     // What the task writes while it stops moves too.
     covey(&format!("volume move db/0 {far}"));
     wait_log(far, &format!("{first} end {far}"));

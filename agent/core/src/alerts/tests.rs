@@ -190,3 +190,17 @@ fn rules_may_name_exactly_the_kinds_of_problems() {
     let error = serde_json::from_str::<ProblemKind>("\"?\"").unwrap_err().to_string();
     assert_eq!(error.split('`').skip(3).step_by(2).collect::<Vec<_>>(), PROBLEM_KINDS);
 }
+
+#[test]
+fn the_time_above_the_limit_outlasts_a_restart_of_the_agent_that_reads_it() {
+    let (mut world, above) = (World::new(), |held_ms| Some(Sign::Above { held_ms }));
+    let sent = [world.sees(140, above(40_000)), world.sees(150, above(0)), world.sees(160, above(10_000))];
+    assert_eq!(sent, ["", "", "firing"]);
+}
+
+#[test]
+fn a_rule_that_does_not_hold_does_not_silence_another_of_its_name() {
+    let both = || [Sign::Within, Sign::Problem].map(|sign| seen(job("ann", "web"), sign)).to_vec();
+    let mut world = World::new();
+    assert_eq!([0, 30, 60].map(|seconds| world.round(seconds, both()).len()), [0, 0, 1]);
+}

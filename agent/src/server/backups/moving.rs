@@ -12,7 +12,7 @@ use placement::{
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 use wire::{
-    Call, ChangeCall, EventRecord, JobName,
+    Call, ChangeCall, EventRecord, JobName, ReadCall,
     backup::{BackupRequest, Step},
     documents::backup::VolumesCopied,
     peer_request::{ForwardedRequest, VolumeSelector},
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     journal::of_job,
-    server::{Services, change, forward, invalid, member::find, volume},
+    server::{Services, change, forward, gather, invalid, member::find, read::Read, volume},
 };
 
 /// How long the new node may take to accept the task.
@@ -120,6 +120,11 @@ impl Move<'_> {
             (format!("the volumes of {job}/{index} are on {name} already"), None)
         } else if ledger.roster.get(&self.to).is_some_and(|member| member.draining) {
             (format!("{name} is drained"), Some(format!("covey undrain {name}")))
+        } else if !self.is_allowed(ledger, &name).await? {
+            let why = format!(
+                "{name} does not fit the `require` of {job}, or has a taint that it does not tolerate"
+            );
+            (why, Some("`covey nodes` shows the labels".to_owned()))
         } else if holders(self.services, &self.of).await?.iter().any(|holder| holder.node == self.to) {
             let hint = format!("covey volume rm {job}/{index} --on {name} deletes them");
             (format!("{name} has older volumes of {job}/{index}"), Some(hint))
@@ -127,6 +132,17 @@ impl Move<'_> {
             return is_in_use(self.services, &self.of, self.to).await.map(drop);
         };
         Err(Refusal::new("conflict", why, hint.as_deref()))
+    }
+
+    /// Whether the job may run on the node with this name.
+    async fn is_allowed(&self, ledger: &Ledger, name: &str) -> Result<bool, Refusal> {
+        let Some(record) = ledger.jobs.get(&self.of.0) else { return Ok(true) };
+        let mut forwarded = self.forwarded.clone();
+        forwarded.request.call = Call::Read(ReadCall::Nodes);
+        let nodes = gather::gather(self.services, &forwarded, &Read::Nodes).await?;
+        let node = nodes["items"].as_array().into_iter().flatten().find(|node| node["name"] == name);
+        let label = |key: &str| node?["labels"][key].as_str().or((key == "node").then_some(name));
+        Ok(record.job()?.allows(label))
     }
 
     async fn copy(&self, node: NodeId, step: Step) -> Result<VolumesCopied, Refusal> {
