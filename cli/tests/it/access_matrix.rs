@@ -213,7 +213,13 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
         let audit = nodes[0].json(&["audit", "--user", name, "--json"]);
         let entries = audit["items"].as_array().unwrap().iter().filter(|entry| entry["verb"] != "login");
         let found = entries.map(|entry| (entry["verb"].as_str().unwrap(), entry["outcome"] == "denied"));
-        assert_eq!(found.collect::<BTreeSet<_>>(), expected, "{name}");
+        let (count, mut found): (_, BTreeSet<_>) = (found.clone().count(), found.collect());
+        // The log has 100 different denials of a user in an hour, and one entry for all others.
+        if found.remove(&("other", true)) {
+            assert!(count >= 100 && found.is_subset(&expected), "{name}: {count} entries, {found:?}");
+        } else {
+            assert_eq!(found, expected, "{name}");
+        }
         assert!(!audit.to_string().contains("s3cret"), "{audit}");
     }
 }
