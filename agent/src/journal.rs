@@ -72,7 +72,7 @@ impl Journal {
 
     /// Adds an event that a user has caused.
     pub fn by(&self, user: &Principal, event: EventRecord) {
-        self.add(EventRecord { by: Some(user.0.clone()), ..event });
+        self.add(EventRecord { by: Some(user.name().into()), ..event });
     }
 
     /// Adds an event about this node.

@@ -6,6 +6,7 @@ mod containers;
 mod devices;
 mod fetch;
 mod files;
+mod identities;
 mod leases;
 mod network;
 mod pauses;
@@ -39,6 +40,7 @@ use tokio::{
 
 pub use self::containers::{Containers, Storage};
 pub use self::files::TaskFiles;
+pub(crate) use self::identities::{Identities, TaskSocket, credential::Credential};
 pub use self::leases::Deadlines;
 pub use self::pauses::Pauses;
 pub(crate) use self::watch::oom_cause;
@@ -151,6 +153,7 @@ impl Runner {
         match LiveRun::find(bundle) {
             Ok(Some(live)) => {
                 let state = live.state.clone();
+                self.containers.resume_identity(run);
                 self.watch(run, bundle.clone(), live.shim_pidfd, state.is_some());
                 let Some(state) = state else { return Ok(FoundRun::Starting) };
                 self.remember(run, state.init);

@@ -45,6 +45,7 @@ pub(crate) mod snapshot;
 mod sql;
 mod stop_here;
 mod survey;
+mod task_socket;
 mod upgrade;
 mod usage;
 mod volume;
@@ -85,6 +86,7 @@ pub(crate) use self::{
     http::serve_https,
     listen::{ServerError, listen, serve},
     request_limits::Intake,
+    task_socket::serve_tasks,
 };
 use self::{forward::ForwardError, request_limits::admit};
 use crate::{
@@ -261,7 +263,7 @@ pub(crate) async fn remote(
 /// The client, as authenticated by the kernel or by a certificate.
 struct Client {
     principal: Principal,
-    /// The hash of the key in its certificate. None: root on this machine.
+    /// The hash of the key in its certificate. None: root on this machine. Of a task: its run.
     key: Option<String>,
 }
 
@@ -272,7 +274,7 @@ async fn client(
     services: &Services,
 ) -> Result<(), FrameError> {
     let (request, _held) = match services.intake.read(&mut read, &client.principal).await {
-        Ok(Some((request, held))) => (Request { principal: Some(client.principal.clone()), ..request }, held),
+        Ok(Some((request, held))) => (task_socket::sent_by(request, &client.principal), held),
         Ok(None) => return Ok(()),
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
@@ -283,7 +285,7 @@ async fn client(
             Ok(stamp) => stamp,
             Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
         };
-    let action = Action::of(&request.call, &client.principal.0);
+    let action = Action::of(&request.call, client.principal.owner());
     let is_stream = matches!(request.call, Call::Attach(_));
     let access = access::Access::new(services, &client, &request.call, &action);
     let checked = access.check().await;
@@ -299,7 +301,7 @@ async fn client(
     };
     entry.end(&result);
     if let (Err(Stopped::Refused(refusal)), Some(job)) = (&mut result, &job) {
-        misspelt::add_hint(refusal, &services.cell.state(), job, &client.principal.0);
+        misspelt::add_hint(refusal, &services.cell.state(), job, client.principal.owner());
     }
     match result {
         _ if out.is_writing => Ok(()),

@@ -88,6 +88,9 @@ pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
             // A socket that was given explicitly overrides the selected context.
             let endpoint =
                 if named && node.is_none() { local() } else { context::endpoint(node.as_deref(), local)? };
+            if let (Some(_), Ok(owner)) = (endpoint.task_credential(), env::var("COVEY_OWNER")) {
+                crate::output::set_current_user(&owner);
+            }
             let session = Session::new(endpoint)?;
             let before = session.nodes();
             let shows_freeze = freeze::is_shown_by(&verb);

@@ -1,7 +1,7 @@
 //! Where requests go: to this machine's agent by its socket, or to any node of a cell that the user has logged in to.
 
 use std::{
-    fmt,
+    env, fmt,
     io::ErrorKind,
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -12,6 +12,7 @@ use gossip::{
     client::{self, ClientError, ReplyStream},
     tls::ClientCredentials,
 };
+use placement::job::document::CREDENTIAL_VARIABLE;
 use tokio::{net::lookup_host, sync::watch, time::timeout};
 use wire::Request;
 
@@ -80,9 +81,18 @@ impl Endpoint {
     /// Sends the request to the agent, or to the first node that accepts it.
     pub(crate) async fn send(&self, request: &Request) -> Result<ReplyStream, SendError> {
         match self {
-            Endpoint::Socket(socket) => Ok(client::send(socket, request).await?),
+            Endpoint::Socket(socket) => Ok(match self.task_credential() {
+                Some(credential) => client::send_as_task(socket, &credential, request).await?,
+                None => client::send(socket, request).await?,
+            }),
             Endpoint::Remote(remote) => remote.send(request).await,
         }
+    }
+
+    /// The file with the credential, if this is the socket of the task in which the command runs.
+    pub(crate) fn task_credential(&self) -> Option<PathBuf> {
+        let Endpoint::Socket(socket) = self else { return None };
+        env::var_os(CREDENTIAL_VARIABLE).map(PathBuf::from).filter(|file| file.parent() == socket.parent())
     }
 
     /// See [`Session::nodes`](super::Session::nodes).

@@ -190,7 +190,8 @@ struct Outage {
 impl Outage {
     /// Waits until the next attempt. Fails if another attempt cannot help, or after `RECONNECT_TIMEOUT`.
     async fn wait_to_retry(&mut self, endpoint: &Endpoint, why: SendError) -> Result<(), Failure> {
-        if !why.is_temporary(self.reached) {
+        // The node of a task has an agent, which may be restarting.
+        if !why.is_temporary(self.reached || endpoint.task_credential().is_some()) {
             return Err(Failure::from_send_error(endpoint, why));
         }
         let first = self.since.is_none();

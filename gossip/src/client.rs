@@ -46,11 +46,32 @@ enum From {
 
 /// Sends `request` to the agent that listens on `socket`.
 pub async fn send(socket: &Path, request: &Request) -> Result<ReplyStream, ClientError> {
-    let connect = |source| ClientError::Connect { path: socket.display().to_string(), source };
-    let connected = timeout(CONNECT_TIMEOUT, UnixStream::connect(socket)).await;
-    let mut stream = connected.map_err(|_| connect(io::ErrorKind::TimedOut.into()))?.map_err(connect)?;
+    let mut stream = connect(socket).await?;
     frame::write(&mut stream, request).await?;
     Ok(ReplyStream { from: From::Local(stream) })
+}
+
+/// The same on the socket of a task. The first frame is the text of the file `credential`.
+pub async fn send_as_task(
+    socket: &Path,
+    credential: &Path,
+    request: &Request,
+) -> Result<ReplyStream, ClientError> {
+    let mut stream = connect(socket).await?;
+    // Only now: an agent that starts renews it before it listens.
+    let text = std::fs::read_to_string(credential).map_err(|why| {
+        let message = format_args!("cannot read the task's credential {}: {why}", credential.display());
+        Refusal::new("denied", message, None)
+    })?;
+    frame::write(&mut stream, &text.trim()).await?;
+    frame::write(&mut stream, request).await?;
+    Ok(ReplyStream { from: From::Local(stream) })
+}
+
+async fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
+    let failed = |source| ClientError::Connect { path: socket.display().to_string(), source };
+    let connected = timeout(CONNECT_TIMEOUT, UnixStream::connect(socket)).await;
+    connected.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?.map_err(failed)
 }
 
 /// Sends `request` to the node that listens on `to`, as the principal of `me`.

@@ -1,5 +1,7 @@
 //! Identifiers, and the order between generations, activations and versions.
 
+mod task_principal;
+
 use alloc::{
     format,
     string::{String, ToString},
@@ -8,6 +10,8 @@ use core::{fmt, str::FromStr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
+
+pub(crate) use self::task_principal::fingerprint;
 
 /// The text is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +67,7 @@ impl<'de> Deserialize<'de> for NodeId {
 #[serde(transparent)]
 pub struct CellId(pub String);
 
-/// The user, program or node that makes a request. `root` is root on the local socket.
+/// The user, program or node that makes a request. `root` is root on the local socket, and a name with `/` is a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Principal(pub String);

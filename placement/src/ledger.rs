@@ -18,6 +18,7 @@ mod domains;
 mod freeze;
 pub mod grants;
 mod held;
+mod identity;
 mod index;
 mod leases;
 pub mod level;
@@ -69,6 +70,7 @@ pub use domains::{
 };
 pub use freeze::{Asked, Freeze};
 pub use held::{Held, HeldChange, Item, Surplus};
+pub(crate) use identity::IDENTITY_LEVEL;
 pub use index::JobIndex;
 pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};

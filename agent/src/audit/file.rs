@@ -121,8 +121,11 @@ impl AuditFile {
                 if left == 0 {
                     break;
                 }
-                if times.contains(&entry.time) && filter.user.as_ref().is_none_or(|user| *user == entry.user)
-                {
+                // A user's entries include those of his tasks.
+                let is_of = |user: &String| {
+                    entry.user.strip_prefix(user).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+                };
+                if times.contains(&entry.time) && filter.user.as_ref().is_none_or(is_of) {
                     left -= u32::from(entry.count == 1);
                     found.push(entry);
                 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use host::clock::rfc3339;
 use placement::{
-    ids::NodeId,
+    ids::{NodeId, Principal},
     ledger::{ROOT, Refusal, truncate},
     time::Now,
 };
@@ -70,6 +70,7 @@ impl Recorder {
     /// Root is never refused: it must be able to repair the node, and could delete the file anyway.
     pub(super) fn admits(&mut self, user: &str, now: Now) -> Result<(), Refusal> {
         self.advance(now);
+        let user = &account(user);
         let hint = Some("try again later, or ask another node: --node HOST:PORT");
         if user == ROOT {
             Ok(())
@@ -87,12 +88,14 @@ impl Recorder {
 
     pub(super) fn record(&mut self, report: Report, now: Now) {
         self.advance(now);
-        let Report { user, login, verb, arguments, outcome, mut detail } = report;
+        let Report { mut user, login, verb, arguments, outcome, mut detail } = report;
+        let account = account(&user);
         let is_refusal = matches!(outcome, Outcome::Denied | Outcome::Refused);
         let mut key = (outcome, login, verb, clean(arguments, MAX_ARGUMENT_BYTES));
-        let repeated = self.repeated.entry(user.clone()).or_default();
+        let repeated = self.repeated.entry(account.clone()).or_default();
         if is_refusal && repeated.len() >= MAX_DIFFERENT_REFUSALS && !repeated.contains_key(&key) {
             (key, detail) = ((outcome, None, "other", "requests".into()), String::new());
+            user.clone_from(&account);
         }
         let entry = if let Some((entry, reported)) = repeated.get_mut(&key) {
             (entry.count, entry.time) = (entry.count + 1, rfc3339(now.wall_ms));
@@ -106,7 +109,7 @@ impl Recorder {
             self.last_id = (self.last_id + 1).max(now.wall_ms.saturating_mul(1000));
             let entry = AuditEntry {
                 time: rfc3339(now.wall_ms),
-                user: user.clone(),
+                user,
                 login: key.1.clone(),
                 node: self.node.1.clone(),
                 node_id: self.node.0,
@@ -123,7 +126,7 @@ impl Recorder {
             {
                 repeated.insert(key, (entry.clone(), 1));
             }
-            *self.changes_today.entry(user).or_default() += u32::from(!is_refusal);
+            *self.changes_today.entry(account).or_default() += u32::from(!is_refusal);
             entry
         };
         self.unwritten.push(entry);
@@ -157,6 +160,11 @@ impl Report {
     /// The verbs of clients that have a token instead of a certificate.
     pub(crate) const LOGIN: &str = "login";
     pub(crate) const JOIN: &str = "join";
+}
+
+/// For whom the bounds count: a user, or all tasks of an owner together.
+fn account(user: &str) -> String {
+    Principal(user.into()).account().0
 }
 
 /// Users choose these texts. Control characters would forge lines, and take six bytes each in JSON.

@@ -252,6 +252,7 @@ fn containers(
         deadlines: crate::runner::Deadlines::default(),
         pauses: Default::default(),
         files,
+        identities: Default::default(),
         idmaps: idmaps.map_err(|error| error.to_string()),
         store,
         storage,

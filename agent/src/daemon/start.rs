@@ -98,6 +98,7 @@ impl Agent {
         if let Some(port) = self.https_port {
             supervisor.spawn("https", server::serve_https(port, services.clone()));
         }
+        supervisor.spawn("sockets of tasks", server::serve_tasks(services.clone()));
         let requests = supervisor.spawn("requests", server::serve(listener, services.clone()));
 
         journal.node("agent_started", format!("covey {} started", upgrade::version()));

@@ -57,6 +57,7 @@ pub struct Containers {
     pub deadlines: super::Deadlines,
     pub pauses: super::Pauses,
     pub files: super::TaskFiles,
+    pub(crate) identities: super::Identities,
     /// An error says why containers cannot have a user namespace: their image layers need ID-mapped mounts.
     pub idmaps: Result<(), String>,
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
@@ -81,6 +82,7 @@ impl Containers {
     /// `own`: also removes the data that belongs to this copy alone.
     pub(super) fn remove(&self, run: RunId, own: bool) -> Result<(), String> {
         self.deadlines.forget(run);
+        self.identities.end(run);
         if own {
             self.remove_own(run);
         }

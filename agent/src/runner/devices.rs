@@ -70,6 +70,16 @@ pub(super) fn of(
                 (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
             }
             Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
+            Source::Host(path) if volume.no_links && has_link(path) => {
+                return Err(lasting(format!(
+                    "cannot mount {path} of the host: it has a symbolic link, and `no_links` is set"
+                )));
+            }
+            // A link may appear at any time. The empty ledger gives no right to follow one, and the shim follows none.
+            Source::Host(path) if volume.no_links && volume.write => {
+                (writable_path(&Ledger::default(), "", path)?, BindKind::HostWritable)
+            }
+            Source::Host(path) if volume.no_links => (path.into(), BindKind::Host),
             Source::Host(path) if volume.write => {
                 (writable_path(&containers.cell.state(), &start.owner, path)?, BindKind::HostWritable)
             }
@@ -124,6 +134,10 @@ fn in_image(containers: &Containers, image: &str, path: &str) -> Result<PathBuf,
 fn without_links(dir: &Path, path: &str) -> Option<PathBuf> {
     let named = dir.canonicalize().ok()?.join(path.trim_start_matches('/'));
     named.canonicalize().ok().filter(|real| *real == named)
+}
+
+fn has_link(path: &str) -> bool {
+    Path::new(path).ancestors().any(Path::is_symlink)
 }
 
 /// A path of the node without symbolic links. The right for `path` itself was checked when the job was submitted. But whoever

@@ -7,6 +7,8 @@ mod render;
 
 use std::{
     collections::BTreeMap,
+    io,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -78,7 +80,7 @@ impl TaskFiles {
     }
 
     /// Deletes the files of all runs of a node whose agent does not run.
-    pub(crate) fn remove_all(node: placement::ids::NodeId) -> std::io::Result<()> {
+    pub(crate) fn remove_all(node: placement::ids::NodeId) -> io::Result<()> {
         let root = Root::find(node);
         root.runs().into_iter().try_for_each(|run| root.remove(run))
     }
@@ -111,6 +113,29 @@ impl TaskFiles {
             directory.save(&state)
         };
         create().map_err(|error| transient(format_args!("cannot write its files and secrets: {error}")))
+    }
+
+    /// The directory of a run, which only root can enter. It is deleted with the run's files.
+    pub(super) fn directory(&self, run: RunId) -> io::Result<PathBuf> {
+        self.root.of(run).map(|directory| directory.path().into())
+    }
+
+    /// The same, if it exists.
+    pub(super) fn find_directory(&self, run: RunId) -> Option<PathBuf> {
+        self.directory(run).ok().filter(|path| self.root.is_ours() && path.is_dir())
+    }
+
+    /// Creates it, unless [`TaskFiles::create`] has. Blocking.
+    pub(super) fn ensure_directory(&self, start: &StartRun) -> io::Result<PathBuf> {
+        if start.container.files.is_empty() {
+            self.root.create(start.run)?;
+        }
+        self.directory(start.run)
+    }
+
+    /// Writes a warning that `covey doctor` shows.
+    pub(super) fn warn(&self, text: String) {
+        self.journal.warn(text);
     }
 
     /// Deletes the files of a run, if it has any. Blocking.

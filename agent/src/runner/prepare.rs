@@ -106,6 +106,7 @@ pub(super) async fn spawn(
         }
         etc.write().map_err(transient)?;
         containers.files.create(&start, (&bundle, &config), &files)?;
+        containers.create_identity(&start)?;
         let job = JobKey { owner, name };
         logs::record_job(&bundle.log(), &job).map_err(transient)?;
         if let Some((alloc, cpu_milli)) = start.alloc {
@@ -143,10 +144,12 @@ fn bundle(
     let digest = crate::images::own_manifest(&start.image, Pinned(&start.pinned)).map_err(lasting)?;
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
     let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
-    let env = environment(&image.env, &start.env)?;
+    let mut env = environment(&image.env, &start.env)?;
+    let identity = containers.identity_binds(start, &mut env)?;
     let args = arguments::command_line(start, &image, &env)?;
     let container = &start.container;
     let mut surroundings = devices::of(containers, start, &image.volumes)?;
+    surroundings.binds.extend(identity);
     let args = match container.processes.is_empty() && !container.init {
         true => args,
         false => {

@@ -127,6 +127,7 @@ impl Watched {
     }
 
     fn exited(&self, bundle: &Bundle) {
+        self.containers.identities.end(self.run);
         let ended = ended(bundle);
         // The failure may be caused by a child process that was killed since the last measurement.
         if ended.oom.is_none()

@@ -4,14 +4,18 @@
 use std::{future::pending, time::Duration};
 
 use placement::{
-    ids::Principal,
-    ledger::{Ledger, Refusal, Role, grants::READ_JOBS},
+    ids::{JobKey, Principal},
+    ledger::{
+        Ledger, Refusal, Role,
+        grants::{JOBS, READ_JOBS},
+    },
 };
 use serde_json::Value;
 use tokio::time::timeout;
 use wire::{
     Call,
     access::{Action, Need, Verb},
+    backup::BackupCall,
     documents::job::JobDetails,
 };
 
@@ -19,6 +23,8 @@ use super::{Client, Services, no_quorum};
 
 /// How far a node's ledger may be behind.
 const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
+/// The same for a task: it can start before the copy of its node has its job, and has no other node to ask.
+const MAX_JOB_DELAY: Duration = Duration::from_secs(3);
 const LOGIN_HINT: &str = "log in again with a new token: `covey token --role user --name NAME` on a member";
 
 /// A request at the node that the client has asked.
@@ -28,11 +34,20 @@ pub(super) struct Access<'a> {
     action: &'a Action,
     /// The placer checks the rights, with the ledger that the entry is applied to.
     is_change: bool,
+    /// The job that the request enters, or whose volumes it changes.
+    entered: Option<JobKey>,
 }
 
 impl<'a> Access<'a> {
     pub(super) fn new(services: &'a Services, client: &'a Client, call: &Call, action: &'a Action) -> Self {
-        Access { services, client, action, is_change: matches!(call, Call::Change(_)) }
+        let job = match call {
+            Call::Attach(call) => Some(call.task().0),
+            Call::VolumeRm { job, .. } | Call::Backup(BackupCall::Volumes { job, .. }) => Some(job),
+            _ => None,
+        };
+        let job = job.filter(|_| action.verb.need() == Need::Change);
+        let entered = job.map(|job| JobKey { owner: action.owner.clone(), name: job.name.clone() });
+        Access { services, client, action, is_change: matches!(call, Call::Change(_)), entered }
     }
 
     /// Checks whether the client may make the request. Waits a moment for this node's ledger if it does not know the login: that
@@ -45,13 +60,21 @@ impl<'a> Access<'a> {
         let mut applied = cell.ledger.applied_index();
         let is_known = || {
             let ledger = cell.state();
+            if principal.is_task() {
+                return ledger.listed_rights(principal).is_some();
+            }
             key.as_ref().is_none_or(|key| {
                 ledger.has_login(principal, key) || ledger.removed_users.contains(principal)
             })
         };
-        let _ = timeout(MAX_LEDGER_DELAY, async { while !is_known() && applied.changed().await.is_ok() {} })
-            .await;
-        self.check_now()
+        let delay = if principal.is_task() { MAX_JOB_DELAY } else { MAX_LEDGER_DELAY };
+        let _ = timeout(delay, async { while !is_known() && applied.changed().await.is_ok() {} }).await;
+        self.check_now().and_then(|()| self.check_entry())
+    }
+
+    fn check_entry(&self) -> Result<(), Refusal> {
+        let check = |job| self.services.cell.state().authorize_entry(&self.client.principal, job);
+        self.entered.as_ref().map_or(Ok(()), check)
     }
 
     fn check_now(&self) -> Result<(), Refusal> {
@@ -71,12 +94,25 @@ impl<'a> Access<'a> {
         let has_events = matches!(self.action.verb, Verb::Events | Verb::Sql | Verb::Export);
         let readable = || has_events.then(|| cell.state().readable_owners(principal));
         let at_first = readable();
+        // `check_entry` reads all versions of a job, so it is repeated only for other rights.
+        let granted = || self.entered.as_ref().map(|_| cell.state().granted_rights(principal));
+        let mut checked = None;
         loop {
             if let Err(refusal) = self.check_now() {
                 return refusal;
             }
+            let rights = granted();
+            if rights != checked
+                && let Err(refusal) = self.check_entry()
+            {
+                return refusal;
+            }
+            checked = rights;
             if readable() != at_first {
-                return denied(format!("the rights of `{}` have changed", principal.0), "repeat the command");
+                return denied(
+                    format!("the rights of `{}` have changed", principal.name()),
+                    "repeat the command",
+                );
             }
             if applied.changed().await.is_err() {
                 return pending().await;
@@ -95,6 +131,8 @@ fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Ac
     let (who, Some(key)) = (&principal.0, key) else { return Ok(()) };
     if ledger.cell.is_none() {
         Err(no_quorum("this node has no copy of the ledger yet, so it knows no users".into()))
+    } else if principal.is_task() {
+        check_task(ledger, principal, action)
     } else if !ledger.principals.contains_key(principal) {
         Err(denied(format!("this cell knows no user `{who}`"), LOGIN_HINT))
     } else if !ledger.has_login(principal, key) {
@@ -110,21 +148,43 @@ fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Ac
     }
 }
 
+/// Checks that a task still has its identity, and that the verb is one for tasks.
+fn check_task(ledger: &Ledger, principal: &Principal, action: &Action) -> Result<(), Refusal> {
+    if ledger.role(principal).is_none() {
+        return Err(ledger.unknown_principal(principal));
+    }
+    if action.verb.is_for_tasks() {
+        return Ok(());
+    }
+    let message =
+        format!("`{}` is a task, and no task may use `covey {}`", principal.name(), action.verb.name());
+    Err(denied(message, "give the command as a user"))
+}
+
 /// Checks that a principal has what the verb needs.
 pub(super) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Action) -> Result<(), Refusal> {
     let (who, owner) = (&principal.0, &action.owner);
     let Some(role) = ledger.role(principal) else {
-        return Err(denied(format!("this cell knows no user `{who}`"), LOGIN_HINT));
+        return Err(ledger.unknown_principal(principal));
+    };
+    if principal.is_task() {
+        check_task(ledger, principal, action)?;
+    }
+    let of_task = || {
+        let what = format!("`covey {}` for the jobs of `{owner}`", action.verb.name());
+        ledger.task_lacks(principal, &what, &[format!("{JOBS}{owner}")])
     };
     let grant = || format!("an admin can grant it: covey grant {who} jobs:{owner}");
     match action.verb.need() {
         Need::Login => Ok(()),
         Need::Read if ledger.may_read(principal, owner) => Ok(()),
+        Need::Read if principal.is_task() => Err(of_task()),
         Need::Read => Err(denied(
             format!("`{who}` may not see what the jobs of `{owner}` contain"),
             &format!("{}, or {READ_JOBS} for all jobs", grant()),
         )),
         Need::Change if ledger.may_change(principal, owner) => Ok(()),
+        Need::Change if principal.is_task() => Err(of_task()),
         Need::Change => Err(denied(format!("`{who}` may not change the jobs of `{owner}`"), &grant())),
         Need::Admin | Need::Local if role == Role::Admin => Ok(()),
         Need::Admin | Need::Local => Err(denied(

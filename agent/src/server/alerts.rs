@@ -32,13 +32,26 @@ pub(super) async fn set(
     document: &Value,
 ) -> Result<Value, ForwardError> {
     let AlertFile { rules, receivers } = AlertFile::from_document(document).map_err(Refusal::from)?;
-    for gate in rules.iter().filter_map(|rule| rule.gate()) {
-        agent_core::gate::Meter::small(&gate).map_err(invalid)?;
-    }
+    check_rules(&rules)?;
     let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(services, new)?)));
     let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
     let names = (rules.iter().map(|rule| rule.name.clone()).collect(), receivers.keys().cloned().collect());
     change(services, stamp, Monitoring::Set { owner: owner_of(stamp, owner)?, rules, receivers }, names).await
+}
+
+/// Refuses a rule whose regular expressions the nodes could not use. The ledger checks only their syntax.
+pub(super) fn check_rules(rules: &[placement::job::monitoring::Rule]) -> Result<(), Refusal> {
+    for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
+        if let Err(why) = agent_core::gate::Meter::small(&gate) {
+            let hint = "make it simpler; in a rule, classes know only ASCII";
+            return Err(Refusal::new(
+                "invalid",
+                format_args!("the rule `{name}` cannot be used: {why}"),
+                Some(hint),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The same URL keeps its ciphertext, so that the ledger sees no change.

@@ -128,7 +128,7 @@ async fn find(
 /// The task of a request. The node that the client has asked has checked the rights; the task's node does it again, since the other's
 /// ledger may be behind.
 fn admitted(services: &Services, call: &AttachCall, stamp: &RequestStamp) -> Result<About, Refusal> {
-    let action = Action::of(&Call::Attach(call.clone()), &stamp.principal.0);
+    let action = Action::of(&Call::Attach(call.clone()), stamp.principal.owner());
     access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
     let (job, index) = call.task();
     Ok(About { job: change::key(stamp, job), index })
@@ -142,16 +142,28 @@ async fn begin(
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let by = &stamp.principal.0;
+    if !here.over {
+        // The ledgers that were asked so far may not know the version that runs.
+        let copy = here.run.copy();
+        let container = services.node.read(move |core| core.container_settings(copy)).await.flatten();
+        let gone =
+            || Refusal::new("not_found", format_args!("{} does not run any more", here.about.job), None);
+        services.cell.state().authorize_container(
+            &stamp.principal,
+            &here.about.job,
+            &container.ok_or_else(gone)?,
+        )?;
+    }
+    let (who, by) = (&stamp.principal, stamp.principal.name());
     match call {
         AttachCall::Exec { command, env, user, workdir, terminal, .. } => {
             let wish = exec::Wish { command, env, user, workdir, terminal };
             exec::exec(services, &here, by, wish, read, out).await
         }
         AttachCall::Forward { port, check: true, .. } => {
-            forward::check(services, &here, by, &port, out).await
+            forward::check(services, &here, who, &port, out).await
         }
-        AttachCall::Forward { port, .. } => forward::forward(services, &here, by, &port, read, out).await,
+        AttachCall::Forward { port, .. } => forward::forward(services, &here, who, &port, read, out).await,
         AttachCall::CopyOut { path, .. } => copy::out(services, &here, by, path, read, out).await,
         AttachCall::CopyIn { path, all, .. } => copy::inside(services, &here, by, path, all, read, out).await,
     }

@@ -34,8 +34,11 @@ pub(super) struct PendingEntry<'a> {
 impl<'a> PendingEntry<'a> {
     pub(super) fn new(audit: &'a Audit, client: &Client, action: &Action) -> Self {
         let report = Report {
-            user: client.principal.0.clone(),
-            login: client.key.as_deref().map(short),
+            user: client.principal.name().into(),
+            login: client
+                .key
+                .as_deref()
+                .map(|key| if client.principal.is_task() { key.into() } else { short(key) }),
             verb: action.verb.name(),
             arguments: action.arguments.clone(),
             outcome: Outcome::Unknown,

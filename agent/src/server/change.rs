@@ -47,7 +47,7 @@ pub(super) async fn decide(
     images: Option<&BTreeMap<String, String>>,
 ) -> Result<Value, ForwardError> {
     leads(services).await?;
-    let action = Action::of_change(call, &stamp.principal.0);
+    let action = Action::of_change(call, stamp.principal.owner());
     access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
     let answer = execute(services, stamp, call, images).await?;
     Ok(freeze::noted(answer, crate::api::frozen(&services.cell.state()).as_deref()))
@@ -187,6 +187,7 @@ async fn run(
 ) -> Result<Value, ForwardError> {
     let job = Job::from_submission(document).map_err(Refusal::from)?;
     check_count(job.count)?;
+    alerts::check_rules(&job.alerts)?;
     let key = JobKey { owner: owner_of(stamp, wish.owner)?, name: job.name.clone() };
     let expect = match wish.read {
         Some(ReadVersion { uid, version, revision }) if !wish.create => {
@@ -201,7 +202,7 @@ async fn run(
         _ => images,
     };
     let was = there.map(|r| (r.uid, r.version));
-    let by = &stamp.principal.0;
+    let by = stamp.principal.name();
     // Only `SubmitAll` stores an origin, but it would not run a finished job again.
     let kept = ledger.jobs.get(&key).filter(|record| wish.keep_origin && !record.is_finished());
     let (job, document, Wish { again, force, .. }) = (key.clone(), document.clone(), wish);
@@ -261,7 +262,7 @@ pub(super) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<S
             let what = format_args!("`{}` cannot own a job", owner.escape_debug());
             Err(Refusal::new("invalid", what, Some("an owner's name has letters, digits and `-`")))
         }
-        _ => Ok(named.unwrap_or(&stamp.principal.0).clone()),
+        _ => Ok(named.map_or(stamp.principal.owner(), String::as_str).into()),
     }
 }
 
@@ -277,6 +278,7 @@ async fn run_all(
     let submission = |RunJob { document, read, origin }: &RunJob| -> Result<Submission, Refusal> {
         let job = Job::from_document(document)?;
         check_count(job.count)?;
+        alerts::check_rules(&job.alerts)?;
         let expect = match read {
             Some(ReadVersion { uid, version, revision }) => {
                 Expect::Version { uid: *uid, version: *version, revision: *revision }
@@ -298,7 +300,7 @@ async fn run_all(
         let version = record.map_or(0, |now| now.version.number);
         let changed = was.map(|was| was.revision) != record.map(|now| now.revision);
         if changed {
-            let by = &stamp.principal.0;
+            let by = stamp.principal.name();
             let text = format!("{by} submitted version {version} together with other jobs");
             record_submission(services, stamp, job, text);
         }
@@ -329,7 +331,7 @@ fn dropped(ledger: &Ledger, jobs: &[Submission]) -> Vec<String> {
 
 /// The full key of a job. A name without an owner is a job of the requesting principal.
 pub(super) fn key(stamp: &RequestStamp, job: &JobName) -> JobKey {
-    let owner = job.owner.clone().unwrap_or_else(|| stamp.principal.0.clone());
+    let owner = job.owner.clone().unwrap_or_else(|| stamp.principal.owner().into());
     JobKey { owner, name: job.name.clone() }
 }
 
@@ -363,7 +365,7 @@ async fn change(
     kind: &str,
     text: &str,
 ) -> Result<Value, ForwardError> {
-    let by = &stamp.principal.0;
+    let by = stamp.principal.name();
     let index = match &command {
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
@@ -391,7 +393,7 @@ async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Resu
     let run = run.unwrap_or(job);
     services
         .journal
-        .by(&stamp.principal, of_job("triggered", &run, format!("{} started it", stamp.principal.0)));
+        .by(&stamp.principal, of_job("triggered", &run, format!("{} started it", stamp.principal.name())));
     let version = done.map(|(_, version)| version.number);
     Ok(json!(Changed { name: run.name, owner: run.owner, version, scheduled: false, changed }))
 }

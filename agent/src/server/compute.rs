@@ -223,6 +223,7 @@ impl Question {
     ) -> Result<Submission, Refusal> {
         let new = Job::from_submission(document)?;
         check_count(new.count)?;
+        super::alerts::check_rules(&new.alerts)?;
         let job = JobKey { owner: owner_of(&self.stamp, owner)?, name: new.name.clone() };
         let images = self.images.as_ref().or_else(|| Some(&cell.ledger.jobs.get(&job)?.images));
         let images = images.map(|all| digests_of(&new, all)).unwrap_or_default();

@@ -69,11 +69,16 @@ pub(super) async fn is_http(stream: &UnixStream) -> bool {
 }
 
 /// Answers a user other than root, without parsing the request.
-pub(super) async fn refuse(mut stream: UnixStream, error: Refusal) -> std::io::Result<()> {
+pub(super) async fn refuse(stream: UnixStream, error: Refusal) -> std::io::Result<()> {
+    refuse_with(stream, "403 Forbidden", error).await
+}
+
+/// The same with another status.
+pub(super) async fn refuse_with(mut stream: UnixStream, status: &str, error: Refusal) -> std::io::Result<()> {
     // Closing with unread data would reset the connection.
     let _ = stream.try_read(&mut vec![0; MAX_REFUSED_BYTES as usize]);
     let body = json!({"error": error}).to_string();
-    let head = "HTTP/1.1 403 Forbidden\r\ncontent-type: application/json\r\nconnection: close";
+    let head = format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\nconnection: close");
     stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await
 }
 

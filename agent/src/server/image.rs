@@ -126,7 +126,7 @@ async fn load_file(
 
 /// The user for whom alone the names count that this client pulls. None: an admin's count for all.
 pub(super) fn namespace<'a>(services: &Services, stamp: &'a RequestStamp) -> Option<&'a str> {
-    (services.cell.state().role(&stamp.principal) != Some(Role::Admin)).then_some(&stamp.principal.0)
+    (services.cell.state().role(&stamp.principal) != Some(Role::Admin)).then_some(stamp.principal.owner())
 }
 
 /// `covey image pull`: fetches the image from the registry, or from other nodes the parts that they have.

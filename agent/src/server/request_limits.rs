@@ -141,12 +141,13 @@ fn is_list(call: &Call) -> bool {
     )
 }
 
-/// A semaphore for each principal, while he uses it.
+/// A semaphore for each principal, while he uses it. All tasks of an owner have one.
 #[derive(Debug, Default)]
 pub(super) struct PerPrincipal<const PERMITS: usize>(Mutex<BTreeMap<Principal, Weak<Semaphore>>>);
 
 impl<const PERMITS: usize> PerPrincipal<PERMITS> {
     pub(super) fn of(&self, principal: &Principal) -> Arc<Semaphore> {
+        let principal = &principal.account();
         let mut each = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = each.get(principal).and_then(Weak::upgrade) {
             return known;

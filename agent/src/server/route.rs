@@ -138,7 +138,7 @@ async fn read(
     match call {
         ReadCall::Why { job, index: None } => {
             let job = change::key(stamp, job);
-            document = reach::add(services, &job, &stamp.principal.0, document).await;
+            document = reach::add(services, &job, stamp.principal.owner(), document).await;
         }
         ReadCall::Job { job } => {
             let (ledger, owner) = (services.cell.ledger.state(), change::key(stamp, job).owner);

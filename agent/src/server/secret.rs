@@ -46,7 +46,7 @@ pub(super) async fn remove(
 fn done(services: &Services, stamp: &RequestStamp, key: SecretKey, changed: bool) -> Value {
     let version = services.cell.state().secrets.get(&key).map(|record| record.version);
     if changed {
-        let by = &stamp.principal.0;
+        let by = stamp.principal.name();
         let event = match version {
             Some(version) => of_cell("secret_set", format!("{by} set version {version} of the secret {key}")),
             None => of_cell("secret_removed", format!("{by} deleted the secret {key}")),

@@ -95,7 +95,7 @@ fn start<'a>(
 ) -> impl Future<Output = Result<Statement<'a>, Refusal>> + use<'a> {
     let machine_bytes = services.containers.tree.capacity().memory_bytes;
     let memory_bytes = (machine_bytes / MEMORY_DIVISOR).clamp(MIN_MEMORY_BYTES, MAX_MEMORY_BYTES);
-    let start = Start { sql, user: user.0.clone(), memory_bytes, seconds: limit.as_secs() as u32 + 5 };
+    let start = Start { sql, user: user.owner().into(), memory_bytes, seconds: limit.as_secs() as u32 + 5 };
     Statement::start(start, Sources::new(services, services.cell.state().readable_owners(user)))
 }
 

@@ -77,7 +77,7 @@ pub(super) async fn remove(
     let mut items = Vec::new();
     for (node, VolumeList { names, bytes }) in done.found {
         let node = services.cell.name(node);
-        let text = format!("{} removed {} from {node}", stamp.principal.0, names.join(", "));
+        let text = format!("{} removed {} from {node}", stamp.principal.name(), names.join(", "));
         services.journal.by(&stamp.principal, of_job("volume_removed", &of.job, text));
         items.push(NodeVolumesRemoved { node, names, freed_bytes: bytes });
     }

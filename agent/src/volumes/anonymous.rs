@@ -141,6 +141,7 @@ mod tests {
             source,
             write: false,
             stay: false,
+            no_links: false,
             read_only: false,
         };
         assert_eq!(of(&["/data/", "/data", "/var//log"], &[]), ["/data", "/var/log"]);

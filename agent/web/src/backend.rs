@@ -27,7 +27,7 @@ const MAX_CALLS: usize = 12;
 /// Followed logs and events of one login.
 const MAX_FOLLOWED: usize = 40;
 /// Memory for the large bodies and unsent answers of one login.
-const MAX_BUFFERED_BYTES: usize = 64 << 20;
+pub(crate) const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// Smaller ones are limited by the number of connections.
 const MIN_COUNTED_BYTES: usize = 16 << 10;
 
@@ -61,6 +61,11 @@ impl Account {
         Account { caller, backend, calls, followed, memory, polled: Mutex::default() }
     }
 
+    /// Counts its memory together with that of other accounts.
+    pub(crate) fn with_memory(self, memory: Arc<Semaphore>) -> Account {
+        Account { memory, ..self }
+    }
+
     /// Counts memory until the result is dropped.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         let counted = if bytes < MIN_COUNTED_BYTES { 0 } else { u32::try_from(bytes).unwrap_or(u32::MAX) };
@@ -92,7 +97,7 @@ pub(crate) fn busy(message: String) -> Refusal {
 pub(crate) struct Client {
     pub(crate) account: Arc<Account>,
     pub(crate) keys: Arc<Keys>,
-    /// The key that was sent, and what it stands for. None: root on the socket.
+    /// The key that was sent, and what it stands for. None: root on the socket, or a task.
     pub(crate) key: Option<(String, Key)>,
     /// The request came from the network.
     pub(crate) is_remote: bool,
@@ -115,7 +120,7 @@ impl Client {
         follow: bool,
     ) -> Result<Replies, Refusal> {
         let Account { caller, backend, calls, followed, .. } = &*self.account;
-        let verb = Action::of(&call, &caller.user.0).verb;
+        let verb = Action::of(&call, caller.user.owner()).verb;
         if self.is_read_only() && verb.audited() != Audited::IfDenied {
             let message = format!("this key is read-only, and `{}` changes something", verb.name());
             return Err(Refusal::new("denied", message, Some("run `covey ui` without --read-only")));

@@ -107,6 +107,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Serves the requests of one connection.
 pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: Seat) {
+    serve_with(stream, router, seat).await;
+}
+
+/// The same. Each request has `seat` among its extensions.
+pub(crate) async fn serve_with(
+    stream: Box<dyn Io>,
+    router: Router,
+    seat: impl Clone + Send + Sync + 'static,
+) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
     // Without this, hyper would copy each answer, and the copy would not count for its login.

@@ -12,6 +12,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 pub(crate) enum Place {
     /// Only root reaches the server, so requests need no key.
     Socket,
+    /// The sockets of tasks with an identity. Requests need the task's credential.
+    Task,
     Loopback,
     Network(Tls),
 }
@@ -28,7 +30,7 @@ pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<()
     let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
     let name = authority.as_ref().map_or("", Authority::host).trim_matches(['[', ']']);
     let (is_ours, scheme, hint) = match place {
-        Place::Socket => (true, "http", ""),
+        Place::Socket | Place::Task => (true, "http", ""),
         Place::Loopback => {
             (["127.0.0.1", "localhost", "::1"].contains(&name), "http", "use 127.0.0.1 or localhost")
         }

@@ -17,6 +17,7 @@ mod route;
 mod routes;
 mod server;
 mod stream;
+mod task;
 
 pub use self::{
     backend::{Backend, PAGE_ID_PREFIX},
@@ -24,6 +25,7 @@ pub use self::{
     keys::{Caller, Keys, StoredKeys},
     metrics::MetricsPage,
     server::Server,
+    task::{CheckCredential, TaskClient, TaskMemory},
 };
 
 /// The wall clock, in milliseconds since 1970.

@@ -9,7 +9,7 @@ use axum::{
     Router,
     body::{Body, HttpBody, to_bytes},
     extract::{Request, State},
-    http::{HeaderMap, Method, Uri},
+    http::{HeaderMap, Method, Uri, request::Parts},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::{MethodFilter, get, on},
@@ -40,6 +40,7 @@ use crate::{
     route::Route,
     routes::ROUTES,
     stream,
+    task::TaskClient,
 };
 
 /// The body of a request without a key.
@@ -69,6 +70,17 @@ impl Server {
             self.0.clone(),
             Seat::default(),
         ))
+    }
+
+    /// A server for [`Server::serve_task`].
+    pub fn for_tasks(backend: Arc<dyn Backend>) -> Server {
+        Server(router(Place::Task, backend, Arc::default()))
+    }
+
+    /// Serves one connection to the socket of a task.
+    pub fn serve_task(&self, stream: UnixStream, task: TaskClient) -> BoxFuture<'static, ()> {
+        let stream = connection::with_write_timeout(Box::new(stream));
+        Box::pin(connection::serve_with(stream, self.0.clone(), task))
     }
 
     /// Serves requests that have a key; does not return. Without `tls` the listener must be on loopback.
@@ -122,7 +134,7 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
         let body = Input::from_body(&read(&head.headers, body, MAX_CODE_BYTES).await?)?;
         (shared.client(Some(shared.keys.exchange(&body.get::<String>("code", None)?)?)), body, None)
     } else {
-        let client = shared.authenticate(&head.headers)?;
+        let client = shared.authenticate(&head)?;
         head.extensions.get().into_iter().for_each(Seat::confirm);
         let (body, memory) = read_counted(&client.account, &head.headers, body).await?;
         (client, body, Some(memory))
@@ -180,7 +192,11 @@ async fn read(headers: &HeaderMap, body: Body, most: usize) -> Result<axum::body
 }
 
 impl Shared {
-    fn authenticate(&self, headers: &HeaderMap) -> Result<Client, Refusal> {
+    fn authenticate(&self, Parts { headers, extensions, .. }: &Parts) -> Result<Client, Refusal> {
+        if let Some(task) = extensions.get::<TaskClient>() {
+            let account = task.authenticate(headers)?;
+            return Ok(Client { account, keys: self.keys.clone(), key: None, is_remote: false });
+        }
         if matches!(self.place, Place::Socket) {
             return Ok(self.client(None));
         }

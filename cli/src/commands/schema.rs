@@ -81,6 +81,7 @@ fn shown(form: Form) -> String {
         Form::List(Form::Table(_)) => "list of tables".into(),
         Form::List(item) => format!("list: {}", shown(*item)),
         Form::Texts => "text, or list of texts".into(),
+        Form::FlagOrTexts => "`true`, `false`, or list of texts".into(),
         Form::Named(_) => "name or table".into(),
         Form::Table(_) => "table".into(),
         Form::Map(item) => format!("table: {}", shown(*item)),

@@ -156,6 +156,16 @@ verbs! {
     FileImage: "run file://", Local, AtEnd;
 }
 
+impl Verb {
+    /// Whether a task with an identity may use it, if it has what the verb needs. A key would outlive the task. The names of images
+    /// and the rules of alerts count for jobs with more rights than it has.
+    pub fn is_for_tasks(self) -> bool {
+        use Verb::{AlertRm, AlertSet, ImagePull, ImageUpload, UiEnd, UiKey};
+        !matches!(self.need(), Need::Admin | Need::Local)
+            && !matches!(self, UiKey | UiEnd | ImagePull | ImageUpload | AlertSet | AlertRm)
+    }
+}
+
 /// The table for people: who may, and the names of the verbs.
 pub fn table() -> [(&'static str, Vec<&'static str>); 5] {
     let names = |need| Verb::ALL.iter().filter(|verb| verb.need() == need).map(|verb| verb.name()).collect();

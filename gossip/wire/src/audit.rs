@@ -19,9 +19,9 @@ pub type Positions = BTreeMap<NodeId, u64>;
 pub struct AuditEntry {
     /// RFC 3339, by the clock of `node`. Of a repeated request: the last time.
     pub time: String,
-    /// The user, or the node that joined. Empty: a client without a valid token.
+    /// The user, the task (`OWNER/JOB/INDEX`), or the node that joined. Empty: a client without a valid token.
     pub user: String,
-    /// The id of the user's login. None: root on the node, or no user.
+    /// The id of the user's login, or the task's run. None: root on the node, or no user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<String>,
     /// The node that was asked, and wrote the entry.

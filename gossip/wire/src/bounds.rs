@@ -95,7 +95,7 @@ impl Request {
         let Request { protocol, principal, id: RequestId(id), call } = self;
         text("protocol", protocol, 2 * PROTOCOL.len())?;
         if let Some(Principal(name)) = principal {
-            text("principal", name, MAX_NAME)?;
+            text("principal", name, Principal::MAX_BYTES)?;
         }
         text("id", id, RequestId::MAX_BYTES)?;
         call.check()

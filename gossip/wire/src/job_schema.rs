@@ -32,6 +32,7 @@ fn value(form: Form) -> Map<String, Value> {
         Form::Choice(values) => json!({"enum": values}),
         Form::List(item) => json!({"type": "array", "items": value(*item)}),
         Form::Texts => json!({"type": ["string", "array"], "items": {"type": "string"}}),
+        Form::FlagOrTexts => json!({"type": ["boolean", "array"], "items": {"type": "string"}}),
         Form::Named(keys) => json!({"anyOf": [{"type": "string"}, table(keys)]}),
         Form::Table(keys) => table(keys),
         Form::Map(item) => json!({"type": "object", "additionalProperties": value(*item)}),

@@ -1,6 +1,11 @@
 //! Container settings other than image, command, environment and resource limits.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
 use serde::{Deserialize, Serialize};
 
 use super::stack::Condition;
@@ -54,6 +59,9 @@ pub struct Container {
     pub processes: Vec<Process>,
     #[serde(skip_serializing_if = "Privileges::is_empty")]
     pub privileges: Privileges,
+    /// The rights that the job's `identity` lists. None: it has no identity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<BTreeSet<String>>,
     /// The arguments after the command, or after the image's entry point. None: those of the image, unless there is a command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub args: Option<Vec<String>>,
@@ -181,6 +189,9 @@ pub struct Volume {
     /// Of a path of the node: the task stays on the node of its first start, also while that is gone.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub stay: bool,
+    /// Of a path of the node: it must not have a symbolic link.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub no_links: bool,
     /// Of a named volume.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub read_only: bool,

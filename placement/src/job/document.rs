@@ -13,6 +13,7 @@ mod difference;
 mod files;
 mod health;
 mod hidden;
+mod identity;
 mod labels;
 mod monitoring;
 mod singleton;
@@ -33,6 +34,7 @@ use serde_json::Value;
 
 pub use self::files::MAX_FILES;
 pub use self::hidden::CONTENT_KEYS;
+pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, has_identity_keys, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
 pub use self::stack::has_stack_keys;
 use self::task::template;
@@ -122,6 +124,7 @@ impl Job {
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
         let mut task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
         stack::of_job(&table, &name, &mut task.container)?;
+        task.container.identity = identity::read(&table)?;
         let overrides = table.get("override").map_or(Ok(BTreeMap::new()), |f| overrides(&f, &task))?;
         let in_override = overrides.values().any(|task| task.container.signal.is_some());
         let with_signal = [("task", task.container.signal.is_some()), ("override", in_override)];

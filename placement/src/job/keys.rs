@@ -3,6 +3,7 @@
 
 mod backup;
 mod files;
+mod identity;
 mod monitoring;
 
 pub(super) use self::backup::BACKUP;
@@ -45,6 +46,8 @@ pub enum Form {
     List(&'static Form),
     /// A text, or a list of texts.
     Texts,
+    /// `true`, `false`, or a list of texts.
+    FlagOrTexts,
     /// A table, or a text that stands for one with only `name`.
     Named(&'static Keys),
     Table(&'static Keys),
@@ -184,6 +187,7 @@ pub static JOB: Keys = Keys {
             Form::Time,
             "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
         ),
+        identity::IDENTITY,
         key(
             "domain",
             Form::Texts,
@@ -420,6 +424,7 @@ pub(super) static VOLUME: Keys = of_task(&[
     stack::IMAGE_VOLUME,
     stack::WRITE,
     stack::STAY,
+    identity::NO_LINKS,
     stack::READ_ONLY_VOLUME,
 ]);
 pub(super) static PROCESS: Keys = of_task(&[

@@ -54,7 +54,8 @@ impl Ledger {
 
     fn command(&mut self, index: u64, entry: &Entry) -> Result<Answer, Refusal> {
         self.supports(entry)?;
-        let by = entry.request.as_ref().map(|stamp| &stamp.principal);
+        let by = entry.request.as_ref().map(|stamp| Principal(stamp.principal.name().into()));
+        let by = by.as_ref();
         if let Command::CreateCell { cell, name, generation } = &entry.command {
             return self.found(cell, name, *generation);
         }

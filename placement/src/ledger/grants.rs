@@ -75,7 +75,7 @@ pub fn known_rights() -> String {
     RIGHTS.map(|(right, _)| right).join(", ")
 }
 
-fn is_right(text: &str) -> bool {
+pub(super) fn is_right(text: &str) -> bool {
     let path = |path: &str| {
         path.starts_with('/') && path.len() <= 1024 && path.split('/').all(|part| part != ".." && part != ".")
     };
@@ -114,7 +114,7 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
     needed
 }
 
-fn of_container(container: &Container) -> Vec<String> {
+pub(super) fn of_container(container: &Container) -> Vec<String> {
     let privileges = &container.privileges;
     let capabilities =
         privileges.capabilities.iter().map(|c| format!("{CAPABILITY}{}", c.to_ascii_lowercase()));
@@ -130,7 +130,7 @@ fn of_container(container: &Container) -> Vec<String> {
 }
 
 /// Whether one of `rights` includes the needed one.
-fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
+pub(super) fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
     rights.contains(needed)
         || (needed.starts_with(CAPABILITY) && rights.contains("kernel.cap.*"))
         || [(HOST_PATH, HOST_PATH), (HOST_PATH, HOST_WRITE), (HOST_WRITE, HOST_WRITE)].iter().any(
@@ -196,15 +196,15 @@ impl Ledger {
 
     /// Whether a principal has a right. Admins have all.
     pub fn has_right(&self, principal: &Principal, right: &str) -> bool {
+        if principal.is_task() {
+            return self.task_has_right(principal, right);
+        }
         self.role(principal) == Some(Role::Admin)
             || self.principals.get(principal).is_some_and(|record| covered(&record.grants, right))
     }
 
-    /// Whether the principal has all rights that the job's containers need.
-    ///
-    /// # Errors
-    /// `denied`, with the missing rights and the command that grants them.
-    pub(super) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
+    /// The rights that the job's containers need, and the principal lacks.
+    pub(super) fn missing_for_job(&self, principal: &Principal, owner: &str, job: &Job) -> Vec<String> {
         let mut needed = required_rights(job);
         let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
         let uses_nodes = !job.publish.is_empty() || templates.any(|task| task.container.network.is_host());
@@ -215,15 +215,26 @@ impl Ledger {
         if job.band.is_prod() && !has_quota {
             needed.insert(format!("{BAND}{}", job.band));
         }
-        // A band is a matter of the owner: who works for a team may do what it may.
-        let owner = Principal(owner.into());
-        let owner_may = |right: &String| right.starts_with(BAND) && self.has_right(&owner, right);
-        let missing: Vec<String> = needed
-            .into_iter()
-            .filter(|right| !self.has_right(principal, right) && !owner_may(right))
-            .collect();
+        // A band is a matter of the owner: who works for a team may do what it may. A task has of its owner only what it lists.
+        let (is_own, owner) = (principal.owner() == owner, Principal(owner.into()));
+        let owner_may = |right: &String| !is_own && right.starts_with(BAND) && self.has_right(&owner, right);
+        needed.into_iter().filter(|right| !self.has_right(principal, right) && !owner_may(right)).collect()
+    }
+
+    /// Whether the principal has all rights that the job's containers need.
+    ///
+    /// # Errors
+    /// `denied`, with the missing rights and the command that grants them.
+    pub(super) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
+        if let Some(listed) = &job.task.container.identity {
+            self.authorize_identity(principal, (owner, &job.name), listed)?;
+        }
+        let missing = self.missing_for_job(principal, owner, job);
         if missing.is_empty() {
             return Ok(());
+        }
+        if principal.is_task() {
+            return Err(self.task_lacks(principal, &format!("the job {}", job.name), &missing));
         }
         let (who, rights) = (&principal.0, missing.join(" "));
         let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
@@ -231,7 +242,7 @@ impl Ledger {
         if missing == [HOST_NETWORK] && job.publish.is_empty() {
             hint.insert_str(0, "set network = \"private\" in [task], or ");
         } else if missing.iter().all(|right| right.starts_with(BAND)) {
-            let quota = format!("covey quota set {} {} cpu=… memory=…", owner.0, job.band);
+            let quota = format!("covey quota set {owner} {} cpu=… memory=…", job.band);
             hint = format!(
                 "an admin can set a quota: {quota}; or grant it without limits: covey grant {who} {rights}"
             );

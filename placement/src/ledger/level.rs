@@ -44,6 +44,7 @@ use crate::{
 /// 7: the variants of images, and closed ports.
 ///
 /// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots and backups.
+/// Also the identities of tasks.
 pub const LEVEL: u32 = 8;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
@@ -74,6 +75,7 @@ impl Command {
         match self {
             Command::Backup(_) => BACKUP_LEVEL,
             _ if self.has_backup_keys() => BACKUP_LEVEL,
+            _ if self.has_identity_keys() => super::IDENTITY_LEVEL,
             Command::Monitoring(_) => ALERT_LEVEL,
             Command::Submit { document, .. } if has_monitoring(document) => ALERT_LEVEL,
             Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_monitoring(&new.document)) => {

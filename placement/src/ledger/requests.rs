@@ -12,12 +12,12 @@ pub(super) const MAX_PRINCIPALS: usize = 256;
 impl Ledger {
     /// The first answer to this request.
     pub fn previous_answer(&self, stamp: &RequestStamp) -> Option<&Answer> {
-        let mine = self.requests.get(&stamp.principal)?;
+        let mine = self.requests.get(&stamp.principal.account())?;
         mine.iter().rev().find(|known| known.id == stamp.id).map(|known| &known.answer)
     }
 
     pub(super) fn remember(&mut self, index: u64, stamp: &RequestStamp, answer: &Answer) {
-        let mine = Arc::make_mut(self.requests.entry(stamp.principal.clone()).or_default());
+        let mine = Arc::make_mut(self.requests.entry(stamp.principal.account()).or_default());
         mine.push_back(Arc::new(AnsweredRequest { id: stamp.id.clone(), index, answer: answer.clone() }));
         if mine.len() > MAX_REQUESTS_PER_PRINCIPAL {
             mine.pop_front();

@@ -22,6 +22,7 @@ impl Ledger {
     pub fn role(&self, principal: &Principal) -> Option<Role> {
         match self.principals.get(principal) {
             Some(record) => Some(record.role),
+            None if principal.is_task() => self.role_of_task(principal),
             None => (principal.0 == ROOT).then_some(Role::Admin),
         }
     }
@@ -42,7 +43,7 @@ impl Ledger {
                     Command::SubmitAll { jobs, .. } if role != Role::Admin => {
                         jobs.iter().try_for_each(|new| {
                             if !may_change(&new.job) {
-                                return Err(not_owner(&principal.0, &new.job));
+                                return Err(not_owner(principal.name(), &new.job));
                             }
                             self.authorize_submission(principal, &new.job, &new.document)
                         })
@@ -61,13 +62,10 @@ impl Ledger {
                         self.authorize_rollback(principal, job, *to)
                     }
                     _ => Ok(()),
-                }
+                }?;
+                self.authorize_identities(principal, command)
             }
-            None => {
-                let message = format_args!("this cell knows no user `{}`", principal.0);
-                let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
-                Err(Refusal::new("denied", message, Some(hint)))
-            }
+            None => Err(self.unknown_principal(principal)),
         }
     }
 
@@ -75,7 +73,7 @@ impl Ledger {
     pub fn may_change(&self, principal: &Principal, owner: &str) -> bool {
         let of_owner = || self.has_right(principal, &format!("{}{owner}", grants::JOBS));
         let known = self.role(principal).is_some_and(|role| role != Role::Node);
-        known && (principal.0 == owner || self.has_right(principal, grants::ADMIN_JOBS) || of_owner())
+        known && (principal.owner() == owner || self.has_right(principal, grants::ADMIN_JOBS) || of_owner())
     }
 
     /// Whether a principal may see what the jobs of an owner contain: environment, commands, logs and versions.
@@ -88,9 +86,9 @@ impl Ledger {
         if self.has_right(principal, grants::READ_JOBS) || self.has_right(principal, grants::ADMIN_JOBS) {
             return None;
         }
-        let granted = self.principals.get(principal).into_iter().flat_map(|record| &record.grants);
-        let teams = granted.filter_map(|right| right.strip_prefix(grants::JOBS));
-        Some(teams.chain([principal.0.as_str()]).map(ToString::to_string).collect())
+        let granted = self.granted_rights(principal);
+        let teams = granted.iter().filter_map(|right| right.strip_prefix(grants::JOBS));
+        Some(teams.chain([principal.owner()]).map(ToString::to_string).collect())
     }
 
     fn authorize_submission(
@@ -207,7 +205,7 @@ fn may(
         | Command::SubmitAll { .. }
         | Command::Complete { .. } => None,
     };
-    let who = &principal.0;
+    let who = principal.name();
     match (role, job) {
         (Role::Admin, _) => Ok(()),
         (Role::User, Some(job)) if may_change(job) => Ok(()),

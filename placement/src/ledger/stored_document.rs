@@ -20,6 +20,11 @@ impl StoredDocument {
         StoredDocument { text: document.to_string().into(), charged_bytes: memory_bytes(document) }
     }
 
+    /// Whether its JSON contains this text. Cheaper than parsing it.
+    pub(super) fn mentions(&self, text: &str) -> bool {
+        self.text.contains(text)
+    }
+
     /// Parses it.
     pub fn value(&self) -> Value {
         // The text was written from a value that had been parsed.

@@ -48,6 +48,12 @@ fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
         .any(|task| !task.container.files.is_empty() || task.container.images().next().is_some());
     let files = has_files.then_some((6, "files and secrets"));
     let stack = job.task.container.stack.as_ref().map(|_| (6, "stacks"));
+    let has_identity = |task: &crate::job::Template| {
+        task.container.identity.is_some() || task.container.volumes.iter().any(|volume| volume.no_links)
+    };
+    if job.overrides.values().map(|task| &**task).chain([&job.task]).any(has_identity) {
+        return Some((crate::ledger::IDENTITY_LEVEL, "`identity` and `no_links`"));
+    }
     files.or(stack).or(strict).or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
 }
 

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
     ids::{JobKey, TaskKey},
-    job::{Band, container::Io},
+    job::{
+        Band,
+        container::{Container, Io},
+    },
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
     task::{Report, State},
@@ -72,6 +75,11 @@ impl NodeCore {
     pub fn live_copies(&self) -> BTreeSet<CopyId> {
         let live = self.tasks.values().filter(|t| t.record.outcome.is_none() || t.run.is_some());
         live.map(|task| task.record.copy_id()).collect()
+    }
+
+    /// The settings of a copy's container.
+    pub fn container_settings(&self, copy: CopyId) -> Option<Container> {
+        self.tasks.get(&copy).map(|task| task.record.spec.container.clone())
     }
 
     /// The port numbers inside the network of a copy, by name.

@@ -4,6 +4,7 @@
 //! /run/covey-files-NODE/RUN/root/PATH     what the container has at PATH
 //!                          /variables    its secret variables
 //!                          /state.json   what the next agent needs to go on
+//!                          /identity…    see `runner::identities`
 //! ```
 
 use std::{
@@ -90,7 +91,7 @@ impl Root {
     }
 
     /// Every user may create files in /dev/shm, so only a directory of root counts.
-    fn is_ours(&self) -> bool {
+    pub(super) fn is_ours(&self) -> bool {
         self.path().and_then(fs::symlink_metadata).is_ok_and(|meta| meta.is_dir() && meta.uid() == 0)
     }
 
@@ -136,6 +137,10 @@ impl Root {
 }
 
 impl Directory {
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
     /// Where the file is that the container has at `path`.
     pub(super) fn file(&self, path: &str) -> PathBuf {
         self.0.join("root").join(path.trim_start_matches('/'))

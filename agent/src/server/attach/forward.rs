@@ -22,11 +22,11 @@ use crate::server::{Out, Services, Stopped};
 pub(super) async fn check(
     services: &Services,
     here: &Here,
-    by: &str,
+    who: &Principal,
     port: &str,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let port = number(services, here, by, port).await?;
+    let port = number(services, here, who, port).await?;
     out.item(json!(PortForwarded { node: here.node.clone(), port })).await?;
     let _ = out.part(&Part::End(json!({}))).await;
     Ok(())
@@ -35,13 +35,13 @@ pub(super) async fn check(
 pub(super) async fn forward(
     services: &Services,
     here: &Here,
-    by: &str,
+    who: &Principal,
     port: &str,
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Result<(), Stopped> {
     let About { job, index } = &here.about;
-    let number = number(services, here, by, port).await?;
+    let number = number(services, here, who, port).await?;
     let bundle = here.bundle.clone();
     let dialled = spawn_blocking(move || {
         let live = LiveRun::find(&bundle).ok().flatten().and_then(|live| live.state);
@@ -65,6 +65,7 @@ pub(super) async fn forward(
             "covey task {job}/{index} shows its ports, covey logs {job}/{index} whether it is up"
         )),
     })?;
+    let by = who.name();
     here.note(services, "port_forward", by, format!("{by} connects to port {number}"));
     out.item(json!(PortForwarded { node: here.node.clone(), port: number })).await?;
 
@@ -92,20 +93,21 @@ fn has_own_network(here: &Here) -> bool {
 }
 
 /// The port number in the task's network. `port` is a port name or a number.
-async fn number(services: &Services, here: &Here, by: &str, port: &str) -> Result<u16, Refusal> {
+async fn number(services: &Services, here: &Here, who: &Principal, port: &str) -> Result<u16, Refusal> {
     let About { job, index } = &here.about;
     let copy = here.run.copy();
     let known = services.node.read(move |core| core.container_ports(copy)).await.unwrap_or_default();
     if let Ok(number @ 1..) = port.parse::<u16>() {
         // In the node's network, other ports belong to the node's own services, or to other tasks.
         if known.values().any(|own| *own == number)
-            || services.cell.state().has_right(&Principal(by.into()), HOST_NETWORK)
+            || services.cell.state().has_right(who, HOST_NETWORK)
             || has_own_network(here)
         {
             return Ok(number);
         }
         let message =
             format!("port {number} is not one of {job}/{index}, which uses the network of its node");
+        let by = who.owner();
         let hint = format!("name one of its `ports`, or ask an admin: covey grant {by} {HOST_NETWORK}");
         return Err(Refusal::new("denied", message, Some(&hint)));
     }

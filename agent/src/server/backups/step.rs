@@ -220,7 +220,7 @@ impl Here {
             ),
             _ => return,
         };
-        event.by = self.by.clone().map(|by| by.0);
+        event.by = self.by.as_ref().map(|by| by.name().into());
         self.services.journal.add(EventRecord { index: Some(*index), ..event });
     }
 }

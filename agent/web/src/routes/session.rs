@@ -62,7 +62,7 @@ pub(super) fn routes() -> Vec<Route> {
 fn session(client: &Client, with_key: bool) -> Value {
     json!(Session {
         key: client.key.as_ref().filter(|_| with_key).map(|(secret, _)| secret.clone()),
-        user: client.account.caller.user.clone(),
+        user: Principal(client.account.caller.user.name().into()),
         read_only: client.is_read_only(),
         expires: client.key.as_ref().map(|(_, key)| key.expires()),
     })

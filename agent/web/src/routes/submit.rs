@@ -113,7 +113,7 @@ async fn set(
 ) -> Result<Plan, Refusal> {
     let job = context.job()?;
     let there = details(context, job.clone()).await?;
-    there.check_settable(&job.name, &context.client.account.caller.user.0, again)?;
+    there.check_settable(&job.name, context.client.account.caller.user.owner(), again)?;
     let (old, names_image) = (Job::from_document(&there.document).ok(), patch["task"]["image"].is_string());
     let mut document = there.document;
     merge(&mut document, patch);

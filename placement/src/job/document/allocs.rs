@@ -36,7 +36,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         let task = table.required("task", "")?.entries("a table", MAX_ITEMS)?;
         return match task.iter().find(|(key, _)| !ALLOC_KEYS.contains(key)) {
             Some((_, f)) => Err(f.key_error(message, hint)),
-            None => refuse(&["alloc", "update", "override", "stop_after"], message, hint),
+            None => refuse(&["alloc", "update", "override", "stop_after", "identity"], message, hint),
         };
     }
     let overrides = job.overrides.values().map(|task| ("override", &**task));

@@ -212,7 +212,8 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
         let write = flag("write", is_host, "it is for `host`")?;
         let stay = flag("stay", is_host, "it is for `host`")?;
         let read_only = flag("read_only", matches!(source, Source::Name(_)), "it is for `name`")?;
-        out.push(Volume { path, source, write, stay, read_only });
+        let no_links = flag("no_links", is_host, "it is for `host`")?;
+        out.push(Volume { path, source, write, stay, read_only, no_links });
     }
     Ok(out)
 }

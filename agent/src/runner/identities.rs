@@ -1,0 +1,168 @@
+//! The sockets and credentials of runs with an identity (docs/identity.md). They are in the run's directory in memory:
+//!
+//! ```text
+//! RUN/principal              as whom the run acts, for the next agent
+//!     identity/socket        the task has this directory, read-only, so it cannot put anything there
+//!     identity/credential
+//! ```
+//!
+//! The server takes the sockets from here, and answers on them.
+
+pub(super) mod credential;
+
+use std::{
+    collections::BTreeMap,
+    env,
+    fs::{self, Permissions},
+    io,
+    os::unix::{fs::PermissionsExt as _, net::UnixListener},
+    path::Path,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use agent_core::event::{RunId, StartRun};
+use host::clock;
+use oci::bundle::{Bind, BindKind};
+use placement::{
+    ids::{JobKey, Principal},
+    job::document::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE},
+};
+use tokio::sync::{Notify, oneshot};
+
+use self::credential::Credential;
+use super::{
+    Containers,
+    prepare::{Failure, transient},
+};
+
+/// Where the task has its socket and credential.
+const MOUNT_POINT: &str = "/.covey/identity";
+/// Where it has the command `covey`.
+const BINARIES: &str = "/.covey/bin";
+/// For images without a `PATH`.
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const CREDENTIAL_LIFETIME_MS: u64 = 600_000;
+/// Tests shorten the lifetime with it.
+const TEST_LIFETIME: &str = "COVEY_TEST_CREDENTIAL_MS";
+
+/// The socket of one run.
+pub(crate) struct TaskSocket {
+    pub(crate) run: RunId,
+    pub(crate) principal: Principal,
+    /// It does not block.
+    pub(crate) listener: UnixListener,
+    pub(crate) credential: Credential,
+    /// Closed when the run has ended.
+    pub(crate) ended: oneshot::Receiver<()>,
+}
+
+/// The runs with an identity.
+#[derive(Default)]
+pub(crate) struct Identities {
+    live: Mutex<BTreeMap<RunId, oneshot::Sender<()>>>,
+    /// Sockets that the server has not taken yet; at most one for each start.
+    new: Mutex<Vec<TaskSocket>>,
+    has_new: Notify,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Identities {
+    /// Waits for a socket on which nobody answers yet. Cancel-safe.
+    pub(crate) async fn next(&self) -> TaskSocket {
+        loop {
+            let socket = locked(&self.new).pop();
+            match socket {
+                Some(socket) => return socket,
+                None => self.has_new.notified().await,
+            }
+        }
+    }
+
+    /// Ends the identity of a run, if it has one, and all its open requests.
+    pub(super) fn end(&self, run: RunId) {
+        locked(&self.live).remove(&run);
+    }
+
+    /// Listens in `directory`, in place of an earlier agent.
+    fn open(&self, run: RunId, principal: Principal, directory: &Path) -> io::Result<()> {
+        let lifetime_ms = env::var(TEST_LIFETIME).ok().and_then(|ms| ms.parse().ok());
+        let file = directory.join("identity/credential");
+        let credential = Credential::open(file, lifetime_ms.unwrap_or(CREDENTIAL_LIFETIME_MS));
+        credential.renew(clock::now().mono_ms)?;
+        // The task never sees it without its mode. The path of a socket has at most 107 bytes, so the name is short.
+        let new = directory.join("s");
+        let _ = fs::remove_file(&new);
+        let listener = UnixListener::bind(&new)?;
+        listener.set_nonblocking(true)?;
+        fs::set_permissions(&new, Permissions::from_mode(0o666))?;
+        fs::rename(new, directory.join("identity/socket"))?;
+        let (live, ended) = oneshot::channel();
+        locked(&self.live).insert(run, live);
+        locked(&self.new).push(TaskSocket { run, principal, listener, credential, ended });
+        self.has_new.notify_one();
+        Ok(())
+    }
+}
+
+impl Containers {
+    /// The mounts of a run with an identity. Adds its variables to `env`.
+    pub(super) fn identity_binds(
+        &self,
+        start: &StartRun,
+        env: &mut BTreeMap<String, String>,
+    ) -> Result<Vec<Bind>, Failure> {
+        if start.container.identity.is_none() {
+            return Ok(Vec::new());
+        }
+        env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
+        env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
+        // At the end, so that a `covey` of the image wins.
+        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(DEFAULT_PATH, String::as_str));
+        env.insert("PATH".into(), path);
+        let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
+        Ok(vec![
+            Bind { source, target: MOUNT_POINT.into(), kind: BindKind::Files },
+            Bind {
+                source: self.exe.clone(),
+                target: Path::new(BINARIES).join("covey"),
+                kind: BindKind::Files,
+            },
+        ])
+    }
+
+    /// Creates the socket and the credential of a run that is about to start, if it has an identity. Blocking.
+    pub(super) fn create_identity(&self, start: &StartRun) -> Result<(), Failure> {
+        let Some(rights) = &start.container.identity else { return Ok(()) };
+        let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
+        let principal = Principal::of_task(&job, start.run.key, rights);
+        let create = || {
+            let directory = self.files.ensure_directory(start)?;
+            fs::write(directory.join("principal"), &principal.0)?;
+            fs::create_dir(directory.join("identity"))?;
+            fs::set_permissions(directory.join("identity"), Permissions::from_mode(0o755))?;
+            self.identities.open(start.run, principal.clone(), &directory)
+        };
+        create().map_err(cannot_create)
+    }
+
+    /// Answers again on the socket of a run that an earlier agent has started, if it has one.
+    pub(super) fn resume_identity(&self, run: RunId) {
+        let Some(directory) = self.files.find_directory(run) else { return };
+        let Ok(principal) = fs::read_to_string(directory.join("principal")).map(Principal) else { return };
+        if principal.is_task()
+            && let Err(error) = self.identities.open(run, principal.clone(), &directory)
+        {
+            let task = principal.name();
+            self.files.warn(format!(
+                "cannot open the socket of {task} again: {error}; `covey restart {task}` gives it a new one"
+            ));
+        }
+    }
+}
+
+fn cannot_create(error: io::Error) -> Failure {
+    transient(format_args!("cannot create its socket and credential: {error}"))
+}

@@ -1,0 +1,220 @@
+//! Answers on the sockets of tasks with an identity: the frames of `covey`, and HTTP. Each request takes the same path as one of a
+//! user, with the task as its principal.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use gossip::frame;
+use host::clock;
+use placement::{
+    ids::{Principal, RequestId},
+    ledger::Refusal,
+};
+use ring::digest::{SHA256, digest};
+use tokio::{
+    io::{AsyncReadExt as _, copy, sink},
+    net::{UnixListener, UnixStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use web::{Caller, TaskClient, TaskMemory};
+use wire::Request;
+
+use super::{Client, Out, REFUSED_REQUEST_TIMEOUT, Services, client, finish, http};
+use crate::runner::{Credential, TaskSocket};
+
+/// Open connections of one task, of all tasks of an owner on this node, and of all tasks on this node.
+const MAX_TASK_CONNECTIONS: usize = 32;
+const MAX_OWNER_CONNECTIONS: usize = 128;
+const MAX_CONNECTIONS: usize = 2048;
+/// For the first byte of a connection, and for the credential.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CREDENTIAL_BYTES: usize = 256;
+/// Between two connections of a task that are accepted. It bounds the agent's work for a task that connects without end.
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(2);
+/// The longest time between two looks at a credential: timers do not count while the machine is suspended.
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);
+/// After `accept` or a renewal has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What all tasks of the node share.
+struct Shared {
+    services: Arc<Services>,
+    connections: Arc<Semaphore>,
+    /// Made at the first HTTP request.
+    web: OnceLock<web::Server>,
+}
+
+/// What all tasks of one owner share.
+struct Owner {
+    connections: Arc<Semaphore>,
+    memory: TaskMemory,
+}
+
+/// One run, as the sender of requests.
+struct Task {
+    shared: Arc<Shared>,
+    owner: Arc<Owner>,
+    caller: Caller,
+    credential: Arc<Credential>,
+    connections: Arc<Semaphore>,
+    /// Made at its first HTTP request.
+    web: OnceLock<TaskClient>,
+}
+
+/// Serves each socket until its run ends; does not return.
+pub(crate) async fn serve_tasks(services: Arc<Services>) {
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let shared = Arc::new(Shared { services, connections, web: OnceLock::new() });
+    let mut owners: BTreeMap<String, Weak<Owner>> = BTreeMap::new();
+    loop {
+        let TaskSocket { run, principal, listener, credential, ended } =
+            shared.services.containers.identities.next().await;
+        owners.retain(|_, owner| owner.strong_count() > 0);
+        let owner = owners.get(principal.owner()).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let connections = Arc::new(Semaphore::new(MAX_OWNER_CONNECTIONS));
+            Arc::new(Owner { connections, memory: TaskMemory::default() })
+        });
+        owners.insert(principal.owner().into(), Arc::downgrade(&owner));
+        let task = Arc::new(Task {
+            shared: shared.clone(),
+            owner,
+            caller: Caller { user: principal, login: Some(run.to_string()) },
+            credential: Arc::new(credential),
+            connections: Arc::new(Semaphore::new(MAX_TASK_CONNECTIONS)),
+            web: OnceLock::new(),
+        });
+        tokio::spawn(async move {
+            // Dropping `accept` closes the socket, and ends all open requests.
+            tokio::select! {
+                biased;
+                _ = ended => {}
+                () = task.renew() => {}
+                Err(error) = task.accept(listener) => task.warn("listen on the socket", &error),
+            }
+        });
+    }
+}
+
+/// The request with its sender. All tasks of an owner share the ledger's memory of ids, so those of a task are made its own.
+pub(super) fn sent_by(request: Request, principal: &Principal) -> Request {
+    let id = match principal.is_task() {
+        true => {
+            let unique = format!("{} {}", principal.0, request.id.0);
+            RequestId(wire::hex(digest(&SHA256, unique.as_bytes()).as_ref()))
+        }
+        false => request.id,
+    };
+    Request { principal: Some(principal.clone()), id, ..request }
+}
+
+impl Task {
+    fn warn(&self, what: &str, error: &io::Error) {
+        let task = self.caller.user.name();
+        self.shared.services.journal.warn(format!("cannot {what} of the task {task}: {error}"));
+    }
+
+    /// Keeps the credential valid; does not return.
+    async fn renew(&self) {
+        let mut has_failed = false;
+        loop {
+            let renewed = self.credential.renew(clock::now().mono_ms);
+            if let (Err(error), false) = (&renewed, has_failed) {
+                self.warn("renew the credential", error);
+            }
+            has_failed = renewed.is_err();
+            sleep(renewed.map_or(RETRY_INTERVAL, Duration::from_millis).min(RENEW_INTERVAL)).await;
+        }
+    }
+
+    /// Returns only if it cannot begin.
+    async fn accept(self: &Arc<Self>, listener: std::os::unix::net::UnixListener) -> io::Result<()> {
+        let (listener, mut open) = (UnixListener::from_std(listener)?, JoinSet::new());
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            };
+            while open.try_join_next().is_some() {}
+            match self.admit() {
+                Ok(permits) => {
+                    let task = self.clone();
+                    open.spawn(async move {
+                        task.answer(stream).await;
+                        drop(permits);
+                    });
+                }
+                // One at a time: the others wait in the kernel.
+                Err(refusal) => refuse(stream, refusal).await,
+            }
+            sleep(ACCEPT_INTERVAL).await;
+        }
+    }
+
+    fn admit(&self) -> Result<[OwnedSemaphorePermit; 3], Refusal> {
+        let take = |room: &Arc<Semaphore>, whose: &str, most: usize| {
+            room.clone().try_acquire_owned().map_err(|_| {
+                let message = format_args!("{whose} {most} open connections to this node, the maximum");
+                Refusal::new("busy", message, Some("close some, and try again"))
+            })
+        };
+        Ok([
+            take(&self.connections, "this task has", MAX_TASK_CONNECTIONS)?,
+            take(&self.owner.connections, "the tasks of this owner have", MAX_OWNER_CONNECTIONS)?,
+            take(&self.shared.connections, "all tasks together have", MAX_CONNECTIONS)?,
+        ])
+    }
+
+    async fn answer(&self, mut stream: UnixStream) {
+        let Ok(is_http) = timeout(GREETING_TIMEOUT, http::is_http(&stream)).await else { return };
+        if is_http {
+            return self.answer_http(stream).await;
+        }
+        let given = frame::read_at_most::<String>(&mut stream, MAX_CREDENTIAL_BYTES);
+        let given = timeout(GREETING_TIMEOUT, given).await.ok().and_then(Result::ok).flatten();
+        if let Err(refusal) = self.credential.check(&given.unwrap_or_default(), clock::now().mono_ms) {
+            return refuse_frames(stream, refusal).await;
+        }
+        let (mut read, write) = stream.into_split();
+        let from = Client { principal: self.caller.user.clone(), key: self.caller.login.clone() };
+        if let Err(error) = client(&mut read, Out::new(write), from, &self.shared.services).await {
+            tracing::debug!("a request of {}: {error}", self.caller.user.name());
+        }
+    }
+
+    async fn answer_http(&self, stream: UnixStream) {
+        let backend = || Arc::new(http::Agent(self.shared.services.clone()));
+        let client = self.web.get_or_init(|| {
+            let credential = self.credential.clone();
+            let check = Arc::new(move |given: &str| credential.check(given, clock::now().mono_ms));
+            TaskClient::new(self.caller.clone(), backend(), self.owner.memory.clone(), check)
+        });
+        let server = self.shared.web.get_or_init(|| web::Server::for_tasks(backend()));
+        server.serve_task(stream, client.clone()).await;
+    }
+}
+
+/// Tells a client of either kind that it has too many connections.
+async fn refuse(stream: UnixStream, refusal: Refusal) {
+    match timeout(REFUSED_REQUEST_TIMEOUT, http::is_http(&stream)).await {
+        Ok(true) => drop(http::refuse_with(stream, "429 Too Many Requests", refusal).await),
+        Ok(false) => refuse_frames(stream, refusal).await,
+        Err(_) => {}
+    }
+}
+
+/// The request is read too: a client that is still sending would not read the answer.
+async fn refuse_frames(stream: UnixStream, refusal: Refusal) {
+    let (read, write) = stream.into_split();
+    let mut out = Out::new(write);
+    let refused = async {
+        let _ = finish(&mut out, Err(refusal.into())).await;
+        let _ = copy(&mut read.take(frame::MAX_FRAME_BYTES as u64), &mut sink()).await;
+    };
+    let _ = timeout(REFUSED_REQUEST_TIMEOUT, refused).await;
+}

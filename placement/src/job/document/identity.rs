@@ -1,0 +1,50 @@
+//! Reads the key `identity` (docs/identity.md).
+
+use alloc::{
+    collections::BTreeSet,
+    string::{String, ToString},
+};
+use serde_json::Value;
+
+use crate::job::field::{DocumentError, Table};
+
+/// The variable with the path of a task's socket.
+pub const SOCKET_VARIABLE: &str = "COVEY_SOCKET";
+/// The variable with the path of the file that has a task's credential.
+pub const CREDENTIAL_VARIABLE: &str = "COVEY_CREDENTIAL";
+/// Each check of a task's right reads them all.
+const MAX_RIGHTS: usize = 32;
+const MAX_RIGHT_BYTES: usize = 256;
+
+/// The listed rights. None: the tasks have no identity. Whether they are rights is checked at the submission, since later versions
+/// know more.
+pub(super) fn read(table: &Table<'_>) -> Result<Option<BTreeSet<String>>, DocumentError> {
+    let Some(f) = table.get("identity").filter(|f| *f.value != false) else { return Ok(None) };
+    let mut rights = BTreeSet::new();
+    if *f.value == true {
+        return Ok(Some(rights));
+    }
+    for (text, item) in f.texts("true, false, or a list of rights such as [\"read.jobs\"]", MAX_RIGHTS)? {
+        if text.len() > MAX_RIGHT_BYTES {
+            return Err(item.error(format_args!("has more than {MAX_RIGHT_BYTES} bytes"), None));
+        }
+        rights.insert(text.to_string());
+    }
+    Ok(Some(rights))
+}
+
+/// The same without a look at the other keys of the document.
+pub fn identity_in(document: &Value) -> Option<BTreeSet<String>> {
+    match document.get("identity")? {
+        Value::Bool(true) => Some(BTreeSet::new()),
+        Value::Array(rights) => Some(rights.iter().filter_map(Value::as_str).map(String::from).collect()),
+        _ => None,
+    }
+}
+
+/// Whether a document has `identity` or `no_links`. Voters of level 7 refuse them.
+pub fn has_identity_keys(document: &Value) -> bool {
+    let tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
+    let mut volumes = tasks.flat_map(|task| task["volumes"].as_array().into_iter().flatten());
+    document.get("identity").is_some() || volumes.any(|volume| volume.get("no_links").is_some())
+}

@@ -1,0 +1,335 @@
+//! The rights of tasks with an identity, and what keeps a task or a teammate from getting more through a job (PROTOCOL 301 to 303).
+
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use serde_json::Value;
+
+use super::{
+    Command, JobRecord, Ledger, ROOT, Refusal, Role,
+    grants::{covered, is_right, known_rights, of_container},
+};
+use crate::{
+    ids::{JobKey, Principal, base_name, fingerprint},
+    job::{
+        Job, Template,
+        container::{Container, Source},
+        document::{has_identity_keys, identity_in},
+    },
+};
+
+/// The ledger level from which jobs can have an identity.
+pub(crate) const IDENTITY_LEVEL: u32 = 8;
+/// covey's own jobs and secrets belong to root, and their names begin with this.
+const OWN_PREFIX: &str = "covey-";
+
+impl Command {
+    /// Whether it submits a job with `identity` or `no_links`.
+    pub(super) fn has_identity_keys(&self) -> bool {
+        self.documents().into_iter().any(|(_, document)| has_identity_keys(document))
+    }
+
+    fn documents(&self) -> Vec<(&JobKey, &Value)> {
+        match self {
+            Command::Submit { job, document, .. } => Vec::from([(job, document)]),
+            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Ledger {
+    /// The job of a task, if it has an identity now.
+    fn job_with_identity(&self, principal: &Principal) -> Option<&JobRecord> {
+        let task = principal.task()?;
+        let record = self.jobs.get(&task.job).filter(|record| record.uid == task.uid)?;
+        let has_identity =
+            matches!(record.document.get("identity"), Some(Value::Bool(true) | Value::Array(_)));
+        let is_removed = self.removed_users.contains(&Principal(task.job.owner));
+        (has_identity && !is_removed).then_some(&**record)
+    }
+
+    /// A task is a plain user, whatever its owner is.
+    pub(super) fn role_of_task(&self, principal: &Principal) -> Option<Role> {
+        self.job_with_identity(principal).map(|_| Role::User)
+    }
+
+    /// The rights that the job of a task lists. None: the task has no identity, or was started with another list.
+    pub fn listed_rights(&self, principal: &Principal) -> Option<BTreeSet<String>> {
+        let listed = identity_in(&self.job_with_identity(principal)?.document)?;
+        (fingerprint(&listed) == principal.task()?.rights).then_some(listed)
+    }
+
+    /// A task has a right while its job lists it and its owner has it.
+    pub(super) fn task_has_right(&self, principal: &Principal, right: &str) -> bool {
+        self.has_right(&Principal(principal.owner().into()), right)
+            && self.listed_rights(principal).is_some_and(|listed| covered(&listed, right))
+    }
+
+    /// The rights of a user or a task beyond those of the role.
+    pub fn granted_rights(&self, principal: &Principal) -> BTreeSet<String> {
+        let Some(mut listed) = self.listed_rights(principal) else {
+            return self.principals.get(principal).map(|record| record.grants.clone()).unwrap_or_default();
+        };
+        let owner = Principal(principal.owner().into());
+        listed.retain(|right| self.has_right(&owner, right));
+        listed
+    }
+
+    /// Why a principal without a role has none.
+    pub fn unknown_principal(&self, principal: &Principal) -> Refusal {
+        let who = principal.name();
+        if !principal.is_task() {
+            let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
+            return Refusal::new("denied", format_args!("this cell knows no user `{who}`"), Some(hint));
+        }
+        let why = match self.removed_users.contains(&Principal(principal.owner().into())) {
+            true => "its owner was removed",
+            false => "its job was removed, or has no `identity` any more",
+        };
+        Refusal::new("denied", format_args!("the identity of the task {who} has ended: {why}"), None)
+    }
+
+    /// The refusal for missing rights, with the advice that fits a task. `what` needs them.
+    pub fn task_lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
+        let (who, names) = (principal.name(), rights.join(" "));
+        let hint =
+            format!("its job must list them in `identity`, and `{}` must have them", principal.owner());
+        Refusal::new(
+            "denied",
+            format_args!("the task {who} lacks rights that {what} needs: {names}"),
+            Some(&hint),
+        )
+    }
+
+    /// The owner of a job must have the rights that its `identity` lists, and so must who submits it.
+    pub(super) fn authorize_identity(
+        &self,
+        principal: &Principal,
+        key: (&str, &str),
+        listed: &BTreeSet<String>,
+    ) -> Result<(), Refusal> {
+        let (owner, name) = key;
+        if let Some(bad) = listed.iter().find(|right| !is_right(right)) {
+            let message =
+                format_args!("`{}` in the identity of the job {name} is not a right", bad.escape_debug());
+            return Err(Refusal::new("invalid", message, Some(&format!("rights are {}", known_rights()))));
+        }
+        let what = format!("the identity of the job {name}");
+        for who in [&Principal(owner.into()), principal] {
+            let missing = self.missing_rights(who, listed.iter().cloned());
+            if missing.is_empty() {
+                continue;
+            }
+            if self.role(who).is_none() {
+                let message =
+                    format_args!("{what} lists rights, but its owner `{owner}` is no user and has none");
+                return Err(Refusal::new(
+                    "denied",
+                    message,
+                    Some("write identity = true, or let a user own the job"),
+                ));
+            }
+            return Err(self.lacks(who, &what, &missing));
+        }
+        Ok(())
+    }
+
+    /// What a command needs because of identities, beyond the right to change the owner's jobs.
+    pub(super) fn authorize_identities(
+        &self,
+        principal: &Principal,
+        command: &Command,
+    ) -> Result<(), Refusal> {
+        let mut touched: Vec<(&JobKey, Option<&Value>)> = Vec::new();
+        for (key, document) in command.documents() {
+            if let Some(listed) = identity_in(document) {
+                self.authorize_identity(principal, (&key.owner, &key.name), &listed)?;
+            }
+            if principal.is_task() {
+                check_job_of_task(key, document)?;
+            }
+            touched.push((key, Some(document)));
+        }
+        match command {
+            // A teammate gains nothing by it.
+            Command::Stop { .. } if !principal.is_task() => {}
+            Command::Stop { job, .. }
+            | Command::Restart { job, .. }
+            | Command::Scale { job, .. }
+            | Command::Trigger { job, .. }
+            | Command::ControlUpdate { job, .. } => touched.push((job, None)),
+            Command::Delete { job } if principal.is_task() => check_not_own(job)?,
+            Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
+                return self.authorize_secret(principal, secret);
+            }
+            _ => {}
+        }
+        let owners: BTreeSet<&str> = touched.iter().map(|(key, _)| key.owner.as_str()).collect();
+        owners.into_iter().try_for_each(|owner| {
+            let of_owner = touched.iter().filter(|(key, _)| key.owner == owner);
+            self.authorize_linked(principal, owner, of_owner.copied())
+        })
+    }
+
+    /// Whether a principal who may change the owner's jobs may enter this one, or change its volumes.
+    ///
+    /// # Errors
+    /// `denied`: the job, or one with which it shares volumes, has rights that the principal lacks.
+    pub fn authorize_entry(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
+        self.authorize_linked(principal, &job.owner, [(job, None)].into_iter())
+    }
+
+    /// The same for the container that runs, whose version this ledger may not know yet.
+    ///
+    /// # Errors
+    /// `denied`, with the missing rights.
+    pub fn authorize_container(
+        &self,
+        principal: &Principal,
+        job: &JobKey,
+        container: &Container,
+    ) -> Result<(), Refusal> {
+        if self.has_all_of(principal, &job.owner) {
+            return Ok(());
+        }
+        let mut rights = container.identity.clone().unwrap_or_default();
+        if principal.is_task() {
+            rights.extend(of_container(container));
+        }
+        self.require(principal, &format!("the job {job}"), rights)
+    }
+
+    /// Whether no job of the owner can give the principal more than he has.
+    fn has_all_of(&self, principal: &Principal, owner: &str) -> bool {
+        principal.0 == owner || self.role(principal) == Some(Role::Admin)
+    }
+
+    /// Checks the jobs, and those that share a volume or an alloc with them. Each has its new document, if it gets one.
+    fn authorize_linked<'a>(
+        &self,
+        principal: &Principal,
+        owner: &str,
+        jobs: impl Iterator<Item = (&'a JobKey, Option<&'a Value>)>,
+    ) -> Result<(), Refusal> {
+        if self.has_all_of(principal, owner) {
+            return Ok(());
+        }
+        let (mut names, mut even_if_ended) = (BTreeSet::new(), BTreeSet::new());
+        for (key, new) in jobs {
+            if principal.is_task() {
+                check_not_own(key)?;
+            }
+            // A submission replaces a job that has ended. A restart lets it run again.
+            even_if_ended.extend(new.is_none().then_some(key));
+            let old = self.jobs.get(key).map(|record| &record.document);
+            names.extend(
+                new.into_iter().chain(old).flat_map(|document| links(key, document)).map(String::from),
+            );
+        }
+        let mut linked = self.jobs_of(owner).filter(|(key, record)| {
+            links(key, &record.document).any(|name| names.contains(name))
+                && (even_if_ended.contains(key) || !record.is_ended())
+        });
+        linked.try_for_each(|(key, record)| self.authorize_versions(principal, key, record))
+    }
+
+    /// A secret can be a program or a configuration of the jobs that use it.
+    fn authorize_secret(&self, principal: &Principal, secret: &JobKey) -> Result<(), Refusal> {
+        if self.has_all_of(principal, &secret.owner) {
+            return Ok(());
+        }
+        if principal.is_task() {
+            check_not_own(secret)?;
+        }
+        let mut users =
+            self.jobs_of(&secret.owner).filter(|(_, job)| job.needed_secrets().contains(&secret.name));
+        users.try_for_each(|(key, record)| self.authorize_versions(principal, key, record))
+    }
+
+    /// A task needs all rights of a job, and a teammate those of its identity. All versions count: each may still run, or run again
+    /// with the settings of another.
+    fn authorize_versions(
+        &self,
+        principal: &Principal,
+        key: &JobKey,
+        record: &JobRecord,
+    ) -> Result<(), Refusal> {
+        for known in record.versions.iter().rev() {
+            if !principal.is_task() && !known.document.mentions("\"identity\"") {
+                continue;
+            }
+            let document = known.document.value();
+            let what = format!("version {} of the job {key}", known.version.number);
+            self.require(principal, &what, identity_in(&document).unwrap_or_default())?;
+            if principal.is_task() {
+                let job = Job::from_document(&document)?;
+                self.require(principal, &what, self.missing_for_job(principal, &key.owner, &job))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn missing_rights(&self, principal: &Principal, rights: impl IntoIterator<Item = String>) -> Vec<String> {
+        rights.into_iter().filter(|right| !self.has_right(principal, right)).collect()
+    }
+
+    fn require(
+        &self,
+        principal: &Principal,
+        what: &str,
+        rights: impl IntoIterator<Item = String>,
+    ) -> Result<(), Refusal> {
+        let missing = self.missing_rights(principal, rights);
+        if missing.is_empty() { Ok(()) } else { Err(self.lacks(principal, what, &missing)) }
+    }
+
+    fn lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
+        if principal.is_task() {
+            return self.task_lacks(principal, what, rights);
+        }
+        let (who, rights) = (&principal.0, rights.join(" "));
+        let hint = format!("an admin can grant it: covey grant {who} {rights}");
+        Refusal::new("denied", format_args!("`{who}` lacks rights that {what} needs: {rights}"), Some(&hint))
+    }
+}
+
+/// The names of a job, of those whose volumes it uses, and of its alloc set. Two jobs with a name in common can share files.
+fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a str> {
+    let tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
+    let others = tasks.map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
+    others.filter_map(Value::as_str).chain([base_name(&key.name)])
+}
+
+/// A task of root gets neither the proxy nor the keys of certificates.
+fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
+    if key.owner != ROOT || !key.name.starts_with(OWN_PREFIX) {
+        return Ok(());
+    }
+    let message = format_args!("a task may not use {key}: names that begin with `{OWN_PREFIX}` are covey's");
+    Err(Refusal::new("denied", message, Some("choose another name")))
+}
+
+/// What a job that a task submits must not have.
+fn check_job_of_task(key: &JobKey, document: &Value) -> Result<(), Refusal> {
+    // An unreadable document is refused later, with a better message.
+    let Ok(job) = Job::from_document(document) else { return Ok(()) };
+    for Template { container, .. } in job.overrides.values().map(|task| &**task).chain([&job.task]) {
+        for name in container.files.secret_names() {
+            check_not_own(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
+        }
+        // The node would follow a link with the rights of the owner.
+        let mut volumes = container.volumes.iter();
+        if let Some(volume) = volumes.find(|it| matches!(it.source, Source::Host(_)) && !it.no_links) {
+            let message = format_args!(
+                "a task may mount paths of the node only without symbolic links, as at {}",
+                volume.path
+            );
+            return Err(Refusal::new("denied", message, Some("add no_links = true to that volume")));
+        }
+    }
+    Ok(())
+}
