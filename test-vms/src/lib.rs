@@ -4,6 +4,7 @@
 pub mod binary;
 pub mod browser;
 pub mod cgroups;
+pub mod controller;
 pub mod debian;
 pub mod domains;
 mod error;

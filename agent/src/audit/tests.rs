@@ -65,6 +65,21 @@ fn who_has_used_up_his_share_makes_no_more_changes_that_day() {
 }
 
 #[test]
+fn the_tasks_of_an_owner_have_one_share_apart_from_his_own() {
+    let mut recorder = Recorder::new(NodeId(1), "n1");
+    for index in 0..MAX_DAILY_CHANGES {
+        recorder.record(stop(&format!("ann/ctl/{index}"), &format!("root/j{index}"), Outcome::Denied), NOW);
+    }
+    assert!(recorder.unwritten.len() < MAX_DIFFERENT_REFUSALS + 20);
+    for index in 0..MAX_DAILY_CHANGES {
+        recorder.record(stop(&format!("ann/ctl/{index}"), "ann/web", Outcome::Done), NOW);
+        recorder.unwritten.clear();
+    }
+    let admitted = ["ann/other/0", "ann", "bob/ctl/0"].map(|who| recorder.admits(who, NOW).is_ok());
+    assert_eq!(admitted, [false, true, true]);
+}
+
+#[test]
 fn copies_replace_nothing_and_are_deleted_after_ninety_days() {
     let temp = tempfile::tempdir().unwrap();
     let [own, copy] = ["own", "copy"].map(|name| AuditFile::open(&temp.path().join(name)).unwrap());

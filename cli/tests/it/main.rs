@@ -18,6 +18,7 @@ mod eviction;
 mod freeze;
 mod gate;
 mod http;
+mod identity;
 mod limits;
 mod monitoring;
 mod once;

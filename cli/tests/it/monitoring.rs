@@ -47,6 +47,19 @@ fn file(node: &Node, text: &str) -> String {
 }
 
 #[test]
+fn a_job_whose_rule_has_an_unusable_regular_expression_is_refused() {
+    let node = Node::start("cpu=1,memory=1GiB");
+    for (regex, why) in [(r"\\p{Greek}", "is invalid"), ("(a{500}){500}", "is too large")] {
+        let rule = format!("[[alert]]\nname = 'errors'\nmetric = 'errors{{code=~\"{regex}\"}}'\nabove = 1");
+        let path = file(&node, &(job("web", "/metrics") + &rule));
+        for verb in ["run", "diff"] {
+            let said = text(&node.covey(&[verb, &path]));
+            assert!(said.contains("the rule `errors` cannot be used") && said.contains(why), "{said}");
+        }
+    }
+}
+
+#[test]
 fn pages_that_are_huge_or_never_end_are_named_and_the_others_are_read() {
     let node = Node::start("cpu=4,memory=1GiB");
     for (name, path) in

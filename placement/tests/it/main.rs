@@ -18,6 +18,7 @@ mod gate;
 mod generated;
 #[path = "../golden/mod.rs"]
 mod golden;
+mod identity;
 mod kept_state;
 mod ledger;
 mod ledger_bounds;

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod closed;
 pub(crate) mod compose;
+pub(crate) mod controller;
 pub(crate) mod crash;
 pub(crate) mod false_deaths;
 pub(crate) mod install;

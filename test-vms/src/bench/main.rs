@@ -157,6 +157,7 @@ const BENCHES: &[Bench] = &[
         5,
         cell::batch::pipeline,
     ),
+    ("controller", "N batches of a controller whose node and placer lose power", 5, cell::controller::run),
     ("whatif", "N random actions in a cell, predicted and then done", 50, cell::whatif::run),
     ("replay", "decisions of N minutes with updates and faults, planned again", 60, cell::replay::on_hosts),
     ("replay-sim", "the same for N hours in the simulation", 24, cell::replay::in_simulation),

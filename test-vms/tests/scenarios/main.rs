@@ -14,6 +14,7 @@ mod book;
 mod cell_forms;
 mod closed_ports;
 mod compose;
+mod controller;
 mod cut_off;
 mod disk_hangs;
 mod domains;

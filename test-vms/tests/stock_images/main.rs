@@ -3,6 +3,7 @@
 //! run and used. Needs root.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod controller;
 mod examples;
 mod layers;
 mod programs;

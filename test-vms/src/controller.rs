@@ -1,0 +1,149 @@
+//! The controller of `examples/controller`, in a cell whose placer and whose controller's node lose power.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::Error;
+use crate::image::{ImageBuilder, ImageLayout};
+use crate::lab::{self, Lab, Result};
+
+/// The folder of the example.
+pub const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/controller");
+/// Far longer than any step takes on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A stand-in for the image `busybox:1.37`, with the busybox of this machine.
+///
+/// # Errors
+/// This machine has no `/bin/busybox`.
+pub fn busybox_image() -> crate::Result<ImageLayout> {
+    let root = tempfile::tempdir().map_err(Error::file("create a directory in", std::env::temp_dir()))?;
+    let bin = root.path().join("bin");
+    let fill = || {
+        fs::set_permissions(root.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        fs::create_dir(&bin)?;
+        fs::copy("/bin/busybox", bin.join("busybox"))?;
+        ["sh", "echo", "sleep", "cat"].iter().try_for_each(|name| symlink("busybox", bin.join(name)))
+    };
+    fill().map_err(Error::file("copy busybox to", &bin))?;
+    Ok(ImageBuilder::new("busybox:1.37", json!({"Env": ["PATH=/bin"]})).dir(root.path()).finish())
+}
+
+/// What became of a batch.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The hosts that are off now.
+    pub crashed: Vec<String>,
+    /// From the power loss until the controller had found its batch on another node.
+    pub found_after: Duration,
+    /// The job of the workers was the same before and after, and the moved controller has created none.
+    pub ran_once: bool,
+    /// The controller has succeeded, and the job of the workers is removed.
+    pub is_done: bool,
+    /// Of the moved controller.
+    pub log: String,
+}
+
+/// Runs the controller as the job `name` in a cell with five voters. While all twenty workers run, the placer's host and the
+/// controller's lose power. The workers end only after the controller has moved.
+///
+/// # Errors
+/// A command has failed, or a step has not happened within three minutes.
+pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
+    let (hosts, workers, task) = (lab.hosts()?, format!("{name}-workers"), format!("{name}/0"));
+    let placer_of = |host: &str| {
+        wait("a placer", || lab.json(host, &["cell"]), |cell| cell["placer"].is_string())
+            .map(|cell| text(&cell["placer"]))
+    };
+    let first = placer_of("h1")?;
+    let home = hosts.iter().find(|host| **host != first).cloned().unwrap_or_default();
+    let (file, image) = (gated_example(&lab::directory(lab.name()))?, busybox_image()?);
+    lab.covey("h1", &["image", "load", &image.path().display().to_string()])?;
+    set_gate(lab, "h1", "wait")?;
+    let (named, prefers) = (format!("name={name}"), format!("prefer=[\"node={home}\"]"));
+    lab.covey("h1", &["run", &file, "--set", &named, "--set", &prefers])?;
+
+    // Then each host has the image too.
+    let before =
+        wait("twenty workers run", || lab.json("h1", &["job", &workers]), |job| job["running"] == 20)?;
+    let is_running = |task: &Value| task["state"] == "running" && task["stale"] == false;
+    let own = text(&wait("the controller runs", || lab.json("h1", &["task", &task]), is_running)?["node"]);
+    let mut crashed = vec![placer_of("h1")?, own];
+    crashed.dedup();
+    let seen_by = hosts.iter().find(|host| !crashed.contains(host)).cloned().unwrap_or_default();
+    crashed.iter().try_for_each(|host| lab.crash(host))?;
+    let begun = Instant::now();
+
+    let ask = |args: &[&str]| lab.json(&seen_by, args);
+    let has_moved = |task: &Value| is_running(task) && !crashed.contains(&text(&task["node"]));
+    wait("the controller runs on another node", || ask(&["task", &task]), has_moved)?;
+    let log = || lab.covey(&seen_by, &["logs", &task]).map(Value::from);
+    wait("the controller says what it has found", log, |log| text(log).contains(&workers))?;
+    let found_after = begun.elapsed();
+    let after = wait("the workers' job", || ask(&["job", &workers]), |job| job["stale"] == false)?;
+
+    wait("the workers may end", || set_gate(lab, &seen_by, "go").map(Value::from), |_| true)?;
+    let has_ended = |job: &Value| job["state"] == "succeeded" || job["state"] == "failed";
+    let ended = wait("the controller ends", || ask(&["job", name]), has_ended)?;
+    let left = wait("the list of jobs", || ask(&["jobs", "--all"]), |list| list["stale"] == false)?;
+    let is_removed =
+        left["items"].as_array().is_some_and(|jobs| jobs.iter().all(|job| job["name"] != *workers));
+    let log = text(&wait("the controller's log", log, |_| true)?);
+    Ok(Outcome {
+        ran_once: !before["uid"].is_null() && before["uid"] == after["uid"] && !log.contains("created"),
+        is_done: ended["state"] == "succeeded" && is_removed && log.contains("the batch is done"),
+        crashed,
+        found_after,
+        log,
+    })
+}
+
+/// Copies the example, with workers that run until the secret `gate` is `go`. Returns the controller's job file.
+fn gated_example(to: &Path) -> crate::Result<String> {
+    let copy = || -> std::io::Result<()> {
+        for file in ["batch.toml", "batch.sh"] {
+            fs::copy(Path::new(EXAMPLE).join(file), to.join(file))?;
+        }
+        let mut workers: Value = serde_json::from_slice(&fs::read(Path::new(EXAMPLE).join("workers.json"))?)?;
+        let script = "until read -r gate < /run/secrets/gate; [ \"$$gate\" = go ]; do sleep 1; done";
+        workers["task"]["command"] = json!(["sh", "-c", script]);
+        workers["task"]["secrets"] = json!(["gate"]);
+        fs::write(to.join("workers.json"), workers.to_string())
+    };
+    copy().map_err(Error::file("copy the example to", to))?;
+    Ok(to.join("batch.toml").display().to_string())
+}
+
+fn set_gate(lab: &Lab, host: &str, value: &str) -> Result<String> {
+    let mut shell = lab.exec(host, "/bin/sh")?;
+    let output = shell.args(["-c", &format!("echo {value} | covey secret set gate")]).output();
+    match output {
+        Ok(output) if output.status.success() => Ok(value.into()),
+        failed => Err(Error::Missing(format!("cannot set the secret `gate`: {failed:?}")).into()),
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().into()
+}
+
+fn wait(what: &str, look: impl Fn() -> Result<Value>, is_so: impl Fn(&Value) -> bool) -> Result<Value> {
+    let begun = Instant::now();
+    loop {
+        let seen = match look() {
+            Ok(found) if is_so(&found) => return Ok(found),
+            Ok(found) => found.to_string(),
+            Err(why) => why.to_string(),
+        };
+        if begun.elapsed() > TIMEOUT {
+            return Err(lab::Error::TimedOut { what: what.into(), after: TIMEOUT, seen });
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
