@@ -95,10 +95,7 @@ impl Agent {
             supervisor.spawn("orphans", orphans::keep(containers.tree.clone(), own, journal.clone()));
         }
         supervisor.spawn("streams", streams::serve(arrived, services.clone()));
-        if let Some(port) = self.https_port {
-            supervisor.spawn("https", server::serve_https(port, services.clone()));
-        }
-        supervisor.spawn("sockets of tasks", server::serve_tasks(services.clone()));
+        start_servers(supervisor, &services, self.https_port);
         let requests = supervisor.spawn("requests", server::serve(listener, services.clone()));
 
         journal.node("agent_started", format!("covey {} started", upgrade::version()));
@@ -124,6 +121,14 @@ impl Agent {
         };
         Started { running, report, requests, left: services.left.clone(), duplicate, next_binary }
     }
+}
+
+/// Starts the parts that answer on the HTTPS port and on the sockets of tasks.
+fn start_servers(supervisor: &Supervisor, services: &Arc<Services>, https: Option<crate::https::Port>) {
+    if let Some(port) = https {
+        supervisor.spawn("https", server::serve_https(port, services.clone()));
+    }
+    supervisor.spawn("sockets of tasks", server::serve_tasks(services.clone()));
 }
 
 /// Starts the parts that keep the proxy and the certificates of domains, while this node is the placer.

@@ -70,16 +70,7 @@ pub(super) fn of(
                 (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
             }
             Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
-            Source::Host(path) if volume.no_links && has_link(path) => {
-                return Err(lasting(format!(
-                    "cannot mount {path} of the host: it has a symbolic link, and `no_links` is set"
-                )));
-            }
-            // A link may appear at any time. The empty ledger gives no right to follow one, and the shim follows none.
-            Source::Host(path) if volume.no_links && volume.write => {
-                (writable_path(&Ledger::default(), "", path)?, BindKind::HostWritable)
-            }
-            Source::Host(path) if volume.no_links => (path.into(), BindKind::Host),
+            Source::Host(path) if volume.no_links => exact_path(path, volume.write)?,
             Source::Host(path) if volume.write => {
                 (writable_path(&containers.cell.state(), &start.owner, path)?, BindKind::HostWritable)
             }
@@ -136,8 +127,18 @@ fn without_links(dir: &Path, path: &str) -> Option<PathBuf> {
     named.canonicalize().ok().filter(|real| *real == named)
 }
 
-fn has_link(path: &str) -> bool {
-    Path::new(path).ancestors().any(Path::is_symlink)
+/// A path of the node with `no_links`. A link may appear after the check: the empty ledger gives no right to follow it, and the
+/// shim follows none.
+fn exact_path(path: &str, write: bool) -> Result<(PathBuf, BindKind), Failure> {
+    if Path::new(path).ancestors().any(Path::is_symlink) {
+        return Err(lasting(format!(
+            "cannot mount {path} of the host: it has a symbolic link, and `no_links` is set"
+        )));
+    }
+    match write {
+        true => Ok((writable_path(&Ledger::default(), "", path)?, BindKind::HostWritable)),
+        false => Ok((path.into(), BindKind::Host)),
+    }
 }
 
 /// A path of the node without symbolic links. The right for `path` itself was checked when the job was submitted. But whoever
@@ -212,6 +213,9 @@ mod tests {
         assert!(written("ann", &dir.join("new/below")).unwrap().is_dir());
         let in_layer = ["/new/below", "/link", "/link/passwd"].map(|path| without_links(&dir, path));
         assert_eq!(in_layer, [Some(dir.join("new/below")), None, None]);
+        let exact =
+            |path: PathBuf| [false, true].map(|write| exact_path(path.to_str().unwrap(), write).is_ok());
+        assert_eq!([link.join("ssl"), dir.join("new")].map(exact), [[false; 2], [true; 2]]);
         assert_eq!(mounted("ann", &dir), Some(dir));
     }
 }

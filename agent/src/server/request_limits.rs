@@ -32,6 +32,8 @@ const MAX_PRINCIPAL_BYTES: usize = 32 << 20;
 const MAX_TOTAL_BYTES: usize = 128 << 20;
 /// Open requests of one user. Each may take one of the 256 streams to another node, which Raft needs too.
 const MAX_OPEN_REQUESTS: usize = 128;
+/// The same for all tasks of an owner. Together with his own they must leave some of those streams.
+const MAX_OPEN_TASK_REQUESTS: usize = 96;
 /// Open requests of one user for lists of jobs and tasks. The answer of each may take 40 MiB until the client has read it.
 const MAX_OPEN_LISTS: usize = 4;
 /// Timeout to wait for free memory, and to receive a request that has started.
@@ -42,6 +44,7 @@ pub(crate) struct Intake {
     all: Arc<Semaphore>,
     each: PerPrincipal<MAX_PRINCIPAL_BYTES>,
     open: PerPrincipal<MAX_OPEN_REQUESTS>,
+    open_of_tasks: PerPrincipal<MAX_OPEN_TASK_REQUESTS>,
     lists: PerPrincipal<MAX_OPEN_LISTS>,
     patience: Duration,
 }
@@ -55,6 +58,7 @@ impl Default for Intake {
             all: Arc::new(Semaphore::new(MAX_TOTAL_BYTES)),
             each: PerPrincipal::default(),
             open: PerPrincipal::default(),
+            open_of_tasks: PerPrincipal::default(),
             lists: PerPrincipal::default(),
             patience: REQUEST_TIMEOUT,
         }
@@ -85,7 +89,14 @@ impl Intake {
             Ok(json) => json.map_err(Stopped::Frame)?,
             Err(_) => return Err(Stopped::Frame(FrameError::Broken(std::io::ErrorKind::TimedOut.into()))),
         };
-        if principal.0 != ROOT {
+        if principal.is_task() {
+            held.0.push(self.open_of_tasks.of(principal).try_acquire_owned().map_err(|_| {
+                let (owner, most) = (principal.owner(), MAX_OPEN_TASK_REQUESTS);
+                let message =
+                    format!("the tasks of `{owner}` have {most} open requests to this node, the maximum");
+                Refusal::new("over_quota", message, Some("end some, and try again"))
+            })?);
+        } else if principal.0 != ROOT {
             held.0.push(self.open.of(principal).try_acquire_owned().map_err(|_| {
                 let message = format!("you have {MAX_OPEN_REQUESTS} open requests to this node, the maximum");
                 Refusal::new("over_quota", message, Some("end some, or ask another node: --node HOST:PORT"))

@@ -224,6 +224,39 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
     }
 }
 
+#[tokio::test]
+async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
+    let not_for_tasks = ["ui --on-node", "ui --end", "image pull", "image upload", "alert set", "alert rm"];
+    let node = crate::support::node::Node::start("cpu=1,memory=1GiB");
+    for (name, identity, needs) in [
+        ("plain", "true", &[Need::Login][..]),
+        ("operator", "['admin.jobs']", &[Need::Login, Need::Read, Need::Change]),
+    ] {
+        let task =
+            "[task]\nimage = 'hello:1'\ncommand = ['/hello', '--listen', '127.0.0.1:0']\nsettle = '0s'";
+        node.run_job(&format!("name = '{name}'\nidentity = {identity}\n{task}"));
+        let pid = &node.task(&format!("{name}/0"))["pid"];
+        let [socket, credential] = ["socket", "credential"]
+            .map(|file| std::path::PathBuf::from(format!("/proc/{pid}/root/.covey/identity/{file}")));
+        for (number, (verb, call)) in calls().into_iter().enumerate() {
+            let (principal, id) = (Some(Principal("root".into())), RequestId(number.to_string()));
+            let request = Request { protocol: PROTOCOL.into(), principal, id, call };
+            let mut answer = client::send_as_task(&socket, &credential, &request).await.unwrap();
+            let is_denied = loop {
+                match answer.next().await {
+                    Ok(Some(_)) => {}
+                    Ok(None) => break false,
+                    Err(ClientError::Refused(refusal)) => break refusal.code == "denied",
+                    Err(error) => panic!("{name}, {verb:?}: {error}"),
+                }
+            };
+            let may = needs.contains(&verb.need()) && !not_for_tasks.contains(&verb.name());
+            assert_eq!(is_denied, !may, "{name}, {verb:?}");
+        }
+    }
+    node.covey(&["stop", "ann/idle"]);
+}
+
 #[test]
 fn every_verb_has_a_request() {
     let tried: Vec<Verb> = calls().into_iter().map(|(verb, _)| verb).collect();

@@ -5,6 +5,7 @@ mod backup;
 mod files;
 mod identity;
 mod monitoring;
+mod singleton;
 
 pub(super) use self::backup::BACKUP;
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
@@ -172,21 +173,9 @@ pub static JOB: Keys = Keys {
             Form::Flag,
             "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
         ),
-        key(
-            "singleton",
-            Form::Choice(&["strict"]),
-            "Of services: an index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
-        ),
-        key(
-            "lease",
-            Form::Time,
-            "Of strict singletons: a task is killed within this time when no placer answers its node. Default `10s`.",
-        ),
-        key(
-            "stop_after",
-            Form::Time,
-            "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
-        ),
+        singleton::SINGLETON,
+        singleton::LEASE,
+        singleton::STOP_AFTER,
         identity::IDENTITY,
         key(
             "domain",

@@ -152,3 +152,15 @@ async fn a_user_gets_only_a_few_lists_at_a_time() {
     open.pop();
     read(&intake, "ann", list()).await.unwrap();
 }
+
+#[tokio::test]
+async fn all_tasks_of_an_owner_have_one_share_and_leave_him_his() {
+    let (intake, mut held) = (impatient(), Vec::new());
+    while let Ok(one) = read(&intake, &format!("ann/ctl/{}#1.1#0", held.len()), Call::Top).await {
+        held.push(one);
+    }
+    assert_eq!(held.len(), MAX_OPEN_TASK_REQUESTS);
+    for other in ["ann", "bob/ctl/0#1.2#0"] {
+        assert!(read(&intake, other, Call::Top).await.is_ok());
+    }
+}
