@@ -3,7 +3,9 @@
 
 mod backup;
 mod files;
+mod identity;
 mod monitoring;
+mod singleton;
 
 pub(super) use self::backup::BACKUP;
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
@@ -45,6 +47,8 @@ pub enum Form {
     List(&'static Form),
     /// A text, or a list of texts.
     Texts,
+    /// `true`, `false`, or a list of texts.
+    FlagOrTexts,
     /// A table, or a text that stands for one with only `name`.
     Named(&'static Keys),
     Table(&'static Keys),
@@ -169,21 +173,10 @@ pub static JOB: Keys = Keys {
             Form::Flag,
             "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
         ),
-        key(
-            "singleton",
-            Form::Choice(&["strict"]),
-            "Of services: an index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
-        ),
-        key(
-            "lease",
-            Form::Time,
-            "Of strict singletons: a task is killed within this time when no placer answers its node. Default `10s`.",
-        ),
-        key(
-            "stop_after",
-            Form::Time,
-            "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
-        ),
+        singleton::SINGLETON,
+        singleton::LEASE,
+        singleton::STOP_AFTER,
+        identity::IDENTITY,
         key(
             "domain",
             Form::Texts,
@@ -420,6 +413,7 @@ pub(super) static VOLUME: Keys = of_task(&[
     stack::IMAGE_VOLUME,
     stack::WRITE,
     stack::STAY,
+    identity::NO_LINKS,
     stack::READ_ONLY_VOLUME,
 ]);
 pub(super) static PROCESS: Keys = of_task(&[
