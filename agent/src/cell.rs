@@ -12,7 +12,7 @@ use host::clock;
 use ledger::{LedgerHandle, Role};
 use placement::{
     ids::{Activation, NodeId},
-    ledger::Ledger,
+    ledger::{Ledger, Rotation},
 };
 use tokio::{sync::watch, time::timeout};
 use wire::{
@@ -131,13 +131,29 @@ impl Cell {
     /// Whether a member that does not obey this node may have recovered the cell (PROTOCOL 117).
     pub fn may_have_recovered(&self, member: NodeId) -> bool {
         let until = self.new_until.load(Ordering::Relaxed).max(self.unsure_until.load(Ordering::Relaxed));
-        clock::now().mono_ms < until
-            || self.peers.transport().has_other_authority(member) && !self.has_new_authority()
+        clock::now().mono_ms < until || self.is_ahead_in_authority(member)
+    }
+
+    /// Whether a member answers with another authority, and this node knows of no recovery or rotation that the member has missed.
+    pub fn is_ahead_in_authority(&self, member: NodeId) -> bool {
+        let is_behind = |it: &Arc<Rotation>| it.behind.contains(&member) || it.missed.contains(&member);
+        self.peers.transport().has_other_authority(member)
+            && !self.has_new_authority()
+            && !self.state().rotation.as_ref().is_some_and(is_behind)
+    }
+
+    /// Whether that holds for any member, so that the cell has probably gone on without this node.
+    pub fn is_left_behind(&self) -> bool {
+        self.state().roster.keys().any(|member| self.is_ahead_in_authority(*member))
     }
 
     /// Whether this node trusts an authority that a recovery has made.
     pub fn has_new_authority(&self) -> bool {
-        self.state().cell.as_ref().is_some_and(|cell| cell.id != self.peers.transport().cell())
+        let (ledger, present) = (self.state(), self.peers.transport().cell());
+        match &ledger.rotation {
+            Some(rotation) => rotation.old != present && !rotation.accepts(&present),
+            None => ledger.cell.as_ref().is_some_and(|cell| cell.id != present),
+        }
     }
 
     /// Records the active placer: another node that has opened a session, or this node.

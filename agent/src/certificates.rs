@@ -13,7 +13,10 @@ use gossip::{
     transport::BindError,
 };
 use host::clock;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{
+    ids::{CellId, NodeId},
+    ledger::Refusal,
+};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 use crate::{
@@ -56,6 +59,8 @@ pub enum CertificateError {
          (timedatectl set-ntp true, or chrony); the agent then continues by itself"
     )]
     ClockBehind { now: String, from: String },
+    #[error("the other members have another authority; {}", join::MISSED_HINT)]
+    OtherAuthority,
     #[error("this node does not hold the authority")]
     NotHeld,
 }
@@ -125,7 +130,7 @@ pub async fn renew_if_due(
     let again = if due == Due::Return { EXPIRED_RETRY_INTERVAL } else { RETRY_INTERVAL };
     let new = match due {
         Due::In(left) => return Ok(left.min(MAX_CHECK_INTERVAL)),
-        Due::Renewal => renewed(cell, held, &identity).await,
+        Due::Renewal => issued_by(cell, held, &identity.cell).await,
         Due::Return => returned(cell, held, &identity).await,
     };
     let take = |certificate| -> Result<(), CertificateError> {
@@ -147,17 +152,18 @@ fn clock_behind(identity: &Identity) -> Option<CertificateError> {
     (now < from).then(|| CertificateError::ClockBehind { now: shown(now), from: shown(from) })
 }
 
-/// Renews a certificate that is still valid. A voter issues its own, other nodes ask a voter.
-async fn renewed(
+/// A new certificate of this authority, for a node whose present one is still valid. A voter issues its own, other nodes ask a voter.
+pub(crate) async fn issued_by(
     cell: &Cell,
     held: &IdentityHandle,
-    identity: &Identity,
+    authority: &CellId,
 ) -> Result<String, CertificateError> {
-    let key = Key::from_pem(&identity.key)?;
-    if let Some(made) = by_itself(cell, held, &key) {
+    let key = Key::from_pem(&held.identity().key)?;
+    if let Some(made) = by_itself(cell, held, authority, &key) {
         return made;
     }
-    let question = PeerRequest::Renew { public_key: key.public().clone() };
+    let question =
+        PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
     let voters = cell.ledger.voters();
     let alive = cell.peers.members();
     // Known voters are asked first. A copy of the ledger may not contain the voters, so other nodes are asked
@@ -186,7 +192,7 @@ async fn returned(
     identity: &Identity,
 ) -> Result<String, CertificateError> {
     let key = Key::from_pem(&identity.key)?;
-    if let Some(made) = by_itself(cell, held, &key) {
+    if let Some(made) = by_itself(cell, held, &identity.cell, &key) {
         return made;
     }
     let state = cell.state();
@@ -197,26 +203,40 @@ async fn returned(
     let addresses: BTreeSet<SocketAddr> = known.chain(identity.members.iter().copied()).collect();
     let addresses: Vec<String> = addresses.iter().take(MAX_ASKED_NODES).map(ToString::to_string).collect();
     drop(state);
-    Ok(join::come_back(identity, &addresses).await?.0)
+    match join::come_back(identity, &addresses).await {
+        Err(JoinError::OtherCell(_)) => Err(CertificateError::OtherAuthority),
+        renewed => Ok(renewed?.0),
+    }
 }
 
-fn by_itself(cell: &Cell, held: &IdentityHandle, key: &Key) -> Option<Result<String, CertificateError>> {
-    let authority = held.authority()?;
+fn by_itself(
+    cell: &Cell,
+    held: &IdentityHandle,
+    authority: &CellId,
+    key: &Key,
+) -> Option<Result<String, CertificateError>> {
+    let authority = held.authority_of(authority)?;
     let made = join::renew(&cell.state(), &authority, key.public(), SystemTime::now());
     Some(made.map_err(CertificateError::Refused))
 }
 
-/// Sends the authority's key to `node`, which is about to become a voter. It is safe to repeat this.
+/// Sends the authority's key to `node`, which is about to become a voter; during a rotation both keys. It is safe to repeat this.
 pub async fn hand_authority(
     cell: &Cell,
     held: &IdentityHandle,
     node: NodeId,
 ) -> Result<(), CertificateError> {
-    let key = held.authority_key()?.ok_or(CertificateError::NotHeld)?;
-    match cell.peers.ask(node, &PeerRequest::StoreAuthority(Box::new(key))).await? {
-        PeerResponse::Done => Ok(()),
-        _ => Err(CertificateError::Confused(node)),
+    let wanted: Vec<CellId> = match cell.state().running_rotation() {
+        Some(rotation) => [&rotation.old].into_iter().chain(rotation.new_fingerprint()).cloned().collect(),
+        None => vec![held.identity().cell],
+    };
+    for authority in &wanted {
+        let key = held.key_of(authority)?.ok_or(CertificateError::NotHeld)?;
+        if cell.peers.ask(node, &PeerRequest::StoreAuthority(Box::new(key))).await? != PeerResponse::Done {
+            return Err(CertificateError::Confused(node));
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

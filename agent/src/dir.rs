@@ -61,10 +61,11 @@ pub enum DirError {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 15] = [
+const OF_THE_CELL: [&str; 16] = [
     HTTP_KEYS,
     IDENTITY,
     KNOWN_LEVEL,
+    ROTATION_KEYS,
     SURPLUS,
     "authority.json",
     "joining.json",
@@ -80,6 +81,9 @@ const OF_THE_CELL: [&str; 15] = [
 ];
 /// The node's key and certificates.
 pub(crate) const IDENTITY: &str = "identity.json";
+
+/// On a voter during a rotation: the keys of both authorities.
+pub(crate) const ROTATION_KEYS: &str = "rotation.json";
 
 /// The hashes of the keys of the HTTP API.
 pub(crate) const HTTP_KEYS: &str = "http-keys.json";

@@ -1,6 +1,7 @@
 //! The identity of this node and its cell: keys are generated once, and ids are derived from them.
 
 mod handle;
+mod rotation;
 
 use std::{fmt, net::SocketAddr, path::Path, time::SystemTime};
 
@@ -14,6 +15,7 @@ use wire::{AuthorityKey, join::NewNode};
 
 use crate::dir::{DataDir, DirError, IDENTITY, quarantine, read_json, remove, write_json};
 pub use handle::IdentityHandle;
+pub use rotation::OtherAuthority;
 
 /// An identity that cannot be created or read.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +58,7 @@ pub struct Identity {
     pub name: String,
     /// The node's private key, PKCS#8 PEM. The node's id is the first 64 bits of the public key's SHA-256.
     pub key: String,
-    /// The fingerprint of the authority that the node trusts. It is the cell's id, unless a recovery has made a new authority.
+    /// The fingerprint of the authority that the node trusts. It is the cell's id, unless a recovery or a rotation has made a new authority.
     pub cell: CellId,
     pub cell_name: String,
     /// The newest certificate of this node, PEM. Identities of the first release do not have one.
@@ -65,6 +67,9 @@ pub struct Identity {
     /// The certificate of the cell's certificate authority, PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
+    /// During a rotation: the new authority until the node switches to it, then the old one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other: Option<OtherAuthority>,
     /// Only for a node that joined: the activation in force when the ledger admitted it (PROTOCOL 8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted: Option<Activation>,
@@ -181,6 +186,7 @@ impl Identity {
             cell_name,
             certificate: None,
             authority: Some(authority.certificate().to_string()),
+            other: None,
             admitted: None,
             members: Vec::new(),
             removed: None,
@@ -190,7 +196,14 @@ impl Identity {
     /// The credentials that the node presents to others.
     pub fn credentials(&self) -> Result<Credentials, TlsError> {
         let (certificate, authority) = (self.certificate.as_deref(), self.authority.as_deref());
-        Credentials::new(&self.key, certificate.unwrap_or_default(), authority.unwrap_or_default())
+        let present =
+            Credentials::new(&self.key, certificate.unwrap_or_default(), authority.unwrap_or_default())?;
+        Ok(match &self.other {
+            Some(other) => {
+                present.with_other(Credentials::new(&self.key, &other.certificate, &other.authority)?)
+            }
+            None => present,
+        })
     }
 
     /// The cell's certificate authority, if this node has its key.
@@ -237,6 +250,7 @@ impl Identity {
             cell_name: new.cell,
             certificate: Some(new.certificate),
             authority: Some(new.authority),
+            other: None,
             admitted: Some(new.promise),
             members: new.members,
             removed: None,

@@ -2,6 +2,7 @@
 //! `admit` is the side of the cell, and `asked` answers requests between its nodes about this.
 
 mod admit;
+pub(crate) mod logins;
 mod requests;
 
 use std::{
@@ -33,6 +34,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The code of a refusal that may be temporary.
 pub const NO_QUORUM: &str = "no_quorum";
+
+/// What to do on a node that the cell has left behind.
+pub(crate) const MISSED_HINT: &str = "if this node has missed `covey cell rotate`: make a token on a node that works, and run here \
+     `covey recover trust HOST:PORT --token TOKEN`; it keeps its volumes and tasks";
 
 /// The reason why a node is not in the cell.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +102,15 @@ pub async fn come_back(
     match enter(addresses, &identity.cell, &key, &JoinCredentials::Returning, |_| {}).await? {
         (_, JoinResponse::Renewed { certificate, authority }) => Ok((certificate, authority)),
         (_, JoinResponse::Removed { proof }) => Err(JoinError::Removed { proof }),
+        (asked, _) => Err(JoinError::Confused(asked)),
+    }
+}
+
+/// The same for a member that has missed a rotation: `identity.cell` and `secret` are those of a new token.
+pub async fn rejoin(identity: &Identity, addresses: &[String], secret: String) -> Result<NewNode, JoinError> {
+    let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
+    match enter(addresses, &identity.cell, &key, &JoinCredentials::Rejoining { secret }, |_| {}).await? {
+        (_, JoinResponse::Node(new)) => Ok(*new),
         (asked, _) => Err(JoinError::Confused(asked)),
     }
 }

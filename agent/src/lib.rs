@@ -40,6 +40,7 @@ pub mod probe;
 mod recording;
 mod removed;
 pub mod retained;
+mod rotation;
 pub mod runner;
 mod scrape;
 pub mod secrets;

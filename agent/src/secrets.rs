@@ -12,7 +12,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bech32::{Bech32, Hrp};
 use host::clock;
 use placement::{
-    ids::{NodeId, TaskKey},
+    ids::{CellId, NodeId, TaskKey},
     ledger::{Answer, Command, Entry, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
 };
 use ring::hmac;
@@ -26,14 +26,44 @@ use crate::{cell::Cell, identity::IdentityHandle, placer_handle::PlacerHandle};
 const KEY_PURPOSE: &[u8] = b"covey secrets 1";
 /// The code with which a node refuses a request for a secret that the placer may answer in a moment.
 const NOT_YET: &str = "conflict";
+/// An entry of a rotation ends after so many values, or bytes of ciphertext. With one more secret it has less than 3 MiB.
+const MAX_RESEALED: usize = 200;
+const MAX_RESEALED_BYTES: usize = 1 << 20;
 
 /// Seals a value for the holders of the cell's authority.
 ///
 /// # Errors
 /// This node does not have the authority.
 pub fn seal(who: &IdentityHandle, value: &[u8]) -> Result<Sealed, Refusal> {
-    let text = encrypt(&cell_key(who)?.to_public(), value)?;
-    Ok(Sealed { authority: who.identity().cell, text })
+    let authority = who.identity().cell;
+    let text = encrypt(&cell_key(who, &authority)?.to_public(), value)?;
+    Ok(Sealed { authority, text })
+}
+
+/// Seals the first of these values of the authority `old` to `new`, as many as fit into an entry. Returns them by their old ids. Blocks.
+///
+/// # Errors
+/// This node does not have both authorities.
+pub(crate) fn reseal<'a>(
+    who: &IdentityHandle,
+    (old, new): (&CellId, &CellId),
+    values: impl Iterator<Item = &'a Sealed>,
+) -> Result<Vec<(String, Sealed)>, Refusal> {
+    let (from, to) = (cell_key(who, old)?, cell_key(who, new)?.to_public());
+    let (mut resealed, mut bytes) = (Vec::new(), 0);
+    for sealed in values.take(MAX_RESEALED) {
+        let again = match decrypt(&from, &sealed.text) {
+            Ok(value) => Sealed { authority: new.clone(), text: encrypt(&to, &value)? },
+            // A damaged value must not keep the old authority valid.
+            Err(_) => Sealed::lost(),
+        };
+        bytes += again.text.len();
+        resealed.push((sealed.id().to_owned(), again));
+        if bytes > MAX_RESEALED_BYTES {
+            break;
+        }
+    }
+    Ok(resealed)
 }
 
 /// The value.
@@ -41,7 +71,7 @@ pub fn seal(who: &IdentityHandle, value: &[u8]) -> Result<Sealed, Refusal> {
 /// # Errors
 /// This node does not have the authority, or the value was sealed for another one.
 pub fn open(who: &IdentityHandle, sealed: &Sealed) -> Result<Vec<u8>, Refusal> {
-    decrypt(&cell_key(who)?, &sealed.text)
+    decrypt(&cell_key(who, &sealed.authority)?, &sealed.text)
 }
 
 /// The value of a secret in this node's ledger. None: there is no such secret, or it is lost.
@@ -94,7 +124,12 @@ pub(crate) fn change(
 
 /// Whether the secret was sealed for an authority that the cell has replaced.
 pub(crate) fn is_lost(who: &IdentityHandle, record: &SecretRecord) -> bool {
-    record.sealed.authority != who.identity().cell
+    is_value_lost(who, &record.sealed)
+}
+
+/// The same for any sealed value.
+pub(crate) fn is_value_lost(who: &IdentityHandle, sealed: &Sealed) -> bool {
+    !who.identity().accepts(&sealed.authority) && who.authority_of(&sealed.authority).is_none()
 }
 
 /// The record of a secret that can be opened.
@@ -132,8 +167,8 @@ pub(crate) async fn answer(
     Ok(PeerResponse::Secret { index: record.index, sealed: Some(sealed) })
 }
 
-fn cell_key(who: &IdentityHandle) -> Result<Identity, Refusal> {
-    let held = who.authority_key().map_err(failed)?;
+fn cell_key(who: &IdentityHandle, authority: &CellId) -> Result<Identity, Refusal> {
+    let held = who.key_of(authority).map_err(failed)?;
     derive(&held.ok_or_else(|| failed("this node does not have the cell's authority"))?)
 }
 

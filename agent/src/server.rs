@@ -38,6 +38,7 @@ pub(crate) mod recover;
 mod registries;
 mod remark;
 mod request_limits;
+mod rotation;
 mod route;
 mod secret;
 pub(crate) mod self_check;

@@ -25,6 +25,7 @@ mod once;
 mod recover;
 mod render;
 mod replay;
+mod rotate;
 mod run;
 mod schema;
 pub(crate) mod secret;
@@ -270,6 +271,9 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),
         Verb::Cell(args::cell::Cell { verb: None }) => "show the cell".into(),
+        Verb::Cell(args::cell::Cell { verb: Some(args::cell::CellVerb::Rotate(_)) }) => {
+            "rotate the cell's authority".into()
+        }
         Verb::Cell(_) => "change the cell's settings".into(),
         Verb::Freeze(_) => "freeze the cell".into(),
         Verb::Thaw => "end the freeze".into(),

@@ -1,6 +1,8 @@
 //! Contexts: the cells that the user has logged in to. Each has credentials and the addresses of its nodes, in a file that
 //! only the user can read.
 
+mod login;
+
 use std::{
     env,
     ffi::OsString,
@@ -17,6 +19,8 @@ use placement::{
     ledger::Role,
 };
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::login::Login;
 
 /// The name that stands for this machine's agent, which is reached by its socket.
 pub(crate) const LOCAL: &str = "local";

@@ -4,18 +4,19 @@ use std::{
     fmt,
     io::ErrorKind,
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use gossip::{
     client::{self, ClientError, ReplyStream},
-    tls::ClientCredentials,
+    transport::{JoinError, OnRenewal},
 };
+use placement::ledger::Refusal;
 use tokio::{net::lookup_host, sync::watch, time::timeout};
 use wire::Request;
 
-use crate::context::MAX_NODES;
+use crate::context::{Login, MAX_NODES};
 
 /// For the DNS lookup of a node's name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +29,7 @@ pub(crate) enum Endpoint {
 
 /// The nodes of a cell. Any of them can answer a request.
 pub(crate) struct RemoteCell {
-    me: ClientCredentials,
+    me: Arc<Login>,
     /// `HOST:PORT`, the one that answered last first.
     nodes: Mutex<Vec<String>>,
     /// The last node that has not accepted a request.
@@ -143,8 +144,8 @@ impl fmt::Display for Endpoint {
 
 impl RemoteCell {
     /// `nodes` are tried in this order.
-    pub(crate) fn new(me: ClientCredentials, nodes: Vec<String>) -> Self {
-        RemoteCell { me, nodes: Mutex::new(nodes), failed: watch::Sender::default() }
+    pub(crate) fn new(me: Login, nodes: Vec<String>) -> Self {
+        RemoteCell { me: Arc::new(me), nodes: Mutex::new(nodes), failed: watch::Sender::default() }
     }
 
     fn nodes(&self) -> MutexGuard<'_, Vec<String>> {
@@ -152,10 +153,29 @@ impl RemoteCell {
     }
 
     async fn send(&self, request: &Request) -> Result<ReplyStream, SendError> {
+        let mut other_authority = false;
+        match self.send_to_any(request, &mut other_authority).await {
+            Err(_) if other_authority && self.me.reload() => self.send_to_any(request, &mut false).await,
+            Err(_) if other_authority => {
+                let message = "the node has another authority than your login: it was replaced while you were not connected, or the \
+                               address is that of another cell";
+                let hint = "jobs and rights stay: `covey login` again, with a new token from an admin (`covey token --role user --name NAME`)";
+                Err(ClientError::Refused(Refusal::new("denied", message, Some(hint))).into())
+            }
+            sent => sent,
+        }
+    }
+
+    /// Sets `other_authority` if a node answers with one.
+    async fn send_to_any(
+        &self,
+        request: &Request,
+        other_authority: &mut bool,
+    ) -> Result<ReplyStream, SendError> {
         let mut tried = FailedAttempts::default();
         let nodes = self.nodes().clone();
         for node in &nodes {
-            match self.send_to(node, request).await {
+            match self.send_to(node, request, other_authority).await {
                 Ok(answer) => {
                     // Another request may have changed the order meanwhile.
                     let mut order = self.nodes();
@@ -172,16 +192,26 @@ impl RemoteCell {
         Err(SendError::NoNodeAnswers(tried))
     }
 
-    async fn send_to(&self, node: &str, request: &Request) -> Result<ReplyStream, String> {
+    async fn send_to(
+        &self,
+        node: &str,
+        request: &Request,
+        other_authority: &mut bool,
+    ) -> Result<ReplyStream, String> {
         let found = timeout(LOOKUP_TIMEOUT, lookup_host(node)).await;
         let addresses = found
             .map_err(|_| format!("the lookup of its name took more than {} s", LOOKUP_TIMEOUT.as_secs()))?
             .map_err(|why| format!("cannot look up its name: {why}"))?;
         let mut why = "its name has no address".to_owned();
+        let (me, login) = (self.me.credentials().map_err(|why| why.to_string())?, self.me.clone());
+        let take: OnRenewal = Arc::new(move |renewed| login.renew(renewed));
         for to in addresses {
-            match client::send_to(to, &self.me, request).await {
+            match client::send_with_renewals(to, (&me, take.clone()), request).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) => why = error.to_string(),
+                Err(error) => {
+                    *other_authority |= matches!(&error, ClientError::Reach(JoinError::Connect(why)) if why.is_other_authority());
+                    why = error.to_string();
+                }
             }
         }
         Err(why)

@@ -21,6 +21,7 @@ mod past_usage;
 mod problems;
 mod recovery;
 mod replay;
+mod rotation;
 mod schedule;
 mod secret;
 mod sql;
@@ -69,6 +70,7 @@ pub(crate) use self::{
     problems::problems,
     recovery::{recovered, resolved},
     replay::replayed,
+    rotation::rotation,
     secret::{secret_changed, secrets},
     sql::{sql_answer, sql_catalog},
     task::{task, tasks},

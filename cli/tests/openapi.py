@@ -176,6 +176,8 @@ def changes():
     assert not call("POST", "/upgrade/abort")["changed"] and not call("POST", "/upgrade/finish")["changed"]
     assert call("POST", "/cell/freeze", {"for_ms": 60_000})["frozen"] == call("GET", "/summary")["frozen"]
     assert call("POST", "/cell/thaw")["changed"]
+    rotation = call("POST", "/cell/rotation", {"grace_ms": 3_600_000})["id"]
+    assert call("POST", "/cell/rotation/finish")["id"] == call("GET", "/cell/rotation")["id"] == rotation > 0
     call("POST", "/images/prune", {"unused_ms": 10**9})
     assert call("POST", "/secrets/{owner}/{name}", {"value": "hi"})["changed"]
     assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]
@@ -240,7 +242,7 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|decisions|freeze|store|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|decisions|freeze|rotation|store|watch|session|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()

@@ -1,10 +1,17 @@
 //! The client's side of a request.
 
-use std::{io, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    path::Path,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use placement::ledger::Refusal;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, ReadBuf},
     net::UnixStream,
     time::timeout,
 };
@@ -13,7 +20,7 @@ use wire::{Reply, Request};
 use crate::{
     frame::{self, FrameError},
     tls::ClientCredentials,
-    transport::{self, JoinError, Stream},
+    transport::{self, JoinError, OnRenewal, Renewals, Stream},
 };
 
 /// For connecting to an agent on the same machine. Over the network, `transport` has its own timeout.
@@ -41,7 +48,23 @@ pub struct ReplyStream {
 
 enum From {
     Local(UnixStream),
-    Node(Stream),
+    Node(Stream, Option<Renewals>),
+}
+
+/// The read half of a stream, with the renewals of its connection.
+struct Incoming {
+    stream: quinn::RecvStream,
+    _renewals: Option<Renewals>,
+}
+
+impl AsyncRead for Incoming {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        AsyncRead::poll_read(Pin::new(&mut self.stream), cx, to)
+    }
 }
 
 /// Sends `request` to the agent that listens on `socket`.
@@ -61,7 +84,18 @@ pub async fn send_to(
 ) -> Result<ReplyStream, ClientError> {
     let mut stream = transport::request(to, me).await?;
     stream.write(request).await?;
-    Ok(ReplyStream { from: From::Node(stream) })
+    Ok(ReplyStream { from: From::Node(stream, None) })
+}
+
+/// The same for a client that follows rotations of the cell's authority: `take` gets its new certificates while the replies are read.
+pub async fn send_with_renewals(
+    to: SocketAddr,
+    (me, take): (&ClientCredentials, OnRenewal),
+    request: &Request,
+) -> Result<ReplyStream, ClientError> {
+    let (mut stream, renewals) = transport::request_with_renewals(to, me, take).await?;
+    stream.write(request).await?;
+    Ok(ReplyStream { from: From::Node(stream, Some(renewals)) })
 }
 
 /// Both directions of a stream that continues with parts (`gossip::parts`): from the node, and to it.
@@ -75,7 +109,9 @@ impl ReplyStream {
                 let (read, write) = stream.into_split();
                 (Box::new(read), Box::new(write))
             }
-            From::Node(Stream { outgoing, incoming }) => (Box::new(incoming), Box::new(outgoing)),
+            From::Node(Stream { outgoing, incoming }, renewals) => {
+                (Box::new(Incoming { stream: incoming, _renewals: renewals }), Box::new(outgoing))
+            }
         }
     }
 
@@ -83,7 +119,7 @@ impl ReplyStream {
     pub async fn next(&mut self) -> Result<Option<Reply>, ClientError> {
         let read = match &mut self.from {
             From::Local(stream) => frame::read(stream).await,
-            From::Node(stream) => stream.read().await,
+            From::Node(stream, _) => stream.read().await,
         };
         match read? {
             Some(Reply::End) => Ok(None),

@@ -121,7 +121,9 @@ fn check(value: Value, binding: &Binding) -> Result<CertificateRequest, Refusal>
         let message = "the client has not proved that it holds the key for the certificate";
         return Err(Refusal::new("denied", message, None));
     }
-    if let (JoinCredentials::Node { .. }, Some(time_ms)) = (&join.request.credentials, join.time_ms) {
+    if let (JoinCredentials::Node { .. } | JoinCredentials::Rejoining { .. }, Some(time_ms)) =
+        (&join.request.credentials, join.time_ms)
+    {
         check_clock(time_ms, now_ms())?;
     }
     Ok(join.request)

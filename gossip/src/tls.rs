@@ -17,8 +17,9 @@ use rustls::{
     ClientConfig, ServerConfig,
     client::Resumption,
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::NoServerSessionStorage,
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
+    sign::CertifiedKey,
     version::TLS13,
 };
 use wire::BadPublicKey;
@@ -27,8 +28,9 @@ pub use authority::{Authority, NODE_CERTIFICATE_LIFETIME, PRINCIPAL_CERTIFICATE_
 pub use key::{Binding, Key, Verify};
 pub use principal::ClientCredentials;
 pub use recovery::is_recovered;
-pub(crate) use subject::key_hash;
+pub(crate) use subject::key_of;
 pub use subject::{BadSubject, CertificateIdentity, Subject};
+pub(crate) use verify::Clients;
 pub use verify::{PinnedAuthority, validity};
 
 /// ALPN protocol between members of the cell, which both have certificates.
@@ -60,6 +62,8 @@ pub struct Credentials {
     pub cell: CellId,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
+    /// During a rotation: those of the other authority.
+    other: Option<Box<Credentials>>,
 }
 
 impl Credentials {
@@ -76,7 +80,27 @@ impl Credentials {
         if subject.node != owner {
             return Err(BadSubject::OtherKey(subject.node, owner).into());
         }
-        Ok(Credentials { subject, cell, chain: vec![certificate, authority], key })
+        Ok(Credentials { subject, cell, chain: vec![certificate, authority], key, other: None })
+    }
+
+    /// Also accepts clients of a second authority, and shows them its certificate (PROTOCOL 291).
+    pub fn with_other(self, other: Credentials) -> Credentials {
+        Credentials { other: Some(Box::new(other)), ..self }
+    }
+
+    /// Checks that the authority has signed the certificate, and that it is valid now.
+    pub fn check(&self) -> Result<(), TlsError> {
+        let identified = self.verifier()?.identify(&self.chain[0], UnixTime::now());
+        identified.map(drop).map_err(|source| TlsError::Tls { what: "the new certificate", source })
+    }
+
+    /// These, and those of the other authority.
+    fn all(&self) -> impl Iterator<Item = &Credentials> {
+        [self].into_iter().chain(self.other.as_deref())
+    }
+
+    pub(crate) fn verifier(&self) -> Result<Arc<Clients>, TlsError> {
+        Clients::of(self.all().map(|it| (&it.cell, it.authority())), &provider()).map(Arc::new)
     }
 
     /// The configuration for incoming connections. A client without a certificate passes the handshake, and the
@@ -84,13 +108,16 @@ impl Credentials {
     pub fn server_config(&self) -> Result<ServerConfig, TlsError> {
         let tls = |source| TlsError::Tls { what: "this node's certificate", source };
         let provider = provider();
-        let verifier = verify::Clients::of(self.authority(), &self.cell, &provider)?;
+        let certified = |it: &Credentials| {
+            let key = CertifiedKey::from_der(it.chain.clone(), it.key.clone_key(), &provider);
+            key.map(|key| (subject::suffix(&it.cell), Arc::new(key)))
+        };
+        let certificates = self.all().map(certified).collect::<Result<_, _>>().map_err(tls)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(tls)?
-            .with_client_cert_verifier(Arc::new(verifier))
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(tls)?;
+            .with_client_cert_verifier(self.verifier()?)
+            .with_cert_resolver(Arc::new(ByServerName(certificates)));
         config.alpn_protocols = vec![ALPN.to_vec(), ALPN_JOIN.to_vec()];
         // A resumed session would outlive its certificates, and resumption saves only a third of a millisecond.
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -124,6 +151,18 @@ impl Credentials {
 
     fn authority(&self) -> &CertificateDer<'static> {
         &self.chain[1]
+    }
+}
+
+/// A node's certificates, each with the end of the server names that clients of its authority use. All others get the first.
+#[derive(Debug)]
+struct ByServerName(Vec<(String, Arc<CertifiedKey>)>);
+
+impl ResolvesServerCert for ByServerName {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().unwrap_or_default();
+        let wanted = self.0.iter().find(|(suffix, _)| name.ends_with(suffix.as_str()));
+        wanted.or(self.0.first()).map(|(_, key)| key.clone())
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod accept;
 mod attempt_limit;
+mod authorities;
 mod conflicts;
 mod connection_limit;
 mod duplicate_node;
@@ -38,17 +39,20 @@ use ring::{
 };
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, watch},
+    sync::{mpsc, oneshot, watch},
 };
+use wire::{PublicKey, rotation::RenewedLogin};
 
+pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
-pub use sole_member::{duplicate_at, join, request};
+pub use sole_member::{duplicate_at, join, request, request_with_renewals};
 pub use stream::{Stream, StreamKind};
 
 use crate::{
     peer::Peer,
     tls::{self, BadSubject, Binding, CertificateIdentity, Credentials, Subject},
 };
+use authorities::Trusted;
 use conflicts::Conflicts;
 use connection_limit::ConnectionLimit;
 use links::Links;
@@ -105,6 +109,13 @@ pub enum Event {
         key: String,
         stream: Stream,
     },
+    /// A principal is connected with a certificate of another authority than this node's present one. `answer` takes a new certificate
+    /// for this key; it is dropped if he may not have one.
+    OldLogin {
+        from: Principal,
+        key: PublicKey,
+        answer: oneshot::Sender<RenewedLogin>,
+    },
     /// A client without a certificate wants to join. Its connection ends with this stream. `binding` is needed to
     /// verify its proof of the key.
     Joining {
@@ -133,8 +144,7 @@ struct Shared {
     endpoint: Endpoint,
     /// The runtime that serves all connections, whoever opened them: a busy agent must not look dead.
     runtime: Handle,
-    /// The fingerprint of the authority that this node trusts.
-    cell: watch::Sender<CellId>,
+    trusted: watch::Sender<Trusted>,
     links: Links,
     waiting: AtomicUsize,
     begun: Instant,
@@ -169,13 +179,13 @@ impl Transport {
         let events = teller.downgrade();
         let links = Links::new(me.subject.node);
         let runtime = Handle::current();
-        let (cell, waiting, revoked) =
-            (watch::Sender::new(me.cell.clone()), AtomicUsize::new(0), watch::Sender::default());
+        let (trusted, waiting, revoked) =
+            (watch::Sender::new(Trusted::of(me)?), AtomicUsize::new(0), watch::Sender::default());
         let begun = Instant::now();
         let shared = Shared {
             endpoint,
             runtime,
-            cell,
+            trusted,
             links,
             waiting,
             begun,
@@ -194,17 +204,9 @@ impl Transport {
         self.shared.endpoint.local_addr()
     }
 
-    /// Uses a renewed certificate for new connections. Open ones stay.
-    pub fn renew(&self, me: &Credentials) -> Result<(), BindError> {
-        self.shared.endpoint.set_server_config(Some(server(me)?));
-        self.shared.links.renew(client(me.client_config()?)?);
-        self.shared.cell.send_replace(me.cell.clone());
-        Ok(())
-    }
-
     /// The fingerprint of the authority that this node trusts.
     pub fn cell(&self) -> CellId {
-        self.shared.cell.borrow().clone()
+        self.shared.trusted.borrow().cell.clone()
     }
 
     /// Sends a datagram, after connecting if necessary. It may be lost. Never blocks.
@@ -284,18 +286,23 @@ impl Transport {
         }
         let dialled = self.dial(to).await;
         self.shared.links.attempted(&to);
-        let (node, connection) = dialled?;
+        let (node, issuer, connection) = dialled?;
         self.shared.links.add(node, connection.clone(), true);
-        tokio::spawn(accept::member(self.clone(), node, connection.clone()));
+        tokio::spawn(accept::member(self.clone(), node, issuer, connection.clone()));
         Ok(connection)
     }
 
-    async fn dial(&self, to: Peer) -> Result<(NodeId, Connection), ConnectError> {
-        let name = match to.known_id() {
-            Some(node) => Subject::server_name(node, &self.cell()),
-            None => tls::any_server_name(&self.cell()),
+    async fn dial(&self, to: Peer) -> Result<(NodeId, CellId, Connection), ConnectError> {
+        let (cell, renewed) = {
+            // Both change under this lock.
+            let trusted = self.shared.trusted.borrow();
+            (trusted.cell.clone(), self.shared.links.renewed())
         };
-        let connecting = match self.shared.links.renewed() {
+        let name = match to.known_id() {
+            Some(node) => Subject::server_name(node, &cell),
+            None => tls::any_server_name(&cell),
+        };
+        let connecting = match renewed {
             Some(config) => self.shared.endpoint.connect_with(config, to.addr, &name),
             None => self.shared.endpoint.connect(to.addr, &name),
         };
@@ -308,12 +315,12 @@ impl Transport {
                 }
                 Err(ConnectError::Lost { to: to.to_string(), source })
             }
-            Ok(Ok(connection)) => match accept::who(&connection, &self.cell()) {
+            Ok(Ok(connection)) => match accept::who(&connection, &cell) {
                 Some(Ok(CertificateIdentity::Node(subject))) if self.is_revoked(subject.node) => {
                     self.turn_away(subject.node, &connection);
                     Err(ConnectError::Removed { to: to.to_string() })
                 }
-                Some(Ok(CertificateIdentity::Node(subject))) => Ok((subject.node, connection)),
+                Some(Ok(CertificateIdentity::Node(subject))) => Ok((subject.node, cell, connection)),
                 // Unreachable: rustls has verified that the server is a node.
                 Some(Ok(CertificateIdentity::Principal(_))) | None => {
                     Err(ConnectError::Subject { to: to.to_string(), source: BadSubject::NoAuthority })

@@ -33,7 +33,9 @@ mod requests;
 mod restore;
 mod rights;
 mod roster;
+mod rotation;
 mod schedule;
+mod sealed;
 mod secrets;
 mod service_address;
 mod settings;
@@ -77,6 +79,7 @@ pub use record::{Completion, JobRecord, VersionRecord};
 pub use recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep};
 pub use restore::{RestorePart, RestorePlan, RestoredCell, RestoredJob, RestoredUser};
 pub use roster::Member;
+pub use rotation::{NewAuthority, ROTATION_LEVEL, Rotation, RotationStage, RotationStep};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
 pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
@@ -130,6 +133,9 @@ pub struct Ledger {
     /// The newest upgrade of the agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Arc<Upgrade>>,
+    /// The newest rotation of the cell's authority. It has no secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Arc<Rotation>>,
     /// The newest placer.
     pub activation: Activation,
     pub placer: Option<NodeId>,
@@ -206,6 +212,7 @@ impl Default for Ledger {
             applied: 0,
             level: level::first(),
             upgrade: None,
+            rotation: None,
             activation: Activation::default(),
             placer: None,
             roster: SharedMap::new(),

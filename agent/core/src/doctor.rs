@@ -13,6 +13,7 @@ mod own;
 mod quota;
 mod recovery;
 mod reported;
+mod rotation;
 mod services;
 mod upgrade;
 pub mod voter_loss;
@@ -37,6 +38,7 @@ pub use self::open_ports::open_jobs;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;
+pub use self::rotation::rotation_findings;
 
 const MAX_LISTED_NAMES: usize = 12;
 
@@ -79,6 +81,9 @@ pub struct CellFacts {
     pub other_authorities: BTreeSet<NodeId>,
     /// If a recovery has made the authority of this node: the command that makes another node trust it.
     pub trust_command: Option<String>,
+    /// The nodes that have missed a rotation, and the result of [`rotation_findings`].
+    pub missed_rotation: BTreeSet<NodeId>,
+    pub rotation: Vec<Finding>,
     pub domains: crate::domains::Domains,
     /// The result of [`alert_findings`].
     pub alerts: Vec<Finding>,
@@ -122,6 +127,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
     recovery::recovery(facts, &mut found);
+    found.extend(facts.rotation.iter().cloned());
     memory::killed(facts, &mut found);
     found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));
     found.extend(backups::no_store(&facts.without_store));

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use placement::{
     ids::CellId,
-    ledger::{Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger},
+    ledger::{Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation},
 };
 
 use crate::services::ServiceList;
@@ -22,6 +22,8 @@ pub struct Domains {
     pub settings: DomainSettings,
     /// The cell's present authority. Keys that were sealed under another one are lost.
     pub authority: Option<CellId>,
+    /// The rotation, during which there are two.
+    pub rotation: Option<Arc<Rotation>>,
     /// The proxy's job.
     pub proxy: Option<Arc<JobRecord>>,
     /// How many of its tasks are ready.
@@ -36,6 +38,7 @@ impl Domains {
             records: ledger.domains.clone(),
             settings: ledger.settings.domains.clone(),
             authority: Some(authority),
+            rotation: ledger.rotation.clone(),
             proxy: ledger.jobs.get(&proxy::key()).cloned(),
             ready_proxies: services.get(&proxy::key()).map_or(0, |it| it.endpoints.len() as u32),
         }
@@ -53,7 +56,11 @@ impl Domains {
     /// The certificate of a name, unless its key is lost. It may have expired.
     pub fn certificate(&self, name: &str) -> Option<&Certificate> {
         let certificate = self.records.get(name)?.certificate.as_ref();
-        certificate.filter(|certificate| Some(&certificate.key.authority) == self.authority.as_ref())
+        certificate.filter(|certificate| {
+            let authority = &certificate.key.authority;
+            Some(authority) == self.authority.as_ref()
+                || self.rotation.as_ref().is_some_and(|it| it.accepts(authority))
+        })
     }
 }
 

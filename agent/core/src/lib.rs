@@ -30,6 +30,7 @@ pub mod record;
 pub mod recovery;
 mod refusal;
 pub mod replay;
+pub mod rotation;
 pub mod scraped;
 pub mod services;
 pub mod slowness;

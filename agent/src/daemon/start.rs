@@ -22,7 +22,7 @@ use crate::{
     dir::{SURPLUS, reserve},
     discovery::{self, Discovery},
     eviction::{self, Snapshots, memory::Bounds, signals::Signals},
-    gates, history_file, images, measure, memory, orphans, recording, removed,
+    gates, history_file, images, measure, memory, orphans, recording, removed, rotation,
     server::{self, Services},
     upgrade::{self, level},
     volumes::{self, anonymous},
@@ -189,6 +189,9 @@ fn start_cell(supervisor: &Supervisor, services: &Services) {
     supervisor.spawn("elections", voters::stand(cell()));
     supervisor.spawn("early elections", super::early_election::run(cell()));
     supervisor.spawn("authority", voters::let_go(cell(), identity()));
+    supervisor.spawn("rotation", rotation::follow(cell(), identity(), journal.clone()));
+    supervisor.spawn("rotation steps", rotation::lead::run(cell(), identity(), journal.clone()));
+    supervisor.spawn("missed rotation", rotation::warn_if_missed(cell()));
     supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));
     let (held, node, log) = (identity(), node.clone(), journal.clone());
     let learn = move |proof: &str| removed::learn(&held, &node, &log, proof);

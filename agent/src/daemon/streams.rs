@@ -36,6 +36,12 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
                     }
                 });
             }
+            Event::OldLogin { from, key, answer } => {
+                tokio::spawn(async move {
+                    let renewed = join::logins::renew(&services.cell, &services.identity, from, key).await;
+                    renewed.map(|renewed| answer.send(renewed))
+                });
+            }
             Event::Joining { from, stream, binding } => {
                 tokio::spawn(async move {
                     let (cell, held) = (&services.cell, &services.identity);

@@ -125,7 +125,7 @@ const DEMOTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
     loop {
         // A node that has just got the key is about to become a learner.
-        let had_key = who.authority().is_some();
+        let had_key = !who.authorities().keys.is_empty();
         sleep(DEMOTION_CHECK_INTERVAL).await;
         let me = cell.me();
         let placer =

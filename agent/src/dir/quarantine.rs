@@ -10,7 +10,7 @@ use super::{DirError, io_error};
 pub(super) const DIRECTORY: &str = "quarantine";
 
 /// The files that may be quarantined, and what their loss means.
-const EFFECTS: [(&str, &str); 6] = [
+const EFFECTS: [(&str, &str); 7] = [
     ("agent.redb", "the node's tasks were placed again"),
     (
         "authority.json",
@@ -23,6 +23,7 @@ const EFFECTS: [(&str, &str); 6] = [
         "the other voters send theirs; if this node was the only one, run `covey recover` on another",
     ),
     ("registries.json", "repeat `covey image login` if pulls are refused"),
+    ("rotation.json", "this node may lack the cell's new authority; see docs/rotation.md"),
 ];
 
 /// Moves a file of the data directory `data` into quarantine. It replaces an earlier one of its name.

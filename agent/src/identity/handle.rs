@@ -9,22 +9,26 @@ use std::{
 
 use gossip::tls::{Authority, Credentials, Key};
 use placement::ids::CellId;
+use tokio::sync::RwLock;
 use wire::AuthorityKey;
 
-use super::{AUTHORITY, Identity, IdentityError};
+use super::{AUTHORITY, Identity, IdentityError, rotation::RotationKeys};
 use crate::dir::{DataDir, read_json, remove, write_json};
 
 /// The node's identity and, on a voter, the certificate authority. Clones share their state. Changes are on
 /// disk before they take effect.
 #[derive(Clone)]
 pub struct IdentityHandle {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     state: Arc<Mutex<State>>,
+    sealing: Arc<RwLock<()>>,
 }
 
-struct State {
-    identity: Identity,
-    authority: Option<Arc<Authority>>,
+pub(super) struct State {
+    pub(super) identity: Identity,
+    /// From `authority.json`.
+    pub(super) authority: Option<Arc<Authority>>,
+    pub(super) rotation_keys: RotationKeys,
     /// The node is being removed at its own request, and deletes the cell's data itself.
     leaving: bool,
 }
@@ -33,12 +37,13 @@ impl IdentityHandle {
     /// `identity`: as it was opened in `dir`.
     pub fn new(dir: &DataDir, identity: Identity) -> Result<IdentityHandle, IdentityError> {
         let authority = identity.authority(dir)?.map(Arc::new);
-        let state = Arc::new(Mutex::new(State { identity, authority, leaving: false }));
-        Ok(IdentityHandle { dir: dir.path().to_path_buf(), state })
+        let rotation_keys = RotationKeys::read(dir.path(), &identity.cell_name)?;
+        let state = Arc::new(Mutex::new(State { identity, authority, rotation_keys, leaving: false }));
+        Ok(IdentityHandle { dir: dir.path().to_path_buf(), state, sealing: Arc::default() })
     }
 
     /// A panic cannot leave a partial change under the lock, so a poisoned lock is used.
-    fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -49,13 +54,46 @@ impl IdentityHandle {
 
     /// The cell's certificate authority, if this node has its key.
     pub fn authority(&self) -> Option<Arc<Authority>> {
-        self.state().authority.clone()
+        let present = self.state().identity.cell.clone();
+        self.authority_of(&present)
+    }
+
+    /// The authority with this fingerprint, if this node has its key. During a rotation there are two.
+    pub fn authority_of(&self, fingerprint: &CellId) -> Option<Arc<Authority>> {
+        let state = self.state();
+        let present = state.authority.as_ref().filter(|authority| authority.cell() == fingerprint);
+        present.or_else(|| state.rotation_keys.get(fingerprint).map(|(_, authority)| authority)).cloned()
+    }
+
+    /// Held for reading by a change that may keep a ciphertext of the ledger, until it is committed; and for writing by the steps of a
+    /// rotation. Else an unchanged secret could count as a new version.
+    pub(crate) fn sealing(&self) -> &RwLock<()> {
+        &self.sealing
     }
 
     /// The key of the certificate authority, to be sent to another voter.
     pub fn authority_key(&self) -> Result<Option<AuthorityKey>, IdentityError> {
-        let _unchanged = self.state();
-        Ok(read_json(&self.dir.join(AUTHORITY), "an authority")?)
+        let state = self.state();
+        self.key_in(&state, &state.identity.cell)
+    }
+
+    /// The same of the authority with this fingerprint.
+    pub fn key_of(&self, fingerprint: &CellId) -> Result<Option<AuthorityKey>, IdentityError> {
+        self.key_in(&self.state(), fingerprint)
+    }
+
+    pub(super) fn key_in(
+        &self,
+        state: &State,
+        fingerprint: &CellId,
+    ) -> Result<Option<AuthorityKey>, IdentityError> {
+        Ok(match state.rotation_keys.get(fingerprint) {
+            Some((key, _)) => Some(key.clone()),
+            None if state.identity.cell == *fingerprint => {
+                read_json(&self.dir.join(AUTHORITY), "an authority")?
+            }
+            None => None,
+        })
     }
 
     /// Stores the key of the certificate authority, since this node becomes a voter. The key of another cell
@@ -77,7 +115,7 @@ impl IdentityHandle {
         let mut state = self.state();
         remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
-        Ok(())
+        state.rotation_keys.change(&self.dir, |_| false, None)
     }
 
     /// Makes a new certificate authority, and trusts only it from now on. Returns the node's new credentials.
@@ -102,7 +140,7 @@ impl IdentityHandle {
     ) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
         let (cell, certificate, authority) = (fingerprint.clone(), Some(certificate), Some(authority));
-        let new = Identity { cell, certificate, authority, ..state.identity.clone() };
+        let new = Identity { cell, certificate, authority, other: None, ..state.identity.clone() };
         let credentials = new.credentials().map_err(IdentityError::Make)?;
         if credentials.cell != new.cell {
             return Err(IdentityError::OtherAuthority);
@@ -110,6 +148,7 @@ impl IdentityHandle {
         // First: an agent does not start with the key of another authority.
         remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
+        state.rotation_keys.change(&self.dir, |_| false, None)?;
         new.write(&self.dir)?;
         state.identity = new;
         Ok(credentials)

@@ -85,8 +85,30 @@ async fn admitted(
             if let Some(proof) = removal(&ledger.state(), Some(authority), key.node()) {
                 return Ok(JoinResponse::Removed { proof });
             }
+            if ledger.state().missed_rotation().contains(&key.node()) {
+                let message =
+                    "this node has missed a rotation of the cell's authority, and needs a new token";
+                return Err(Refusal::new("denied", message, Some(super::MISSED_HINT)));
+            }
             let certificate = renew(&ledger.state(), authority, key, now)?;
             Ok(JoinResponse::Renewed { certificate, authority: Some(authority.certificate().to_string()) })
+        }
+        JoinCredentials::Rejoining { secret } => {
+            // First, so that only a member uses the token.
+            let certificate = renew(&ledger.state(), authority, key, now)?;
+            let name =
+                ledger.state().roster.get(&key.node()).map(|member| member.name.clone()).unwrap_or_default();
+            let command =
+                Command::Join { node: key.node(), name, token_hash: Token::hash(secret), addr: None };
+            let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
+            let authority = authority.certificate().to_string();
+            Ok(JoinResponse::Node(Box::new(NewNode {
+                certificate,
+                authority,
+                cell: cell.name,
+                promise,
+                members,
+            })))
         }
         JoinCredentials::Node { secret, name, cell: insists } => {
             if let Some(other) = insists.as_ref().filter(|name| **name != cell.name) {

@@ -6,15 +6,19 @@ use gossip::tls::Verify;
 use gossip::{frame::FrameError, join::answer, tls::Binding, transport::Stream};
 use placement::{ids::NodeId, ledger::Refusal};
 use wire::{
+    AuthorityKey,
     join::{CertificateRequest, JoinResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{
     admit::{admit, later, members, renew},
-    decide,
+    decide, logins,
 };
-use crate::{cell::Cell, identity::IdentityHandle};
+use crate::{
+    cell::Cell,
+    identity::{IdentityError, IdentityHandle},
+};
 
 /// Handles a join request (`Event::Joining`) until it is answered. `record` gets the decision.
 pub async fn handle_join(
@@ -48,18 +52,25 @@ pub async fn asked(
             let joined = admit(&cell.ledger, authority.as_deref(), wanted, members(cell), now).await;
             PeerResponse::Joined(Box::new(joined))
         }
-        PeerRequest::Renew { public_key } if public_key.node() != from => {
+        PeerRequest::Renew { public_key, .. } if public_key.node() != from => {
             let message = format_args!("the node {from} asks for a certificate of {}", public_key.node());
             PeerResponse::Refused(Refusal::new("denied", message, None))
         }
-        PeerRequest::Renew { public_key } => match authority {
-            None => PeerResponse::Refused(later(format_args!("{} does not vote", cell.name(cell.me())))),
-            Some(authority) => match renew(&cell.state(), &authority, public_key, now) {
-                Ok(certificate) => PeerResponse::Renewed { certificate },
-                Err(refusal) => PeerResponse::Refused(refusal),
-            },
-        },
-        PeerRequest::StoreAuthority(key) => match held.keep_authority(key) {
+        PeerRequest::Renew { public_key, authority: wanted } => {
+            match wanted.as_ref().map_or(authority, |it| held.authority_of(it)) {
+                None => PeerResponse::Refused(later(format_args!("{} does not vote", cell.name(cell.me())))),
+                Some(authority) => match renew(&cell.state(), &authority, public_key, now) {
+                    Ok(certificate) => PeerResponse::Renewed { certificate },
+                    Err(refusal) => PeerResponse::Refused(refusal),
+                },
+            }
+        }
+        PeerRequest::RenewLogin { principal, public_key } => {
+            let issued = logins::issue(&cell.state(), held, principal, public_key);
+            issued.map_or_else(PeerResponse::Refused, |certificate| PeerResponse::Renewed { certificate })
+        }
+        PeerRequest::Authorities => PeerResponse::Authorities(held.authorities()),
+        PeerRequest::StoreAuthority(key) => match keep_key(cell, held, key) {
             // The placer sends it to a node that it is about to make a learner.
             Ok(()) => {
                 cell.ledger.admit();
@@ -69,4 +80,14 @@ pub async fn asked(
         },
         _ => return None,
     })
+}
+
+/// Stores the key of this node's authority, or of one that its ledger names for a rotation.
+fn keep_key(cell: &Cell, held: &IdentityHandle, key: &AuthorityKey) -> Result<(), IdentityError> {
+    match (held.keep_authority(key), cell.state().running_rotation()) {
+        (Err(IdentityError::OtherAuthority), Some(rotation)) => {
+            held.keep_rotation_key(rotation, key, false).map(drop)
+        }
+        (kept, _) => kept,
+    }
 }

@@ -47,9 +47,9 @@ pub(crate) fn seal_part<'a>(
     secrets: impl Iterator<Item = (SecretKey, &'a SecretRecord)>,
 ) -> Result<BackupResponse, Refusal> {
     let recipient = parse_recipient(recipient)?;
-    let (cell_key, mut part, mut bytes, mut last) = (super::cell_key(who)?, Vec::new(), 0, None);
+    let (mut part, mut bytes, mut last) = (Vec::new(), 0, None);
     for (key, record) in secrets {
-        let value = Secret::encode(&decrypt(&cell_key, &record.sealed.text)?);
+        let value = Secret::encode(&super::open(who, &record.sealed)?);
         bytes += value.0.len() + key.owner.len() + key.name.len();
         let SecretKey { owner, name } = last.insert(key).clone();
         part.push(SavedSecret { owner, name, value });

@@ -90,8 +90,10 @@ pub(crate) fn record_join(
     wanted: &CertificateRequest,
     answer: &JoinResponse,
 ) {
+    let node = wanted.public_key.node().to_string();
     let (verb, secret, name) = match &wanted.credentials {
         JoinCredentials::Node { secret, name, .. } => (Report::JOIN, secret, name.as_str()),
+        JoinCredentials::Rejoining { secret } => (Report::JOIN, secret, node.as_str()),
         JoinCredentials::Principal { secret } => (Report::LOGIN, secret, ""),
         JoinCredentials::Returning => return,
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Command, DomainSettings, Ledger, PrincipalRecord, RequestStamp, Role},
+    ledger::{Command, DomainSettings, Ledger, PrincipalRecord, RequestStamp, Role, RotationStage},
 };
 use serde_json::{Value, json};
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
@@ -138,9 +138,12 @@ pub(super) async fn token(
         services.journal.by(&stamp.principal, of_cell("token_made", text));
     }
     let cell = ledger.cell.as_ref();
+    // This node may switch a moment after its ledger.
+    let switched = ledger.running_rotation().filter(|rotation| rotation.stage == RotationStage::Switch);
+    let switched = switched.and_then(|rotation| rotation.new_fingerprint().cloned());
     Ok(json!(Token {
-        // After a recovery with a new authority, this is not the cell's id any more.
-        cell: Some(services.identity.identity().cell),
+        // After a rotation, or a recovery with a new authority, this is not the cell's id any more.
+        cell: switched.or_else(|| Some(services.identity.identity().cell)),
         cell_name: cell.map(|cell| cell.name.clone()),
         role: role.into(),
         is_team: name.as_deref().is_some_and(|name| quota::is_team(&ledger, name)),

@@ -49,6 +49,12 @@ pub(super) async fn decide(
     leads(services).await?;
     let action = Action::of_change(call, &stamp.principal.0);
     access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+    let _sealing = match call {
+        ChangeCall::SetSecret { .. } | ChangeCall::SetAlerts { .. } | ChangeCall::Backup(_) => {
+            Some(services.identity.sealing().read().await)
+        }
+        _ => None,
+    };
     let answer = execute(services, stamp, call, images).await?;
     Ok(freeze::noted(answer, crate::api::frozen(&services.cell.state()).as_deref()))
 }
@@ -105,6 +111,7 @@ async fn execute(
         }
         &ChangeCall::Freeze { for_ms } => freeze::change(services, stamp, Command::Freeze { for_ms }).await,
         ChangeCall::Thaw => freeze::change(services, stamp, Command::Thaw { until_ms: None }).await,
+        ChangeCall::Rotate(call) => super::rotation::change(services, stamp, *call).await,
         ChangeCall::SetSecret { secret, value } => {
             super::secret::set(services, stamp, key(stamp, secret), value).await
         }

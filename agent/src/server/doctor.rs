@@ -73,6 +73,8 @@ pub(super) async fn doctor(services: &Services) -> Value {
         unheard: ledger.unheard(),
         without_store: core::without_store(&ledger),
         held: ledger.recoveries.held.clone(),
+        missed_rotation: ledger.missed_rotation(),
+        rotation: core::rotation_findings(&ledger, clock::now().wall_ms),
         domains: Domains::of(&ledger, &list, services.identity.identity().cell),
         alerts: core::alert_findings(&ledger, clock::now().wall_ms),
         open_jobs: core::open_jobs(&ledger),

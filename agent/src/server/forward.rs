@@ -174,6 +174,10 @@ impl Tried {
     }
 
     pub(super) fn no_quorum(&self, cell: &Cell) -> Refusal {
+        if cell.peers.members().is_empty() && cell.is_left_behind() {
+            let message = "the other members have another authority than this node";
+            return Refusal::new("no_quorum", message, Some(crate::join::MISSED_HINT));
+        }
         if let Some(refusal) = minority(&cell.ledger.voters(), &cell.peers.alive(), |node| cell.name(node)) {
             return refusal;
         }

@@ -123,7 +123,7 @@ pub(super) async fn remove(
         Ok(id) => id,
         // A retry of a request that was already executed.
         Err(_) if was_done(&services.cell.ledger.state(), stamp) => {
-            return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true }));
+            return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true, had_key: false }));
         }
         Err(refusal) => return Err(refusal.into()),
     };
@@ -139,13 +139,18 @@ pub(super) async fn remove(
     if let Some(row) = row.filter(|_| !force) {
         check_remove(&row.name, row.status, leaves, draining)?;
     }
+    let had_key = force && has_key(services, id);
     if force {
         take_vote(services, stamp, id).await?;
     }
     let name = services.cell.ledger.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
     let by = stamp.principal.0.clone();
     // The placer is a voter, so it has the certificate authority's key.
-    let proof = services.identity.authority().and_then(|authority| authority.prove_removal(id).ok());
+    let ledger = services.cell.state();
+    let signer = ledger.running_rotation().filter(|it| it.behind.contains(&id)).map(|it| it.old.clone());
+    let signer = services.identity.authority_of(&signer.unwrap_or_else(|| services.identity.identity().cell));
+    drop(ledger);
+    let proof = signer.and_then(|authority| authority.prove_removal(id).ok());
     let (_, changed) = propose(services, stamp, Command::Remove { node: id, proof }).await?;
     if changed {
         services.journal.by(
@@ -153,7 +158,15 @@ pub(super) async fn remove(
             of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell")),
         );
     }
-    Ok(json!(Removed { id: Some(id), name, changed }))
+    Ok(json!(Removed { id: Some(id), name, changed, had_key }))
+}
+
+/// Whether a node has the key of the cell's authority now. One that is leaving may have given up its vote a moment ago.
+fn has_key(services: &Services, node: NodeId) -> bool {
+    let (cell, ledger) = (&services.cell, services.cell.state());
+    let present = cell.peers.alive().into_iter().chain([node]).collect();
+    crate::rotation::lead::holders(cell, &ledger, &present).contains(&node)
+        || ledger.roster.get(&node).is_some_and(|member| member.leaving)
 }
 
 /// Before a node is removed by force: if it is the placer, or the other voters are no majority, it hands over as if it left.

@@ -86,6 +86,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let proof = key.prove_recovery(&ledger, number).map_err(failed)?;
     Arc::make_mut(&mut ledger.recoveries).proofs.push(proof);
     if new_authority {
+        ledger.rotation = None;
         document.command = Some(authority::replace(services)?);
     }
     halted.lead(Arc::new(ledger)).await.map_err(failed)?;

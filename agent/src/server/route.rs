@@ -100,9 +100,10 @@ pub(super) async fn route(
         Call::Recover(call) => {
             out.item(json!(recover::recover(services, &call, &stamp.principal.0).await?)).await
         }
-        Call::Trust { address, fingerprint } => {
-            out.item(json!(recover::trust(services, address, fingerprint).await?)).await
+        Call::Trust { address, fingerprint, secret } => {
+            out.item(json!(recover::trust(services, address, fingerprint, secret).await?)).await
         }
+        Call::Rotation { wait_for } => super::rotation::show(services, wait_for, out).await,
         Call::StopHere { job, index } => {
             stop_here::stop(services, &stamp, (change::key(&stamp, &job), index), out).await
         }

@@ -145,8 +145,10 @@ async fn an_old_certificate_is_renewed_by_a_voter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_weeks_off_a_node_finds_back_by_itself() {
     let (one, two) = two(NODE_CERTIFICATE_LIFETIME * 3).await;
-    let question =
-        PeerRequest::Renew { public_key: Key::from_pem(&two.held.identity().key).unwrap().public().clone() };
+    let question = PeerRequest::Renew {
+        public_key: Key::from_pem(&two.held.identity().key).unwrap().public().clone(),
+        authority: None,
+    };
     let refused = two.cell.peers.ask(one.peer.id, &question).await.unwrap_err().to_string();
     assert!(refused.contains("xpired"), "{refused}");
     // It has seen nobody since: what it has is where members were.
@@ -166,12 +168,18 @@ async fn after_weeks_off_a_node_finds_back_by_itself() {
 async fn nobody_gets_anothers_certificate_and_the_removed_none() {
     let (one, two) = two(Duration::ZERO).await;
     let others = Key::from_pem(&one.held.identity().key).unwrap().public().clone();
-    let refused =
-        two.cell.peers.ask(one.peer.id, &PeerRequest::Renew { public_key: others }).await.unwrap_err();
+    let refused = two
+        .cell
+        .peers
+        .ask(one.peer.id, &PeerRequest::Renew { public_key: others, authority: None })
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("asks for a certificate of"), "{refused}");
     // Whoever does not vote says so.
-    let mine =
-        PeerRequest::Renew { public_key: Key::from_pem(&one.held.identity().key).unwrap().public().clone() };
+    let mine = PeerRequest::Renew {
+        public_key: Key::from_pem(&one.held.identity().key).unwrap().public().clone(),
+        authority: None,
+    };
     let refused = one.cell.peers.ask(two.peer.id, &mine).await.unwrap_err();
     assert!(
         matches!(&refused, AskError::Refused { refusal, .. } if refusal.code == "no_quorum"),
@@ -179,8 +187,12 @@ async fn nobody_gets_anothers_certificate_and_the_removed_none() {
     );
     propose(&one.cell.ledger, Command::Remove { node: two.peer.id, proof: None }).await;
     let mine = Key::from_pem(&two.held.identity().key).unwrap().public().clone();
-    let refused =
-        two.cell.peers.ask(one.peer.id, &PeerRequest::Renew { public_key: mine }).await.unwrap_err();
+    let refused = two
+        .cell
+        .peers
+        .ask(one.peer.id, &PeerRequest::Renew { public_key: mine, authority: None })
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("was removed from this cell"), "{refused}");
     one.cell.peers.transport().revoke([(two.peer.id, None)].into());
     assert!(one.cell.peers.open(two.peer.id, StreamKind::PeerRequest).await.is_err());

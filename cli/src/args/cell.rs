@@ -196,7 +196,7 @@ pub(crate) enum Node {
     ///
     /// For a node that will not come back. Its name becomes free, and its key is never accepted again. The command fails for a
     /// node that is alive: run `covey leave` on that node. If it is in the wrong hands, --force removes it at once: the other
-    /// nodes refuse it from now on, and its tasks are placed elsewhere.
+    /// nodes refuse it from now on, and its tasks are placed elsewhere. If it has ever voted, run `covey cell rotate` then.
     #[command(after_help = "Examples:\n  covey node rm n3\n  covey node rm n3 --force")]
     Rm {
         /// Name of the node
@@ -237,7 +237,7 @@ pub(crate) struct Leave {
 
 /// Show the cell's name, id, placer, voters and settings, or change its settings
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey cell\n  covey cell set lost-after=5s")]
+#[command(after_help = "Examples:\n  covey cell\n  covey cell set lost-after=5s\n  covey cell rotate")]
 pub(crate) struct Cell {
     #[command(subcommand)]
     pub(crate) verb: Option<CellVerb>,
@@ -272,6 +272,33 @@ pub(crate) enum CellVerb {
         #[arg(value_name = "KEY=VALUE", required = true)]
         settings: Vec<Setting>,
     },
+    Rotate(Rotate),
+}
+
+/// Replace the cell's certificate authority, while everything runs
+///
+/// Do it when somebody may have the authority's key: after `covey node rm --force` of a node that votes or has voted. Nodes get new
+/// certificates, and all secrets are sealed again. No task is touched. Afterwards the old key is of no use in this cell.
+///
+/// Users who are connected during the grace period get a new certificate by themselves. All other users, and nodes that are off, need
+/// a new token. Earlier tokens end. If you interrupt the command, the rotation continues.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey cell rotate\n  covey cell rotate --grace 24h --no-wait\n  covey cell rotate --finish"
+)]
+pub(crate) struct Rotate {
+    /// How long the old authority is still accepted, 1s to 48h
+    #[arg(long, value_name = "DURATION", default_value = "10s")]
+    pub(crate) grace: DurationArg,
+    /// Return at once
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// End the grace period of the rotation that runs, and wait until it is done
+    #[arg(long, conflicts_with = "grace")]
+    pub(crate) finish: bool,
+    /// Only show the newest rotation
+    #[arg(long, conflicts_with_all = ["grace", "no_wait", "finish"])]
+    pub(crate) status: bool,
 }
 
 /// A setting of the cell.

@@ -55,15 +55,21 @@ pub(crate) enum RecoverVerb {
     Drop(Held),
     /// Make this node trust the cell's new certificate authority
     ///
-    /// `covey recover --new-authority` prints this command. The node keeps its id, its name and its tasks.
-    #[command(after_help = "Example: covey recover trust 10.0.0.4:7411 FINGERPRINT")]
+    /// `covey recover --new-authority` prints this command. A node that has missed `covey cell rotate` needs a new token instead of
+    /// the fingerprint. The node keeps its id, its name, its volumes and its tasks.
+    #[command(
+        after_help = "Examples:\n  covey recover trust 10.0.0.4:7411 FINGERPRINT\n  covey recover trust n1:7411 --token @token"
+    )]
     Trust {
         /// A node that trusts the new authority
         #[arg(value_name = "HOST:PORT")]
         address: HostPort,
         /// The fingerprint of the new authority
-        #[arg(value_name = "FINGERPRINT")]
-        fingerprint: String,
+        #[arg(value_name = "FINGERPRINT", required_unless_present = "token")]
+        fingerprint: Option<String>,
+        /// A token for nodes, or @FILE to read it from a file
+        #[arg(long, value_name = "TOKEN", conflicts_with = "fingerprint")]
+        token: Option<String>,
     },
 }
 

@@ -13,6 +13,7 @@ use crate::{
 pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let call = match verb {
         None => Call::Read(ReadCall::Cell),
+        Some(CellVerb::Rotate(args)) => return super::rotate::rotate(args, session, out).await,
         Some(CellVerb::Set { settings }) => {
             let (mut lost_after_ms, mut host_network) = (None, None);
             let (mut node_loss, mut domains) = (NodeLossSettings::default(), DomainSettings::default());

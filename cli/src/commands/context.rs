@@ -22,7 +22,7 @@ use wire::{
 
 use crate::{
     args::cell,
-    context::{Context, ContextError, ContextStore, LOCAL},
+    context::{Context, ContextError, ContextStore, LOCAL, Login},
     endpoint::{Endpoint, FailedAttempts, RemoteCell},
     failure::Failure,
     output::{self, ContextCredentials, ContextItem, Output, printable},
@@ -58,8 +58,8 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
         return Err(placement::ledger::Refusal::new("denied", message, Some(&hint)).into());
     }
     output::set_current_user(&me.principal.0);
-    let nodes = node.map_or(context.nodes, |node| vec![node.to_owned()]);
-    Ok(Endpoint::Remote(Box::new(RemoteCell::new(me, nodes))))
+    let nodes = node.map_or_else(|| context.nodes.clone(), |node| vec![node.to_owned()]);
+    Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(shelf, name, context), nodes))))
 }
 
 /// The context whose credentials are used: the selected one. With `--node`, also the only one if none is selected.

@@ -175,7 +175,9 @@ fn check_same(node: &Identity, config: &Config, cell: Option<&CellId>) -> Result
     };
     let (name, cell) = (&node.name, &node.cell_name);
     let message = format_args!("this machine is the node `{name}` of the cell `{cell}` already, and {why}");
-    Err(conflict(message, "run `covey leave` first; `apt purge covey` deletes the node with all its data"))
+    let hint = "run `covey leave` first; `apt purge covey` deletes the node with all its data. If it has missed a rotation: covey recover \
+                trust HOST:PORT --token TOKEN";
+    Err(conflict(message, hint))
 }
 
 async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {

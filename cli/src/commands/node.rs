@@ -36,7 +36,14 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     let done = session.ask(Call::Change(ChangeCall::NodeRemove { node, leaves: false, force })).await?;
     out.print(&done, |done: &Removed| {
-        format!("removed {}; its certificate is revoked", printable(&done.name))
+        let advice = match (force, done.had_key) {
+            (_, true) => "\nIt has the key of the cell's authority. Replace that now: covey cell rotate",
+            (true, false) => {
+                "\nIf it has ever voted, it may have kept the authority's key. Then run: covey cell rotate"
+            }
+            (false, false) => "",
+        };
+        format!("removed {}; its certificate is revoked{advice}", printable(&done.name))
     })
 }
 

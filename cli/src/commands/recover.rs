@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write, stderr, stdin};
 
 use placement::ledger::Refusal;
 use wire::{
-    Call, ChangeCall,
+    Call, ChangeCall, Secret,
     documents::recovery::Trusted,
     recovery::{HAS_MAJORITY, RecoverCall, Resolution},
 };
@@ -25,8 +25,11 @@ pub(super) async fn recover(args: Recover, session: &Session, out: &mut Output) 
         Some(RecoverVerb::Trust { .. }) if !session.is_local() => {
             Err(Failure::LocalOnly("`covey recover trust` changes the node on which it runs"))
         }
-        Some(RecoverVerb::Trust { address, fingerprint }) => {
-            let done = session.ask(Call::Trust { address: address.to_string(), fingerprint }).await?;
+        Some(RecoverVerb::Trust { address, fingerprint, token }) => {
+            let token = token.map(|given| crate::token::read(&given, "--token")).transpose()?;
+            let secret = token.as_ref().map(|token| Secret(token.secret().to_owned()));
+            let fingerprint = token.map(|token| token.cell.0).or(fingerprint).unwrap_or_default();
+            let done = session.ask(Call::Trust { address: address.to_string(), fingerprint, secret }).await?;
             out.print(&done, |done: &Trusted| format!("{} trusts the new authority", printable(&done.name)))
         }
         None => {

@@ -67,6 +67,9 @@ const CALLS: &str = r#"
 {"change": {"cell_set": {}}}
 {"change": {"freeze": {}}}
 {"change": "thaw"}
+{"change": {"rotate": {"start": {"grace_ms": 0}}}}
+{"change": {"rotate": "finish"}}
+{"rotation": {}}
 {"decisions": {"node": "n1"}}
 {"change": {"token": {"hash": "0", "role": "node", "uses": 1, "ttl_ms": 1}}}
 {"change": {"grant": {"principal": "none"}}}

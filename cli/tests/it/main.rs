@@ -24,6 +24,7 @@ mod once;
 mod orphans;
 mod power;
 mod problems;
+mod rotation;
 mod schedule;
 mod secrets;
 mod selectors;

@@ -27,6 +27,10 @@ impl Authority {
 impl Credentials {
     /// Whether `proof` is valid for the removal of the node with these credentials.
     pub fn is_removal(&self, proof: &str) -> bool {
+        self.all().any(|credentials| credentials.has_signed_removal(proof))
+    }
+
+    fn has_signed_removal(&self, proof: &str) -> bool {
         let signed = message(&self.cell.0, self.subject.node);
         subject::public_key(self.authority())
             .ok()

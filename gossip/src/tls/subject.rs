@@ -13,7 +13,7 @@ use placement::{
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
-use wire::hex;
+use wire::PublicKey;
 
 /// The identity of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum BadSubject {
     #[error("the certificate is for node {found}, not for {wanted}")]
     OtherNode { found: NodeId, wanted: String },
     #[error(
-        "the authority is {found}, not {wanted} as the token says: the address or the token is of another cell"
+        "the authority is {found}, not {wanted} as the token says: the address or the token is of another cell, or the token is from before `covey cell rotate`"
     )]
     OtherAuthority { found: String, wanted: String },
     #[error("the node did not show its cell's authority")]
@@ -144,13 +144,13 @@ pub(super) fn any_name(cell: &CellId) -> String {
     format!("any.{}", suffix(cell))
 }
 
-fn suffix(cell: &CellId) -> String {
+pub(super) fn suffix(cell: &CellId) -> String {
     format!("{}.covey", cell.0.get(..32).unwrap_or(&cell.0))
 }
 
-/// The SHA-256 of a certificate's public key in hex, by which the ledger stores who logged in. None: it cannot be read.
-pub(crate) fn key_hash(certificate: &CertificateDer<'_>) -> Option<String> {
-    Some(hex(digest(&SHA256, &public_key(certificate).ok()?).as_ref()))
+/// A certificate's public key. None: it cannot be read.
+pub(crate) fn key_of(certificate: &CertificateDer<'_>) -> Option<PublicKey> {
+    PublicKey::try_from(public_key(certificate).ok()?.as_slice()).ok()
 }
 
 /// A node's id: the first 64 bits of the SHA-256 of its public key.

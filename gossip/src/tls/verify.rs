@@ -212,22 +212,51 @@ impl ServerCertVerifier for PinnedAuthority {
 
 /// Verifies incoming connections: members, principals, or clients without a certificate.
 #[derive(Debug)]
-pub(super) struct Clients {
-    chain: Arc<dyn ClientCertVerifier>,
-    cell: CellId,
+pub(crate) struct Clients {
+    /// By the fingerprints of the authorities: one, or two during a rotation.
+    chains: Vec<(CellId, Arc<dyn ClientCertVerifier>)>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Clients {
-    pub(super) fn of(
-        authority: &CertificateDer<'static>,
-        cell: &CellId,
+    pub(super) fn of<'a>(
+        authorities: impl Iterator<Item = (&'a CellId, &'a CertificateDer<'static>)>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Clients, TlsError> {
-        let roots = roots(authority).map_err(|source| TlsError::Tls { what: "the authority", source })?;
-        let chain = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
-            .build()
-            .map_err(|e| TlsError::Tls { what: "the authority", source: Error::General(e.to_string()) })?;
-        Ok(Clients { chain, cell: cell.clone() })
+        let tls = |source| TlsError::Tls { what: "the authority", source };
+        let mut chains = Vec::new();
+        for (cell, authority) in authorities {
+            let roots = Arc::new(roots(authority).map_err(tls)?);
+            let chain = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build();
+            chains.push((cell.clone(), chain.map_err(|e| tls(Error::General(e.to_string())))?));
+        }
+        Ok(Clients { chains, algorithms: provider.signature_verification_algorithms })
+    }
+
+    pub(crate) fn accepts(&self, authority: &CellId) -> bool {
+        self.chains.iter().any(|(cell, _)| cell == authority)
+    }
+
+    /// The authority that has signed a certificate, and its holder. Names count only below the signer's own fingerprint: the old
+    /// authority could write those of the new one.
+    pub(crate) fn identify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Result<(CellId, CertificateIdentity), Error> {
+        let mut failed = CertificateError::UnknownIssuer.into();
+        for (cell, chain) in &self.chains {
+            match chain.verify_client_cert(certificate, &[], now) {
+                Ok(_) => {
+                    return Ok((
+                        cell.clone(),
+                        CertificateIdentity::read(certificate, cell).map_err(refused)?,
+                    ));
+                }
+                Err(error) => failed = error,
+            }
+        }
+        Err(failed)
     }
 }
 
@@ -247,9 +276,7 @@ impl ClientCertVerifier for Clients {
         _intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chain.verify_client_cert(end_entity, &[], now)?;
-        CertificateIdentity::read(end_entity, &self.cell).map_err(refused)?;
-        Ok(verified)
+        self.identify(end_entity, now).map(|_| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -267,10 +294,10 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }

@@ -7,17 +7,18 @@ use std::{
 
 use placement::ids::{CellId, NodeId, Principal};
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt, crypto::rustls::HandshakeData};
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{
     CloseCode, Event, Refused, Stream, StreamKind, Transport,
     attempt_limit::AttemptLimit,
+    authorities::{self, Login},
     binding, connection_limit, duplicate_node,
     handshakes::{Admission, Handshakes},
     removed,
 };
-use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, key_hash, validity};
+use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, Verify, key_of, validity};
 
 /// Maximum number of concurrent requests on a principal's connection.
 const MAX_REQUESTS: u32 = 64;
@@ -52,28 +53,28 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                 let mut limit = limit.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                 limit.attempt(from.ip().to_canonical(), begun.elapsed())
             };
-            let shaken = handshake(&transport.cell(), incoming, attempt).await;
+            let shaken = handshake(&transport, incoming, attempt).await;
             drop(permit);
             match shaken {
-                Ok((connection, Some(CertificateIdentity::Node(subject))))
+                Ok((connection, Some((_, CertificateIdentity::Node(subject)))))
                     if transport.is_revoked(subject.node) =>
                 {
                     transport.turn_away(subject.node, &connection);
                     let why = Refused::Removed(subject.node);
                     transport.send_event(Event::Refused { from, why }).await;
                 }
-                Ok((connection, Some(CertificateIdentity::Node(Subject { node, .. }))))
+                Ok((connection, Some((_, CertificateIdentity::Node(Subject { node, .. })))))
                     if node == transport.shared.links.me() =>
                 {
                     duplicate_node::turn_away(&connection, transport.shared.begun.elapsed());
                     transport.send_event(Event::Refused { from, why: Refused::DuplicateNode }).await;
                 }
-                Ok((connection, Some(CertificateIdentity::Node(Subject { node, .. })))) => {
+                Ok((connection, Some((issuer, CertificateIdentity::Node(Subject { node, .. }))))) => {
                     transport.shared.links.add(node, connection.clone(), false);
-                    member(transport, node, connection).await;
+                    member(transport, node, issuer, connection).await;
                 }
-                Ok((connection, Some(CertificateIdentity::Principal(who)))) => {
-                    principal(transport, who, connection).await
+                Ok((connection, Some((issuer, CertificateIdentity::Principal(who))))) => {
+                    principal(transport, who, issuer, connection).await
                 }
                 Ok((connection, None)) => stranger(&transport, connection).await,
                 Err(why) => transport.send_event(Event::Refused { from, why }).await,
@@ -82,23 +83,23 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
     }
 }
 
-/// Completes the handshake and identifies the client: a member, a principal, or none for a client that wants to join.
+/// Completes the handshake and identifies the client: a member or a principal with the authority of its certificate, or none
+/// for a client that wants to join.
 async fn handshake(
-    cell: &CellId,
+    transport: &Transport,
     incoming: Incoming,
     attempt: impl FnOnce() -> Result<(), Duration>,
-) -> Result<(Connection, Option<CertificateIdentity>), Refused> {
+) -> Result<(Connection, Option<(CellId, CertificateIdentity)>), Refused> {
     let timed_out = |_| Refused::Handshake(quinn::ConnectionError::TimedOut);
     let connecting = incoming.accept().map_err(Refused::Handshake)?;
     let connection =
         timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(Refused::Handshake)?;
     let close = |code: CloseCode, why: &str| connection.close(VarInt::from_u32(code as u32), why.as_bytes());
-    match (protocol(&connection).as_deref(), who(&connection, cell)) {
-        (Some(ALPN), Some(Ok(who))) => Ok((connection, Some(who))),
-        (Some(ALPN), Some(Err(why))) => {
-            close(CloseCode::NotAMember, &why.to_string());
-            Err(Refused::Subject(why))
-        }
+    // Verified again: the authorities may have changed during the handshake.
+    let verifier = transport.shared.trusted.borrow().verifier.clone();
+    let who = certificate(&connection).and_then(|it| verifier.identify(&it, UnixTime::now()).ok());
+    match (protocol(&connection).as_deref(), who) {
+        (Some(ALPN), Some(who)) => Ok((connection, Some(who))),
         (Some(ALPN_JOIN), _) => match attempt() {
             Ok(()) => Ok((connection, None)),
             Err(wait) => {
@@ -130,10 +131,14 @@ fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
     chain.into_iter().next()
 }
 
-/// Serves a member's connection, in either direction, until it ends or the member is removed.
-pub(super) async fn member(transport: Transport, node: NodeId, connection: Connection) {
+/// Serves a member's connection, in either direction, until it ends or the member is removed. `issuer`: the authority of its certificate.
+pub(super) async fn member(transport: Transport, node: NodeId, issuer: CellId, connection: Connection) {
     connection.set_receive_window(VarInt::from_u32(MEMBER_WINDOW_BYTES));
-    serve(&transport, node, &connection).await;
+    tokio::select! {
+        biased;
+        () = transport.retired(node, &issuer) => return authorities::turn_away(&connection),
+        () = serve(&transport, node, &connection) => {}
+    }
     transport.shared.conflicts.note(node, connection.close_reason().as_ref());
     if let Some(proof) = connection.close_reason().as_ref().and_then(removed::proof) {
         transport.send_event(Event::Removed { proof }).await;
@@ -176,7 +181,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
 }
 
 /// Serves a principal's connection until its certificate expires. Only requests are allowed.
-async fn principal(transport: Transport, who: Principal, connection: Connection) {
+async fn principal(transport: Transport, who: Principal, issuer: CellId, connection: Connection) {
     let from = connection.remote_address();
     let Some(_one) = transport.shared.open.acquire(&who) else {
         let why = format!("too many connections: a user may have {}", connection_limit::MAX_PER_PRINCIPAL);
@@ -184,10 +189,19 @@ async fn principal(transport: Transport, who: Principal, connection: Connection)
         return transport.send_event(Event::Refused { from, why: Refused::TooManyConnections(who.0) }).await;
     };
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_REQUESTS));
-    if timeout(time_left(&connection).unwrap_or_default(), requests(transport, who, &connection))
-        .await
-        .is_err()
-    {
+    let key = certificate(&connection).and_then(|certificate| key_of(&certificate));
+    let hash = key.as_ref().map(Verify::hash).unwrap_or_default();
+    let mut login = Login { transport: &transport, connection: &connection, who: who.clone(), key, issuer };
+    let serve = async {
+        // Before the first answer, after which the client may end.
+        login.renew().await;
+        tokio::select! {
+            biased;
+            () = login.follow() => authorities::turn_away(&connection),
+            () = requests(&transport, (who, hash), &connection) => {}
+        }
+    };
+    if timeout(time_left(&connection).unwrap_or_default(), serve).await.is_err() {
         connection.close(
             VarInt::from_u32(CloseCode::NotAMember as u32),
             b"the certificate has expired: log in again",
@@ -202,9 +216,8 @@ fn time_left(connection: &Connection) -> Option<Duration> {
     until.duration_since(SystemTime::now()).ok()
 }
 
-async fn requests(transport: Transport, who: Principal, connection: &Connection) {
+async fn requests(transport: &Transport, (who, key): (Principal, String), connection: &Connection) {
     let from = connection.remote_address();
-    let key = certificate(connection).and_then(|certificate| key_hash(&certificate)).unwrap_or_default();
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (transport, who, key) = (transport.clone(), who.clone(), key.clone());
         tokio::spawn(async move {
@@ -265,7 +278,7 @@ async fn first_byte(send: SendStream, recv: RecvStream) -> Result<(StreamKind, S
 
 impl Transport {
     /// If the receiver is gone, the node is stopping.
-    async fn send_event(&self, event: Event) {
+    pub(super) async fn send_event(&self, event: Event) {
         if let Some(events) = self.shared.events.upgrade() {
             let _ = events.send(event).await;
         }

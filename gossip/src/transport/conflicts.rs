@@ -61,6 +61,11 @@ impl super::ConnectError {
     pub fn is_clock_conflict(&self) -> bool {
         matches!(self, Self::Lost { source, .. } if is_alert(source, CERTIFICATE_EXPIRED))
     }
+
+    /// Whether the two sides have different authorities.
+    pub fn is_other_authority(&self) -> bool {
+        matches!(self, Self::Lost { source, .. } if OTHER_CELL.into_iter().any(|alert| is_alert(source, alert)))
+    }
 }
 
 impl Transport {

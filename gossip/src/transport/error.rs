@@ -22,8 +22,6 @@ pub enum Refused {
     RateLimited(Duration),
     #[error("`{0}`, or all users together, have too many connections")]
     TooManyConnections(String),
-    #[error(transparent)]
-    Subject(BadSubject),
     #[error("it opened a stream of an unknown kind ({0})")]
     StreamKind(u8),
     #[error("it opened a stream and sent nothing")]

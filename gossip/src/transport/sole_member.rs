@@ -7,8 +7,8 @@ use quinn::{Connection, Endpoint};
 use tokio::time::timeout;
 
 use super::{
-    BindError, CONNECT_TIMEOUT, ConnectError, IDLE_TIMEOUT, JoinError, Stream, StreamKind, binding, client,
-    duplicate_node, settings,
+    BindError, CONNECT_TIMEOUT, ConnectError, IDLE_TIMEOUT, JoinError, OnRenewal, Renewals, Stream,
+    StreamKind, binding, client, duplicate_node, settings,
 };
 use crate::tls::{self, Binding, ClientCredentials, Credentials, PinnedAuthority, Subject};
 
@@ -35,6 +35,16 @@ pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), Jo
 pub async fn request(to: SocketAddr, me: &ClientCredentials) -> Result<Stream, JoinError> {
     let connection = alone(to, me.client_config()?, &me.cell).await?;
     begin(to, &connection, StreamKind::Request).await
+}
+
+/// The same for a client that takes new certificates during a rotation.
+pub async fn request_with_renewals(
+    to: SocketAddr,
+    me: &ClientCredentials,
+    take: OnRenewal,
+) -> Result<(Stream, Renewals), JoinError> {
+    let connection = alone(to, me.client_config()?, &me.cell).await?;
+    Ok((begin(to, &connection, StreamKind::Request).await?, Renewals::listen(connection, take)))
 }
 
 /// Opens a connection, which ends with the last of its streams.

@@ -215,7 +215,7 @@ pub(crate) fn requests() -> Vec<Request> {
             off: vec!["n2".into()],
             new_authority: false,
         }),
-        Call::Trust { address: "n1:7411".into(), fingerprint: "ab".repeat(32) },
+        Call::Trust { address: "n1:7411".into(), fingerprint: "ab".repeat(32), secret: None },
         Call::Change(ChangeCall::Resolve {
             verb: wire::recovery::Resolution::Adopt,
             names: vec!["web".into()],

@@ -71,7 +71,7 @@ fn questions() -> Vec<PeerRequest> {
     let authority = AuthorityKey { version: 1, key: "K".into(), certificate: "A".into() };
     vec![
         PeerRequest::Join(Box::new(wanted(JoinCredentials::Returning))),
-        PeerRequest::Renew { public_key: key() },
+        PeerRequest::Renew { public_key: key(), authority: None },
         PeerRequest::StoreAuthority(Box::new(authority)),
     ]
 }

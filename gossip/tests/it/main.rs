@@ -18,6 +18,7 @@ mod membership;
 mod principals;
 mod releases;
 mod request_bounds;
+mod rotation;
 #[path = "../sim/mod.rs"]
 mod sim;
 mod stream_wire;

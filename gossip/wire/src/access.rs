@@ -134,6 +134,7 @@ verbs! {
     QuotaRm: "quota rm", Admin, AtEnd;
     QuotaBounds: "quota bounds", Admin, AtEnd;
     CellSet: "cell set", Admin, AtEnd;
+    CellRotate: "cell rotate", Admin, AtEnd;
     Freeze: "freeze", Admin, AtEnd;
     Thaw: "thaw", Admin, AtEnd;
     ReplaySave: "replay --save", Admin, AtStart;

@@ -118,6 +118,7 @@ impl Call {
             | Call::ImagePrune { unused_ms: _ }
             | Call::Doctor
             | Call::UpgradeStatus
+            | Call::Rotation { wait_for: _ }
             | Call::NewHttpKey(_)
             | Call::EndHttpKeys
             | Call::Snapshot
@@ -166,7 +167,8 @@ impl Call {
                 each(on, |node| text("on", node, MAX_NAME))
             }
             Call::Recover(RecoverCall { off, dry_run: _, new_authority: _ }) => check_names(off),
-            Call::Trust { address, fingerprint } => {
+            Call::Trust { address, fingerprint, secret } => {
+                each(secret, |Secret(secret)| text("secret", secret, MAX_HASH))?;
                 text("address", address, MAX_REGISTRY)?;
                 text("fingerprint", fingerprint, MAX_HASH)
             }

@@ -166,6 +166,11 @@ pub enum Call {
     },
     /// The newest upgrade of the agents: a `documents::upgrade::Upgrade`.
     UpgradeStatus,
+    /// The newest rotation of the cell's authority: a `documents::rotation::Rotation`. With `wait_for`, `Progress` frames come first, until
+    /// the rotation with that id is done.
+    Rotation {
+        wait_for: Option<u64>,
+    },
     /// The decisions that a node has recorded as the placer: `Item`s with the `documents::replay::RecordPart`s of a file. It has at least
     /// those between the two times (milliseconds since 1970).
     Decisions {
@@ -183,6 +188,9 @@ pub enum Call {
     Trust {
         address: String,
         fingerprint: String,
+        /// Of a token, for a node that has missed a rotation.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        secret: Option<Secret>,
     },
     /// Stops orphaned containers on a node's host. None: on that of the node that takes the request. Answered by a
     /// `documents::node::Pruned`.

@@ -18,6 +18,7 @@ pub mod node;
 mod open_enum;
 pub mod recovery;
 pub mod replay;
+pub mod rotation;
 pub mod schedule;
 pub mod secret;
 pub mod task;

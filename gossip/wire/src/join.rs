@@ -52,6 +52,8 @@ pub enum JoinCredentials {
     Principal { secret: String },
     /// A member whose certificate expired while it was off.
     Returning,
+    /// A member that has missed a rotation, with the secret of a token. Answered like `Node`.
+    Rejoining { secret: String },
 }
 
 /// Leaves out the secret, since debug output gets into logs.
@@ -63,6 +65,7 @@ impl std::fmt::Debug for JoinCredentials {
             }
             JoinCredentials::Principal { .. } => f.debug_struct("Principal").finish_non_exhaustive(),
             JoinCredentials::Returning => f.write_str("Returning"),
+            JoinCredentials::Rejoining { .. } => f.debug_struct("Rejoining").finish_non_exhaustive(),
         }
     }
 }

@@ -23,6 +23,7 @@ pub mod problems;
 pub mod profile;
 pub mod recovery;
 mod reply;
+pub mod rotation;
 pub mod selector;
 pub mod series;
 pub mod service;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
-    ids::{Activation, JobKey, NodeId, TaskKey},
+    ids::{Activation, CellId, JobKey, NodeId, Principal, TaskKey},
     job::Band,
     ledger::{CellGeneration, Refusal},
     node::{Allocations, NodeInfo},
@@ -89,7 +89,17 @@ pub enum PeerRequest {
     /// A node renews its certificate. Any voter answers, by `Renewed`.
     Renew {
         public_key: PublicKey,
+        /// The fingerprint of the authority that has to issue it. None: the voter's present one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        authority: Option<CellId>,
     },
+    /// A certificate of a rotation's new authority, for a login that the ledger has. Any voter answers, by `Renewed`.
+    RenewLogin {
+        principal: Principal,
+        public_key: PublicKey,
+    },
+    /// How far the node is in a rotation. Answered by `Authorities`.
+    Authorities,
     /// Store the key of the cell's authority: the node is about to become a voter. Answered by `Done`.
     StoreAuthority(Box<AuthorityKey>),
     /// The runs of a task that have logs on the node. With `job`, its name, also runs of earlier jobs of that name.
@@ -196,6 +206,7 @@ pub enum PeerResponse {
     Renewed {
         certificate: String,
     },
+    Authorities(crate::rotation::Authorities),
     /// Done, and written to disk.
     Done,
     /// `newest` is the name of the newest run, or none if the task has no logs there. `runs` are the names of all runs,

@@ -54,6 +54,7 @@ impl Ledger {
 
     fn command(&mut self, index: u64, entry: &Entry) -> Result<Answer, Refusal> {
         self.supports(entry)?;
+        self.check_sealed(&entry.command)?;
         let by = entry.request.as_ref().map(|stamp| &stamp.principal);
         if let Command::CreateCell { cell, name, generation } = &entry.command {
             return self.found(cell, name, *generation);
@@ -114,6 +115,7 @@ impl Ledger {
             Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),
             Command::RaiseLevel { level } => self.finish_upgrade(*level),
             Command::Upgrade(step) => self.step_upgrade(at, step),
+            Command::Rotation(step) => self.step_rotation(at, step),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
             Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),

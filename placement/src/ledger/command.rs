@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::{
     BackupStep, Completion, DomainSettings, DomainStep, HostNetwork, LeaseChanges, Monitoring, NewBounds,
-    NewQuota, NodeLossSettings, RecoveryStep, Role, RunTime, Sealed, SecretKey, Submission, TimedStep,
-    UpdateStep, UpdateVerb, UpgradeStep,
+    NewQuota, NodeLossSettings, RecoveryStep, Role, RotationStep, RunTime, Sealed, SecretKey, Submission,
+    TimedStep, UpdateStep, UpdateVerb, UpgradeStep,
 };
 use crate::{
     ids::{CellId, JobKey, NodeId, Principal, Uid, Version},
@@ -147,6 +147,8 @@ pub enum Command {
     },
     /// Starts, continues or ends an upgrade of the agents.
     Upgrade(UpgradeStep),
+    /// Starts, continues or ends a rotation of the cell's authority.
+    Rotation(RotationStep),
     /// A placer begins to act; this entry's index is its activation.
     Activate {
         node: NodeId,

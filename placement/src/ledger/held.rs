@@ -277,10 +277,10 @@ impl Ledger {
             return Ok(false);
         }
         self.check_room_to_hold()?;
-        let stranger = self.stranger(held);
+        let (stranger, held) = (self.stranger(held), self.without_retired(held));
         let recoveries = Arc::make_mut(&mut self.recoveries);
         recoveries.unheard.extend(stranger);
-        recoveries.held.insert(held.item.name(), held.clone());
+        recoveries.held.insert(held.item.name(), held);
         Ok(true)
     }
 

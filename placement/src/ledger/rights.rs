@@ -193,6 +193,7 @@ fn may(
         | Command::RemoveToken { .. }
         | Command::RaiseLevel { .. }
         | Command::Upgrade(_)
+        | Command::Rotation(_)
         | Command::Activate { .. }
         | Command::StepUpdate { .. }
         | Command::Rebalancing(_)

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::{
     Answer, JobRecord, Ledger, Refusal,
     apply::{CHANGED, Context, UNCHANGED},
+    sealed::{Replace, replace_in_secret},
 };
 use crate::{
     ids::{CellId, JobKey, Principal},
@@ -80,6 +81,11 @@ impl Secrets {
     pub fn of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (SecretKey, &'a Arc<SecretRecord>)> {
         let key = |name: &String| SecretKey { owner: owner.into(), name: name.clone() };
         self.0.get(owner).into_iter().flatten().map(move |(name, record)| (key(name), record))
+    }
+
+    pub(super) fn replace_sealed(&mut self, replace: Replace<'_>) {
+        let records = Arc::make_mut(&mut self.0).values_mut().flat_map(|own| own.values_mut());
+        records.for_each(|record| replace_in_secret(record, replace));
     }
 
     fn remove(&mut self, key: &SecretKey) {

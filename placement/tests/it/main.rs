@@ -33,6 +33,7 @@ mod plan_properties;
 mod quota;
 mod recovery;
 mod restore;
+mod rotation;
 mod schedules;
 mod secrets;
 mod shared_map;

@@ -15,6 +15,7 @@ pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
 pub(crate) mod replay;
+pub(crate) mod rotate;
 pub(crate) mod secrets;
 pub(crate) mod snapshot;
 pub(crate) mod sql;

@@ -108,6 +108,7 @@ const BENCHES: &[Bench] = &[
         5,
         cell::recover::run,
     ),
+    ("rotate", "N times covey cell rotate under load", 2, cell::rotate::run),
     ("cell-upgrade", "N times covey upgrade under load, and a binary that crashes", 2, cell::upgrade::run),
     (
         "false-deaths",

@@ -39,6 +39,7 @@ mod previous_release;
 mod private_network;
 mod recovery;
 mod remote_access;
+mod rotation;
 mod secrets;
 mod split;
 mod sql;

@@ -36,7 +36,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
         true => "its tasks are placed on other nodes, if they have capacity",
         false => "its tasks are placed on other nodes once there is a placer",
     };
-    for (node, why) in &facts.unresponsive {
+    for (node, why) in facts.unresponsive.iter().filter(|(node, _)| !facts.missed_rotation.contains(node)) {
         let name = facts.name(*node);
         // Another node may reach it.
         let reached: Vec<NodeId> = facts

@@ -11,9 +11,13 @@ pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
             format!("on {name}: {command}"),
         ),
         None => (
-            format!("{name} has a new authority: the cell was recovered with --new-authority"),
-            "this node is not part of the recovered cell; tasks may run twice, and no strict singleton starts here",
-            format!("run the `covey recover trust` command here that `covey doctor` shows on {name}"),
+            format!(
+                "{name} has a new authority: this node has missed `covey cell rotate`, or `covey recover --new-authority`"
+            ),
+            "this node is not part of the cell any more; tasks may run twice, and no strict singleton starts here",
+            format!(
+                "run the `covey recover trust` command here that `covey doctor` shows on {name}; after a rotation it needs a new token"
+            ),
         ),
     };
     finding("other_authority", vec![name], text, means, &hint)

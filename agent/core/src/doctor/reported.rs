@@ -48,5 +48,6 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     found.extend(upgrade::failed(seen.ledger.upgrade.as_deref()));
     found.retain(|finding| !finding.severity.is_problem());
     recovery::recovery(&facts, &mut found);
+    found.extend(super::rotation_findings(&seen.ledger, seen.now.wall_ms));
     found
 }

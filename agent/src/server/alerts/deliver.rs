@@ -129,7 +129,7 @@ async fn send(
 
 /// Opens the URL, and makes a client for it. That reads files.
 fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Url), String> {
-    if receiver.url.authority != identity.identity().cell {
+    if secrets::is_value_lost(identity, &receiver.url) {
         return Err("its URL was lost with the cell's earlier authority, and must be set again".into());
     }
     let text = secrets::open(identity, &receiver.url).map_err(|why| why.message)?;

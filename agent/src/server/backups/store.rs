@@ -31,7 +31,7 @@ fn stored(services: &Services) -> Result<BackupStore, Refusal> {
 /// On a node with the authority.
 pub(super) fn unseal(services: &Services) -> Result<NewStore, Refusal> {
     let sealed = stored(services)?.sealed;
-    if sealed.authority != services.identity.identity().cell {
+    if secrets::is_value_lost(&services.identity, &sealed) {
         return Err(Refusal::new(
             "invalid",
             "the store's password was lost with the cell's earlier authority",

@@ -19,6 +19,7 @@ const KINDS: &str = "\
     node_described \
     not_changed not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward \
     preempted quota_set readopted ready recovered refused registry_login reload_failed reloaded removed \
+    rotation_done rotation_started \
     restarted restarting rules_restored scaled schedule_paused schedule_resumed secret_removed \
     secret_set session start_failed started started_up stopped stopping store_failed submitted succeeded \
     successor_failed taken_back thawed token_made token_removed took_over triggered undrain unhealthy \

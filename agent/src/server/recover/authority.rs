@@ -2,7 +2,7 @@
 
 use gossip::tls::Credentials;
 use placement::{ids::CellId, ledger::Refusal};
-use wire::documents::recovery::Trusted;
+use wire::{Secret, documents::recovery::Trusted};
 
 use super::failed;
 use crate::{
@@ -24,21 +24,30 @@ pub(crate) fn trust_command(services: &Services) -> String {
 }
 
 /// `covey recover trust`: gets a certificate from the node at `address`, which must show the authority with this fingerprint, and
-/// must have this node in its roster.
+/// must have this node in its roster. `secret`: of a token, which a node needs that has missed a rotation (PROTOCOL 297).
 pub(crate) async fn trust(
     services: &Services,
     address: String,
     fingerprint: String,
+    secret: Option<Secret>,
 ) -> Result<Trusted, Refusal> {
     if fingerprint.len() != 64 || wire::unhex(&fingerprint).is_none() {
         return Err(invalid("the fingerprint of an authority has 64 hex digits".into()));
     }
     let identity = Identity { cell: CellId(fingerprint.to_lowercase()), ..services.identity.identity() };
     if identity.cell != services.identity.identity().cell {
-        let hint = "copy the command that `covey recover --new-authority` has printed";
+        let hint = "copy the command that `covey doctor` shows on a node of the cell";
         let refused = |why: String| Refusal::new("conflict", why, Some(hint));
-        let renewed = join::come_back(&identity, &[address]).await;
-        let (certificate, authority) = renewed.map_err(|error| refused(error.to_string()))?;
+        let (certificate, authority) = match secret {
+            None => join::come_back(&identity, &[address]).await.map_err(|why| refused(why.to_string()))?,
+            Some(Secret(secret)) => {
+                let new = join::rejoin(&identity, &[address], secret)
+                    .await
+                    .map_err(|why| refused(why.to_string()))?;
+                check_generation(services, new.promise.cell)?;
+                (new.certificate, Some(new.authority))
+            }
+        };
         let authority =
             authority.ok_or_else(|| refused("that node runs an older version of covey".into()))?;
         let credentials = services.identity.trust(&identity.cell, certificate, authority).map_err(failed)?;
@@ -47,10 +56,21 @@ pub(crate) async fn trust(
     Ok(Trusted { name: identity.name, authority: identity.cell.0 })
 }
 
+/// The cell must not give way to a ledger from before its rotation. `theirs`: the number of the cell's generation.
+fn check_generation(services: &Services, theirs: u64) -> Result<(), Refusal> {
+    if services.cell.ledger.generation().number <= theirs {
+        return Ok(());
+    }
+    let message = "this node has recovered the cell by itself since it missed the rotation, and its ledger would replace the cell's";
+    let hint =
+        "save its volumes; remove it with `covey node rm`, and let it join with an empty data directory";
+    Err(Refusal::new("conflict", message, Some(hint)))
+}
+
 /// Uses the credentials of another authority, and closes the connections that were made with the old ones.
 fn present(services: &Services, credentials: &Credentials) -> Result<(), Refusal> {
     let transport = services.cell.peers.transport();
-    transport.renew(credentials).map_err(failed)?;
+    transport.trust(credentials, Default::default()).map_err(failed)?;
     services.cell.state().roster.keys().for_each(|node| transport.disconnect(*node));
     services.journal.node("new_authority", format!("trusts only the authority {} now", credentials.cell.0));
     Ok(())

@@ -18,11 +18,13 @@ use wire::{
         image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
         node::{Drained, Labelled, Left, Node, Pruned, Removed},
         recovery::Recovered,
+        rotation::Rotation,
         usage::{Top, Usage},
         whatif::{More, WhatIf},
         why::Fit,
     },
     recovery::RecoverCall,
+    rotation::{DEFAULT_GRACE_MS, RotateCall},
     series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
     snapshot::SnapshotPart,
     sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
@@ -37,6 +39,8 @@ use crate::{
 pub(super) fn reads() -> Vec<Route> {
     vec![
         route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| ReadCall::Cell),
+        route!(GET "/v1/cell/rotation", "Shows the newest rotation of the cell's authority", () -> Rotation,
+            |_| Call::Rotation { wait_for: None }),
         route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| ReadCall::Nodes),
         route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| Call::Doctor),
         route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", () -> SnapshotPart,
@@ -142,6 +146,12 @@ pub(super) fn changes() -> Vec<Route> {
             for_ms: Option<u64>,
         ) -> FreezeChanged, |_| ChangeCall::Freeze { for_ms }),
         route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| ChangeCall::Thaw),
+        route!(POST "/v1/cell/rotation", "Starts to replace the cell's authority", (
+            /// For how long users can get their new certificates.
+            grace_ms: u64 = DEFAULT_GRACE_MS,
+        ) -> Rotation, |_| ChangeCall::Rotate(RotateCall::Start { grace_ms })),
+        route!(POST "/v1/cell/rotation/finish", "Ends the grace period of the rotation", () -> Rotation,
+            |_| ChangeCall::Rotate(RotateCall::Finish)),
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,

@@ -10,6 +10,7 @@ use super::Verb;
 use crate::{
     AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall,
     backup::{BackupCall, BackupChange, VolumeVerb},
+    rotation::RotateCall,
     upgrade::UpgradeCall,
 };
 
@@ -62,12 +63,13 @@ impl Action {
             Call::Doctor => by.asks(Verb::Doctor),
             Call::UpgradeUpload { digest, .. } => by.asks(Verb::Upgrade).with("upload").with(digest),
             Call::UpgradeStatus => by.asks(Verb::UpgradeStatus),
+            Call::Rotation { .. } => by.asks(Verb::Cell),
             Call::Decisions { node, .. } => by.asks(Verb::ReplaySave).with(node),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
             Call::Leave { .. } => by.asks(Verb::Leave),
             Call::Recover(call) => by.asks(Verb::Recover).fields(call),
-            Call::Trust { address, fingerprint } => {
+            Call::Trust { address, fingerprint, .. } => {
                 by.asks(Verb::Recover).each("", ["trust", address, fingerprint])
             }
         }
@@ -210,6 +212,10 @@ impl Asker<'_> {
             ChangeCall::CellSet { .. } => self.asks(Verb::CellSet).fields(&json!(call)["cell_set"]),
             ChangeCall::Freeze { for_ms } => self.asks(Verb::Freeze).each("for_ms=", for_ms),
             ChangeCall::Thaw => self.asks(Verb::Thaw),
+            ChangeCall::Rotate(RotateCall::Start { grace_ms }) => {
+                self.asks(Verb::CellRotate).each("grace_ms=", [grace_ms])
+            }
+            ChangeCall::Rotate(RotateCall::Finish) => self.asks(Verb::CellRotate).with("--finish"),
             ChangeCall::Token { hash, role, name, uses, .. } => {
                 let token =
                     self.asks(Verb::Token).with(format_args!("{hash:.12} --role {role} --uses {uses}"));

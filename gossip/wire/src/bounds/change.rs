@@ -24,7 +24,7 @@ impl ChangeCall {
                 secret_name(secret)?;
                 over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
             }
-            ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw => Ok(()),
+            ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw | ChangeCall::Rotate(_) => Ok(()),
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
             ChangeCall::Backup(change) => change.check(),
             ChangeCall::SetAlerts { owner, document } => job_documents(std::slice::from_ref(document), owner),

@@ -122,6 +122,8 @@ pub enum ChangeCall {
         for_ms: Option<u64>,
     },
     Thaw,
+    /// Replaces the cell's authority.
+    Rotate(crate::rotation::RotateCall),
     /// Creates a token for nodes, or for a user or admin called `name`. The client generates the secret and sends only
     /// its hash, so that a repeated request creates one token. Answered by a
     /// `documents::cell::Token`.

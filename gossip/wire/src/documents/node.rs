@@ -148,6 +148,9 @@ pub struct Removed {
     pub id: Option<NodeId>,
     pub name: String,
     pub changed: bool,
+    /// It was removed by force, and had the key of the cell's authority: `covey cell rotate` replaces that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub had_key: bool,
 }
 
 /// `covey leave`.

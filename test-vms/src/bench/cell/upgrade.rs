@@ -48,7 +48,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 }
 
 /// What changes when a task is restarted or moved.
-fn runs(cell: &Cell) -> Result<Vec<[Value; 3]>> {
+pub(super) fn runs(cell: &Cell) -> Result<Vec<[Value; 3]>> {
     let run = |task: &Value| ["pid", "generation", "restarts"].map(|key| task[key].clone());
     Ok(cell.tasks("h1", "web")?.iter().map(run).collect())
 }

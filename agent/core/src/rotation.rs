@@ -1,0 +1,126 @@
+//! Decisions about a rotation of the cell's authority (PROTOCOL 290 to 297): [`next_move`] is a node's part, [`next_step`] the placer's.
+//! Both depend only on the ledger and on what nodes have on disk, so any placer can continue a rotation. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use placement::{
+    ids::{CellId, NodeId},
+    ledger::{Ledger, Rotation, RotationStage, RotationStep},
+};
+use wire::rotation::Authorities;
+
+/// How long a stage waits for a node that is alive, in milliseconds. So no single node can keep the old authority valid.
+const NODE_TIMEOUT_MS: u64 = 60_000;
+/// The same for a node that is not alive: a placer that has just started may not have seen it yet.
+const DEAD_NODE_TIMEOUT_MS: u64 = 3_000;
+
+/// What a node does with its authorities.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Move {
+    /// It gets a certificate of the new authority, which becomes its other one.
+    Prepare,
+    /// Its other authority becomes the present one, and the reverse.
+    Swap,
+    /// It forgets the old authority, and deletes its key.
+    Retire,
+}
+
+/// A node's next move. It never goes back to the old authority, also if its ledger does.
+pub fn next_move(rotation: &Rotation, has: &Authorities) -> Option<Move> {
+    let (old, new) = (&rotation.old, rotation.new_fingerprint()?);
+    let other = has.other.as_ref();
+    if has.present == *new {
+        let has_old = other == Some(old) || has.keys.contains(old);
+        (has_old && !rotation.is_running()).then_some(Move::Retire)
+    } else if has.present != *old {
+        // It was off since it prepared for the rotation before.
+        (other == Some(old)).then_some(Move::Swap)
+    } else if other != Some(new) {
+        Some(Move::Prepare)
+    } else {
+        (rotation.stage != RotationStage::Prepare).then_some(Move::Swap)
+    }
+}
+
+/// Whether a node has all keys that a placer needs.
+pub fn has_keys(rotation: &Rotation, has: &Authorities) -> bool {
+    let needed = [Some(&rotation.old), rotation.new_fingerprint()];
+    needed.into_iter().flatten().all(|key| !rotation.accepts(key) || has.keys.contains(key))
+}
+
+/// What the placer sees beside the ledger.
+#[derive(Debug, Clone, Default)]
+pub struct Seen {
+    pub me: NodeId,
+    pub alive: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
+    /// The members that must have the keys: voters, learners, and the second node beside a single voter.
+    pub holders: BTreeSet<NodeId>,
+    /// Of this node, and of those of [`to_ask`] that have answered.
+    pub answers: BTreeMap<NodeId, Authorities>,
+    /// For how long this placer has seen this stage with this new authority, in milliseconds.
+    pub stage_age_ms: u64,
+    /// Milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+/// What the placer does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// It makes an authority, stores its key, and offers it.
+    Offer,
+    /// It seals values to this authority that are sealed to the old one.
+    Reseal(CellId),
+    Propose(RotationStep),
+}
+
+/// The live members whose answers the placer waits for.
+pub fn to_ask(ledger: &Ledger, alive: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let open = ledger.rotation.iter().flat_map(|rotation| rotation.waiting.union(&rotation.missed));
+    open.copied().filter(|node| alive.contains(node) && ledger.roster.contains_key(node)).collect()
+}
+
+/// None: the placer waits, or there is nothing to do.
+pub fn next_step(ledger: &Ledger, seen: &Seen) -> Option<Step> {
+    let (rotation, own) = (ledger.rotation.as_deref()?, seen.answers.get(&seen.me)?);
+    let stage = rotation.stage;
+    // Nothing is sealed to the new authority yet, so one whose key was lost with a placer can be replaced.
+    if stage == RotationStage::Prepare
+        && !rotation.new_fingerprint().is_some_and(|new| own.keys.contains(new))
+    {
+        return Some(Step::Offer);
+    }
+    let new = rotation.new_fingerprint()?.clone();
+    let has_reached = |node: &NodeId| {
+        seen.answers.get(node).is_some_and(|has| {
+            let is_prepared = stage == RotationStage::Prepare && has.other.as_ref() == Some(&new);
+            (is_prepared || has.present == new) && (!seen.holders.contains(node) || has_keys(rotation, has))
+        })
+    };
+    let nodes: BTreeSet<NodeId> = to_ask(ledger, &seen.alive).into_iter().filter(has_reached).collect();
+    if !nodes.is_empty() {
+        return Some(Step::Propose(RotationStep::Reached { new, stage, nodes }));
+    }
+    if !rotation.is_running() || !has_reached(&seen.me) || !is_stage_complete(ledger, rotation, seen) {
+        return None;
+    }
+    match rotation.grace_ends_ms() {
+        None => Some(Step::Propose(RotationStep::Switch { new })),
+        Some(_) if ledger.sealed_to(&rotation.old).next().is_some() => Some(Step::Reseal(new)),
+        Some(end_ms) => (end_ms <= seen.now_ms).then_some(Step::Propose(RotationStep::End { new })),
+    }
+}
+
+/// Whether a majority of the voters has completed the stage, and all other nodes have or are not waited for any longer.
+fn is_stage_complete(ledger: &Ledger, rotation: &Rotation, seen: &Seen) -> bool {
+    let is_member = |node: &&NodeId| ledger.roster.contains_key(node);
+    let is_awaited = |node: &NodeId| match seen.alive.contains(node) {
+        true => seen.stage_age_ms < NODE_TIMEOUT_MS,
+        false => seen.stage_age_ms < DEAD_NODE_TIMEOUT_MS && !rotation.missed.contains(node),
+    };
+    seen.voters.difference(&rotation.waiting).filter(is_member).count() * 2 > seen.voters.len()
+        && !rotation.waiting.iter().filter(is_member).any(is_awaited)
+}
+
+#[cfg(test)]
+mod tests;

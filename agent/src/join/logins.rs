@@ -1,0 +1,70 @@
+//! New certificates for users who are connected during a rotation (PROTOCOL 295).
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use gossip::tls::Verify;
+use placement::{
+    ids::Principal,
+    ledger::{Ledger, Login, Refusal},
+};
+use wire::{
+    PublicKey,
+    peer_request::{PeerRequest, PeerResponse},
+    rotation::RenewedLogin,
+};
+
+use crate::{cell::Cell, identity::IdentityHandle};
+
+/// Then the next voter is asked.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// On the node that the user is connected to. None: he may not have a new certificate, or no voter has issued it.
+pub(crate) async fn renew(
+    cell: &Cell,
+    who: &IdentityHandle,
+    principal: Principal,
+    public_key: PublicKey,
+) -> Option<RenewedLogin> {
+    let ledger = cell.state();
+    let new = ledger.rotation.as_ref()?.new.clone().filter(|new| new.fingerprint == who.identity().cell)?;
+    login(&ledger, &principal, &public_key)?;
+    let renewed = |certificate| RenewedLogin { certificate, authority: new.certificate.clone() };
+    if let Ok(certificate) = issue(&ledger, who, &principal, &public_key) {
+        return Some(renewed(certificate));
+    }
+    let request = PeerRequest::RenewLogin { principal, public_key };
+    for node in
+        cell.placer().into_iter().chain(cell.ledger.voters()).filter(|node| cell.peers.is_alive(*node))
+    {
+        if let Ok(PeerResponse::Renewed { certificate }) =
+            cell.peers.ask_within(node, &request, ANSWER_TIMEOUT).await
+        {
+            return Some(renewed(certificate));
+        }
+    }
+    None
+}
+
+/// On a node with the key of the new authority. The certificate expires when the first one of this login does. It is of use only to the
+/// holder of the private key, so any member may ask for it.
+///
+/// # Errors
+/// `denied`: the ledger has no login with this key. `no_quorum`: this node cannot issue it.
+pub(crate) fn issue(
+    ledger: &Ledger,
+    who: &IdentityHandle,
+    principal: &Principal,
+    key: &PublicKey,
+) -> Result<String, Refusal> {
+    let denied = || Refusal::new("denied", "the cell has no login of this user with this key", None);
+    let at = UNIX_EPOCH + Duration::from_millis(login(ledger, principal, key).ok_or_else(denied)?.at_ms);
+    let authority = ledger.rotation.as_ref().and_then(|it| who.authority_of(it.new_fingerprint()?));
+    let authority = authority.ok_or_else(|| Refusal::new("no_quorum", "it lacks the new authority", None))?;
+    authority.issue_principal(key, principal, at).map_err(|error| Refusal::new("internal", error, None))
+}
+
+/// Not [`Ledger::has_login`]: for a user from before logins were stored, that accepts each key.
+fn login<'a>(ledger: &'a Ledger, principal: &Principal, key: &PublicKey) -> Option<&'a Login> {
+    let hash = key.hash();
+    ledger.principals.get(principal)?.logins.iter().find(|login| login.key == hash)
+}

@@ -1,0 +1,172 @@
+//! The placer's part of a rotation: it makes the new authority, sends its key to the voters, asks the nodes how far they are, seals
+//! values again, and commits the stages.
+
+use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
+
+use agent_core::{
+    cell::second_holder,
+    recovery::names,
+    rotation::{Seen, Step, has_keys, next_step, to_ask},
+};
+use futures_util::{StreamExt, stream};
+use gossip::tls::Authority;
+use host::clock;
+use placement::{
+    ids::{CellId, NodeId},
+    ledger::{Answer, Command, Entry, Ledger, NewAuthority, Refusal, Rotation, RotationStep},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+use wire::rotation::Authorities;
+
+use super::{RETRY_INTERVAL, authorities_of};
+use crate::{
+    cell::Cell,
+    certificates::hand_authority,
+    identity::IdentityHandle,
+    journal::{Journal, of_cell},
+    secrets,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// So many nodes are asked at once.
+const MAX_ASKED_NODES: usize = 64;
+
+/// Runs until the ledger is shut down.
+pub(crate) async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
+    let (mut role, mut applied, mut members) =
+        (cell.ledger.role(), cell.ledger.applied_index(), cell.peers.watch());
+    // The stage with its authority, and the monotonic time since which this placer sees it.
+    let mut last = None;
+    loop {
+        applied.mark_unchanged();
+        members.mark_unchanged();
+        let (leads, ledger) = (role.borrow_and_update().is_leader(), cell.state());
+        let open = ledger.rotation.clone().filter(|it| leads && (it.is_running() || !it.missed.is_empty()));
+        let is_open = open.is_some();
+        let Some(rotation) =
+            open.filter(|it| it.is_running() || !to_ask(&ledger, &cell.peers.alive()).is_empty())
+        else {
+            last = None;
+            drop(ledger);
+            tokio::select! {
+                changed = role.changed() => if changed.is_err() { return },
+                changed = applied.changed(), if leads => if changed.is_err() { return },
+                // A node that has missed a rotation may have returned.
+                Ok(()) = members.changed(), if is_open => {}
+            }
+            continue;
+        };
+        let (stage, now) = ((rotation.stage, rotation.new.clone()), clock::now().mono_ms);
+        last.take_if(|(known, _)| *known != stage);
+        let seen = look(&cell, &who, &ledger, now - last.get_or_insert((stage, now)).1).await;
+        // Before it acts, a new leader may lack entries.
+        let acts = cell.acting().borrow().is_some_and(|acting| acting.node == cell.me());
+        match next_step(&ledger, &seen).filter(|_| acts) {
+            Some(step) => match take(&cell, &who, &rotation, step).await {
+                Ok(true) => record(&journal, &rotation, &cell.state()),
+                Ok(false) => sleep(POLL_INTERVAL).await,
+                Err(why) => {
+                    tracing::warn!("a step of the rotation of the cell's authority is repeated: {why}");
+                    sleep(RETRY_INTERVAL).await;
+                }
+            },
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// The members that get the keys of authorities.
+pub(crate) fn holders(cell: &Cell, ledger: &Ledger, alive: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let voters = cell.ledger.voters();
+    let second = second_holder(ledger, &voters, alive);
+    // A node that was removed may still be among the voters.
+    voters
+        .into_iter()
+        .chain(cell.ledger.learners())
+        .chain(second)
+        .filter(|id| ledger.roster.contains_key(id))
+        .collect()
+}
+
+/// Asks the nodes that the rotation waits for, and sends the keys to those that need them.
+async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: u64) -> Seen {
+    let (me, alive) = (cell.me(), cell.peers.alive());
+    let holders = holders(cell, ledger, &alive);
+    let lacks_keys = |has: &Authorities| ledger.rotation.as_ref().is_some_and(|it| !has_keys(it, has));
+    let (is_holder, lacks_keys) = (&|node| holders.contains(&node), &lacks_keys);
+    let ask = |node: NodeId| async move {
+        let has = authorities_of(cell, node).await?;
+        if is_holder(node)
+            && lacks_keys(&has)
+            && let Err(error) = hand_authority(cell, who, node).await
+        {
+            tracing::debug!("the new authority was not handed over: {error}");
+        }
+        Some((node, has))
+    };
+    let mut others = to_ask(ledger, &alive);
+    others.remove(&me);
+    let answers: Vec<_> = stream::iter(others).map(ask).buffer_unordered(MAX_ASKED_NODES).collect().await;
+    let answers = answers.into_iter().flatten().chain([(me, who.authorities())]).collect();
+    let (voters, now_ms) = (cell.ledger.voters(), clock::now().wall_ms);
+    Seen { me, alive, voters, holders, answers, stage_age_ms, now_ms }
+}
+
+/// Returns whether the ledger has changed.
+async fn take(
+    cell: &Cell,
+    who: &IdentityHandle,
+    rotation: &Arc<Rotation>,
+    step: Step,
+) -> Result<bool, Refusal> {
+    let _alone = who.sealing().write().await;
+    let step = match step {
+        Step::Propose(step) => step,
+        Step::Offer => {
+            let key = Authority::create(&who.identity().cell_name).map_err(failed)?;
+            let fingerprint = who.keep_rotation_key(rotation, &key, true).map_err(failed)?;
+            RotationStep::Offer {
+                id: rotation.id,
+                new: NewAuthority { fingerprint, certificate: key.certificate },
+            }
+        }
+        Step::Reseal(new) => reseal(cell.state(), who.clone(), rotation.old.clone(), new).await?,
+    };
+    let entry = Entry::new(None, clock::now().wall_ms, Command::Rotation(step));
+    match cell.ledger.propose(&entry).await.map_err(failed)? {
+        Answer::Done { changed, .. } => Ok(changed),
+        Answer::Refused(refusal) => Err(refusal),
+    }
+}
+
+async fn reseal(
+    ledger: Arc<Ledger>,
+    who: IdentityHandle,
+    old: CellId,
+    new: CellId,
+) -> Result<RotationStep, Refusal> {
+    let work = move || {
+        let values = secrets::reseal(&who, (&old, &new), ledger.sealed_to(&old))?;
+        Ok(RotationStep::Reseal { new, values })
+    };
+    spawn_blocking(work).await.map_err(failed)?
+}
+
+/// Records the end of a rotation that was `before`.
+fn record(journal: &Journal, before: &Rotation, ledger: &Ledger) {
+    let Some(done) = ledger.rotation.as_deref().filter(|now| before.is_running() && !now.is_running()) else {
+        return;
+    };
+    let mut text = format!("the cell has retired the authority {}", done.old.0);
+    if !done.missed.is_empty() {
+        text += &format!(
+            "; these nodes need a new token: {}",
+            names(ledger, ledger.missed_rotation()).join(", ")
+        );
+    }
+    journal.add(of_cell("rotation_done", text));
+}
+
+fn failed(error: impl Display) -> Refusal {
+    Refusal::new("failed", error, None)
+}

@@ -1,0 +1,127 @@
+//! `covey cell rotate`: starts a rotation, and shows how far it is. `crate::rotation` carries it out.
+
+use std::time::Duration;
+
+use agent_core::{recovery::names, rotation::next_move};
+use host::clock;
+use placement::ledger::{
+    Command, Ledger, ROTATION_LEVEL, Refusal, RequestStamp, RotationStage, RotationStep,
+};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use wire::{Reply, documents::rotation::Rotation, rotation::RotateCall};
+
+use super::{Out, Services, Stopped, change::propose, forward::ForwardError};
+use crate::journal::of_cell;
+
+/// The longest time between two reports of progress: a client gives up on a node that is silent.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// The shortest, however fast the ledger changes.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+
+/// On the placer.
+pub(super) async fn change(
+    services: &Services,
+    stamp: &RequestStamp,
+    call: RotateCall,
+) -> Result<Value, ForwardError> {
+    let step = match call {
+        RotateCall::Finish => RotationStep::Finish,
+        RotateCall::Start { grace_ms } => {
+            check_levels(services).await?;
+            let (ledger, has) = (services.cell.state(), services.identity.authorities());
+            if ledger
+                .rotation
+                .as_ref()
+                .is_some_and(|last| !last.is_running() && next_move(last, &has).is_some())
+            {
+                return Err(ForwardError::Broken("it has not completed the last rotation yet".into()));
+            }
+            RotationStep::Start { old: has.present, grace_ms }
+        }
+    };
+    let (_, changed) = propose(services, stamp, Command::Rotation(step)).await?;
+    if changed && call != RotateCall::Finish {
+        let text = format!("{} started a rotation of the cell's authority", stamp.principal.0);
+        services.journal.by(&stamp.principal, of_cell("rotation_started", text));
+    }
+    Ok(json!(status(&services.cell.state())))
+}
+
+/// A node of an older version could not follow.
+async fn check_levels(services: &Services) -> Result<(), Refusal> {
+    let (nodes, cell) = (services.placer.nodes().await, &services.cell);
+    let old =
+        nodes.iter().filter(|(id, node)| node.ledger_level < ROTATION_LEVEL && cell.peers.is_alive(**id));
+    let old = names(&cell.state(), old.map(|(id, _)| *id));
+    if old.is_empty() {
+        return Ok(());
+    }
+    let message = format_args!("these nodes run a version that cannot follow a rotation: {}", old.join(", "));
+    Err(Refusal::new("unsupported", message, Some("upgrade them first: covey upgrade")))
+}
+
+/// Answers with the newest rotation. `wait_for`: not before this node is done with the rotation of that id.
+pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut Out) -> Result<(), Stopped> {
+    let mut applied = services.cell.ledger.applied_index();
+    if wait_for.is_none() {
+        services.cell.catch_up().await;
+    }
+    loop {
+        applied.mark_unchanged();
+        let ledger = services.cell.state();
+        let is_done = |id: u64| {
+            ledger.rotation.as_deref().is_some_and(|it| {
+                it.id > id
+                    || it.id == id
+                        && !it.is_running()
+                        && next_move(it, &services.identity.authorities()).is_none()
+            })
+        };
+        let (is_done, status) = (wait_for.is_none_or(is_done), status(&ledger));
+        let is_running = ledger.running_rotation().is_some();
+        drop(ledger);
+        if is_done {
+            return out.item(json!(status)).await;
+        }
+        out.send(&progress(&status)).await?;
+        sleep(MIN_PAUSE).await;
+        if is_running {
+            let _ = timeout(MAX_SILENCE, applied.changed()).await;
+        }
+    }
+}
+
+fn progress(status: &Rotation) -> Reply {
+    let is_at = |stage| status.stage.as_ref().is_some_and(|it| it.is(stage));
+    let (done, total) = (status.nodes.saturating_sub(status.waiting.len()) as u64, status.nodes as u64);
+    let what = match &status.grace_ends {
+        _ if is_at(RotationStage::Prepare) => "nodes have a new certificate".into(),
+        Some(end) if status.sealed_to_old == 0 => {
+            format!("nodes use it, and users get theirs until {end:.19}Z")
+        }
+        Some(_) => format!("nodes use it, and {} values are left to seal again", status.sealed_to_old),
+        None => "nodes use it".into(),
+    };
+    Reply::Progress { what, done, total }
+}
+
+fn status(ledger: &Ledger) -> Rotation {
+    let Some(rotation) = ledger.rotation.as_deref() else { return Rotation::default() };
+    Rotation {
+        id: rotation.id,
+        stage: Some(rotation.stage.into()),
+        by: rotation.by.as_ref().map(|by| by.0.clone()),
+        started: Some(clock::rfc3339(rotation.started_ms)),
+        grace_ends: rotation.grace_ends_ms().map(clock::rfc3339),
+        ended: (!rotation.is_running()).then(|| clock::rfc3339(rotation.stage_ms)),
+        authority: rotation.new_fingerprint().map(|new| new.0.clone()),
+        nodes: ledger.roster.len(),
+        waiting: names(
+            ledger,
+            rotation.waiting.iter().copied().filter(|node| ledger.roster.contains_key(node)),
+        ),
+        missed: names(ledger, ledger.missed_rotation()),
+        sealed_to_old: ledger.sealed_to(&rotation.old).count(),
+    }
+}

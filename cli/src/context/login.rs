@@ -1,0 +1,60 @@
+//! The credentials with which a command connects. They change when the cell's authority is replaced.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use gossip::tls::ClientCredentials;
+use wire::rotation::RenewedLogin;
+
+use super::{Context, ContextError, ContextStore};
+
+/// The login of one context.
+pub(crate) struct Login {
+    store: ContextStore,
+    name: String,
+    context: Mutex<Context>,
+}
+
+impl Login {
+    /// `context`: as it is stored under `name`.
+    pub(crate) fn new(store: ContextStore, name: String, context: Context) -> Login {
+        Login { store, name, context: Mutex::new(context) }
+    }
+
+    fn context(&self) -> MutexGuard<'_, Context> {
+        self.context.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn credentials(&self) -> Result<ClientCredentials, ContextError> {
+        self.context().credentials(&self.name)
+    }
+
+    /// Uses and stores a certificate that a node has sent. Returns false if it is not one of this user.
+    pub(crate) fn renew(&self, RenewedLogin { certificate, authority }: RenewedLogin) -> bool {
+        let mut context = self.context();
+        let checked = ClientCredentials::new(&context.key, &certificate, &authority);
+        let Some(new) = checked.ok().filter(|new| new.principal == context.principal) else { return false };
+        if new.cell == context.cell {
+            return true;
+        }
+        *context = Context { cell: new.cell, certificate, authority, ..context.clone() };
+        let stored = self.store.load(&self.name).and_then(|stored| match stored.key == context.key {
+            true => self.store.save(&self.name, &Context { nodes: stored.nodes, ..context.clone() }),
+            // The user has logged in again meanwhile.
+            false => Ok(()),
+        });
+        if let Err(why) = stored {
+            say!(
+                "covey: warning: the cell has a new authority, and your new certificate is not stored: {why}"
+            );
+        }
+        true
+    }
+
+    /// Takes the credentials that another command has stored for this user. Returns whether they are of another authority.
+    pub(crate) fn reload(&self) -> bool {
+        let mut context = self.context();
+        let stored = self.store.load(&self.name).ok();
+        let newer = stored.filter(|it| it.principal == context.principal && it.cell != context.cell);
+        newer.map(|newer| *context = newer).is_some()
+    }
+}

@@ -1,0 +1,176 @@
+//! What the old key is worth after a rotation, and a node that still trusts it.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+use agent::{
+    dir::DataDir,
+    identity::{Identity, IdentityHandle},
+};
+use gossip::{
+    client,
+    join::request_join,
+    peer::Peer,
+    tls::{Authority, ClientCredentials, Credentials, Key},
+    token::Token,
+    transport::{Event, StreamKind, Transport},
+};
+use nix::sys::signal::Signal;
+use placement::{
+    ids::{CellId, Principal, RequestId},
+    ledger::Sealed,
+};
+use serde_json::{Value, json};
+use wire::{
+    Call, ChangeCall, PROTOCOL, Request,
+    join::{JoinCredentials, JoinResponse},
+    rotation::RotateCall,
+};
+
+use super::{NAMES, START_LONG, authority_of, findings, finish, restart, status, until_switched, user};
+use crate::{
+    access::{cell, done, until},
+    cell::{Node, text},
+};
+
+/// A copy of what the voter n1 has on its disk.
+fn steal(dir: &Path) -> IdentityHandle {
+    let copy = DataDir::open(&dir.join("stolen")).unwrap();
+    for file in ["identity.json", "authority.json"] {
+        fs::copy(dir.join("n1").join(file), copy.join(file)).unwrap();
+    }
+    IdentityHandle::new(&copy, Identity::read(&copy).unwrap().unwrap()).unwrap()
+}
+
+/// Whether the stolen key opens the URL of the receiver that the ledger has.
+fn opens_url(node: &Node<'_>, dir: &Path, stolen: &IdentityHandle) -> bool {
+    let file = dir.join("snapshot.json");
+    let _ = fs::remove_file(&file);
+    done(node.command(&["snapshot", "save", file.to_str().unwrap()]));
+    let snapshot: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    let text =
+        snapshot["ledger"]["settings"]["alerts"]["receivers"]["hook"]["url"]["text"].as_str().unwrap().into();
+    agent::secrets::open(stolen, &Sealed { authority: stolen.identity().cell, text }).is_ok()
+}
+
+/// Asks for a rotation as the admin `ops`, with a certificate of the old authority. Returns why it has failed.
+async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
+    let key = Key::generate().unwrap();
+    let certificate = old.issue_principal(key.public(), &Principal("ops".into()), SystemTime::now()).unwrap();
+    let me = ClientCredentials::new(&key.pem(), &certificate, old.certificate()).unwrap();
+    let call = Call::Change(ChangeCall::Rotate(RotateCall::Finish));
+    let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
+    let take = std::sync::Arc::new(|_| panic!("he has got a certificate of the new authority"));
+    match client::send_with_renewals(at, (&me, take), &request).await {
+        Ok(mut replies) => replies.next().await.unwrap_err().to_string(),
+        Err(why) => why.to_string(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_old_key_alone_is_worth_nothing_afterwards() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, (nodes, addresses)) = (temp.path(), cell(temp.path(), &["n1"]));
+    let (node, at) = (&nodes[0], addresses[0].parse::<SocketAddr>().unwrap());
+    let admin = user(dir, node, &addresses[0], "admin", "ops");
+    let tokens = [&["token"][..], &["token", "--role", "admin", "--name", "ops"]];
+    let [for_node, for_admin] =
+        tokens.map(|args| done(node.command(args)).parse::<Token>().unwrap().secret().to_owned());
+    fs::write(dir.join("alerts.toml"), "[[receiver]]\nname = 'hook'\nwebhook = 'http://127.0.0.1:1/s3cret'")
+        .unwrap();
+    done(node.command(&["alert", "set", dir.join("alerts.toml").to_str().unwrap()]));
+    let stolen = steal(dir);
+    let (old, key) = (stolen.authority().unwrap(), Key::generate().unwrap());
+    assert!(opens_url(node, dir, &stolen));
+    let certificate = old.issue(key.public(), "thief", SystemTime::now()).unwrap();
+    let forged = Credentials::new(&key.pem(), &certificate, old.certificate()).unwrap();
+    let (thief, mut heard) = Transport::bind("127.0.0.1:0".parse().unwrap(), &forged).unwrap();
+    let (peer, thiefs_address) =
+        (Peer::new(stolen.identity().node, at, 0), thief.local_addr().unwrap().to_string());
+
+    done(node.command(&START_LONG));
+    until_switched(node);
+    assert!(rotate_as_admin(&old, at).await.contains("this login of `ops` was ended"));
+    let _open = thief.open(peer, StreamKind::PeerRequest).await.unwrap();
+    done(admin.command(&["cell", "rotate", "--finish"]));
+    let new = CellId(authority_of(&admin).as_str().unwrap().into());
+    assert_ne!(new, *old.cell());
+
+    // The open connection is closed, and no other one is accepted. So he cannot send a removal or a ledger either.
+    assert!(until_refused(&thief, peer).await);
+    assert!(rotate_as_admin(&old, at).await.contains("certificate"));
+    assert!(!opens_url(node, dir, &stolen));
+    for whom in [
+        JoinCredentials::Node { secret: for_node.clone(), name: "thief".into(), cell: None },
+        JoinCredentials::Principal { secret: for_admin },
+        JoinCredentials::Rejoining { secret: for_node },
+        JoinCredentials::Returning,
+    ] {
+        let answer = request_join(at, &new, &key, whom).await.unwrap();
+        assert!(matches!(&answer, JoinResponse::Refused(why) if why.code == "denied"), "{answer:?}");
+    }
+    // Neither a user nor a holder of a new token believes him.
+    let token = done(node.command(&["token"])).parse().unwrap();
+    let victim = DataDir::open(&dir.join("victim")).unwrap();
+    let joined =
+        agent::join::join(&victim, std::slice::from_ref(&thiefs_address), &token, Some("n2"), None, |_| ())
+            .await;
+    assert!(joined.unwrap_err().to_string().contains("as the token says"));
+    let asked = text(&admin.command(&["jobs", "--node", &thiefs_address]).output().unwrap());
+    assert!(asked.contains("another authority than your login"), "{asked}");
+    while let Ok(event) = heard.try_recv() {
+        assert!(!matches!(event, Event::Request { .. } | Event::Joining { .. }), "{event:?}");
+    }
+}
+
+/// The close of a connection is on its way. It would stay open for ever if it were used like this.
+async fn until_refused(thief: &Transport, peer: Peer) -> bool {
+    let refused = async {
+        while thief.open(peer, StreamKind::PeerRequest).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), refused).await.is_ok()
+}
+
+/// It is a voter, and its certificate has expired.
+#[test]
+fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, (mut nodes, addresses)) = (temp.path(), cell(temp.path(), &NAMES));
+    super::placer(&nodes[0]);
+    let (old, old_token) = (steal(dir).authority().unwrap(), done(nodes[0].command(&["token"])));
+    nodes.remove(2).end(Signal::SIGKILL);
+    let path = dir.join("n3/identity.json");
+    let mut identity: Identity = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    let week_ago = SystemTime::now() - Duration::from_secs(8 * 24 * 3600);
+    identity.certificate = old.issue(Key::from_pem(&identity.key).unwrap().public(), "n3", week_ago).ok();
+    fs::write(&path, serde_json::to_vec(&identity).unwrap()).unwrap();
+    let mut new = String::new();
+    for node in &nodes {
+        until("it has begun", || node.covey(&START_LONG).status.success());
+        let ended = finish(node);
+        assert_eq!(ended["missed"], json!(["n3"]));
+        new = ended["authority"].as_str().unwrap().into();
+    }
+
+    let off = restart(dir, "n3");
+    assert!(findings(&nodes[0]).contains(&"missed_rotation".into()));
+    until("it says what is wrong", || findings(&off).contains(&"other_authority".into()));
+    let trust = |with: &[&str]| text(&off.covey(&[&["recover", "trust", &addresses[0]], with].concat()));
+    assert!(trust(&[&new]).contains("needs a new token"), "its own key is not enough");
+    let repinned = old_token.replace(&old.cell().0, &new);
+    assert!(trust(&["--token", &repinned]).contains("does not know this token"));
+    let trusted = trust(&["--token", &done(nodes[0].command(&["token"]))]);
+    assert!(trusted.contains("n3 trusts the new authority"), "{trusted}");
+    off.together(&NAMES);
+    until("it is a full voter again", || {
+        status(&off)["missed"] == json!([]) && status(&off)["stage"] == "done"
+    });
+    assert!(dir.join("n3/authority.json").exists());
+    assert_eq!(serde_json::from_slice::<Identity>(&fs::read(&path).unwrap()).unwrap().node, identity.node);
+}

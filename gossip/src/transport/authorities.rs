@@ -1,0 +1,147 @@
+//! Connections during and after a rotation of the cell's authority (PROTOCOL 295, 296).
+
+use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
+
+use placement::ids::{CellId, NodeId, Principal};
+use quinn::{Connection, VarInt};
+use tokio::{
+    sync::oneshot,
+    task::AbortHandle,
+    time::{sleep, timeout},
+};
+use wire::{PublicKey, join::MAX_REQUEST_BYTES, rotation::RenewedLogin};
+
+use super::{BindError, CloseCode, Event, Stream, Transport};
+use crate::tls::{Clients, Credentials};
+
+/// For the agent to get a user's new certificate, and for the client to take it. Clients of version 0.1.0 never do.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whom a node accepts.
+pub(super) struct Trusted {
+    /// The fingerprint of the authority with which it connects to others.
+    pub(super) cell: CellId,
+    pub(super) verifier: Arc<Clients>,
+    /// Open connections with these nodes outlive the authority of their certificates.
+    members: BTreeSet<NodeId>,
+}
+
+impl Trusted {
+    pub(super) fn of(me: &Credentials) -> Result<Trusted, BindError> {
+        Ok(Trusted { cell: me.cell.clone(), verifier: me.verifier()?, members: BTreeSet::new() })
+    }
+}
+
+impl Transport {
+    /// Uses a renewed certificate for new connections. Open ones stay.
+    pub fn renew(&self, me: &Credentials) -> Result<(), BindError> {
+        let members = self.shared.trusted.borrow().members.clone();
+        self.trust(me, members)
+    }
+
+    /// Accepts only the authorities of `me` from now on. Open connections of any other one are closed, except those with `members`, and
+    /// with users who have got a new certificate: the handshake has proved their own keys.
+    pub fn trust(&self, me: &Credentials, members: BTreeSet<NodeId>) -> Result<(), BindError> {
+        let (server, client) = (super::server(me)?, super::client(me.client_config()?)?);
+        let new = Trusted { members, ..Trusted::of(me)? };
+        self.shared.trusted.send_modify(|trusted| {
+            *trusted = new;
+            self.shared.links.renew(client);
+        });
+        self.shared.endpoint.set_server_config(Some(server));
+        Ok(())
+    }
+
+    /// Returns when a connection with `node`, whose certificate is of `issuer`, has to be closed.
+    pub(super) async fn retired(&self, node: NodeId, issuer: &CellId) {
+        let mut trusted = self.shared.trusted.subscribe();
+        let _ = trusted.wait_for(|it| !it.verifier.accepts(issuer) && !it.members.contains(&node)).await;
+    }
+}
+
+/// Closes a connection whose certificate is of an authority that is not accepted any more.
+pub(super) fn turn_away(connection: &Connection) {
+    let why = b"the cell's authority was replaced: a new token is needed";
+    connection.close(VarInt::from_u32(CloseCode::NotAMember as u32), why);
+}
+
+/// The connection of a user.
+pub(super) struct Login<'a> {
+    pub(super) transport: &'a Transport,
+    pub(super) connection: &'a Connection,
+    pub(super) who: Principal,
+    pub(super) key: Option<PublicKey>,
+    /// The authority of the newest certificate that the user has.
+    pub(super) issuer: CellId,
+}
+
+impl Login<'_> {
+    /// Gives the user a certificate of this node's authority, if he needs one. Returns whether he has one.
+    pub(super) async fn renew(&mut self) -> bool {
+        let present = self.transport.cell();
+        if self.issuer != present && timeout(RENEWAL_TIMEOUT, self.offer()).await == Ok(Some(true)) {
+            self.issuer = present.clone();
+        }
+        self.issuer == present
+    }
+
+    /// Renews the certificate at each rotation. Returns when the connection has to be closed.
+    pub(super) async fn follow(&mut self) {
+        let mut trusted = self.transport.shared.trusted.subscribe();
+        loop {
+            if trusted.wait_for(|it| it.cell != self.issuer).await.is_err() {
+                return pending().await;
+            }
+            if self.renew().await {
+                continue;
+            }
+            if !trusted.borrow_and_update().verifier.accepts(&self.issuer) {
+                return;
+            }
+            tokio::select! {
+                _ = trusted.changed() => {}
+                () = sleep(RENEWAL_RETRY_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn offer(&self) -> Option<bool> {
+        let (answer, renewed) = oneshot::channel();
+        self.transport
+            .send_event(Event::OldLogin { from: self.who.clone(), key: self.key.clone()?, answer })
+            .await;
+        let renewed = renewed.await.ok()?;
+        let (outgoing, incoming) = self.connection.open_bi().await.ok()?;
+        let mut stream = Stream { outgoing, incoming };
+        stream.write(&renewed).await.ok()?;
+        stream.read_at_most(MAX_REQUEST_BYTES).await.ok()?
+    }
+}
+
+/// Takes a user's new certificate. Returns whether it is used from now on.
+pub type OnRenewal = Arc<dyn Fn(RenewedLogin) -> bool + Send + Sync>;
+
+/// The client's side: as long as it exists, the node can send new certificates. It keeps the connection open.
+pub struct Renewals(AbortHandle);
+
+impl Renewals {
+    pub(super) fn listen(connection: Connection, take: OnRenewal) -> Renewals {
+        let listen = async move {
+            while let Ok((outgoing, incoming)) = connection.accept_bi().await {
+                let mut stream = Stream { outgoing, incoming };
+                if let Ok(Some(renewed)) = stream.read_at_most(MAX_REQUEST_BYTES).await {
+                    // Without the answer the node closes the connection, and the client makes another.
+                    let _ = stream.write(&take(renewed)).await;
+                }
+            }
+        };
+        Renewals(tokio::spawn(listen).abort_handle())
+    }
+}
+
+impl Drop for Renewals {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,32 @@
+//! `covey cell rotate`.
+
+use placement::ledger::RotationStage;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::OpenEnum;
+
+/// The newest rotation of the cell's authority. Times are RFC 3339.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Rotation {
+    /// Each rotation has a higher one. 0: there was none.
+    pub id: u64,
+    pub stage: Option<OpenEnum<RotationStage>>,
+    /// The admin who has started it.
+    pub by: Option<String>,
+    pub started: Option<String>,
+    /// In the stage `switch`: until then at least the old authority is accepted.
+    pub grace_ends: Option<String>,
+    pub ended: Option<String>,
+    /// The fingerprint of the new authority.
+    pub authority: Option<String>,
+    /// The number of members.
+    pub nodes: usize,
+    /// Names of the nodes that have not completed this stage.
+    pub waiting: Vec<String>,
+    /// Names of the nodes that have missed this or an earlier rotation, and need a new token.
+    pub missed: Vec<String>,
+    /// How many values are still sealed to the old authority.
+    pub sealed_to_old: usize,
+}

@@ -1,0 +1,141 @@
+//! All places of the ledger that have a [`Sealed`] value. A rotation finds and replaces the values here (PROTOCOL 294).
+
+use alloc::{
+    collections::BTreeMap,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use super::{
+    BackupStep, Command, DomainRecord, DomainStep, Held, Item, Ledger, Monitoring, Sealed, SecretRecord,
+    Settings,
+};
+use crate::ids::CellId;
+
+/// So many characters at the end of a file of age contain its last tag, which is random.
+const ID_CHARS: usize = 64;
+
+/// Returns the replacement of a value, if it has one.
+pub(super) type Replace<'a> = &'a dyn Fn(&Sealed) -> Option<Sealed>;
+
+impl Sealed {
+    /// Tells this ciphertext from all others.
+    pub fn id(&self) -> &str {
+        self.text.get(self.text.len().saturating_sub(ID_CHARS)..).unwrap_or(&self.text)
+    }
+
+    /// Stands for a value that no authority can open.
+    pub fn lost() -> Sealed {
+        Sealed { authority: CellId(String::new()), text: String::new() }
+    }
+}
+
+impl Command {
+    /// The values that it sets.
+    pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+        let values: Vec<&Sealed> = match self {
+            Command::SetSecret { sealed, .. } => [sealed].into(),
+            Command::Domain(_, DomainStep::Issued(certificate)) => [&certificate.key].into(),
+            Command::Backup(BackupStep::Store(Some(store))) => [&store.sealed].into(),
+            Command::Monitoring(Monitoring::Set { receivers, .. }) => {
+                receivers.values().map(|it| &it.url).collect()
+            }
+            _ => Vec::new(),
+        };
+        values.into_iter()
+    }
+}
+
+impl Ledger {
+    /// All values that this authority can open.
+    pub fn sealed_to<'a>(&'a self, authority: &'a CellId) -> impl Iterator<Item = &'a Sealed> {
+        let secrets = self.secrets.iter().map(|(_, record)| &record.sealed);
+        let keys = self.domains.values().filter_map(key_of);
+        let held = self.recoveries.held.values().flat_map(|held| of_held(held));
+        let all = secrets.chain(keys).chain(of_settings(&self.settings)).chain(held);
+        all.filter(move |sealed| sealed.authority == *authority)
+    }
+
+    /// Replaces values of the authority `old` by their ids. Versions and indexes stay, so no task or receiver notices it. Returns whether
+    /// one was replaced.
+    pub(super) fn reseal(&mut self, old: &CellId, values: &[(String, Sealed)]) -> bool {
+        let by_id: BTreeMap<&str, &Sealed> = values.iter().map(|(id, new)| (id.as_str(), new)).collect();
+        if !self.sealed_to(old).any(|sealed| by_id.contains_key(sealed.id())) {
+            return false;
+        }
+        let replace: Replace<'_> = &|sealed| {
+            by_id.get(sealed.id()).filter(|_| sealed.authority == *old).map(|new| Sealed::clone(new))
+        };
+        self.secrets.replace_sealed(replace);
+        replace_in_settings(&mut self.settings, replace);
+        let keys =
+            self.domains.iter().filter_map(|(name, it)| Some((name.to_string(), replace(key_of(it)?)?)));
+        for (name, key) in keys.collect::<Vec<_>>() {
+            let record = Arc::make_mut(&mut self.domains).get_mut(&name);
+            if let Some(certificate) = record.and_then(|record| record.certificate.as_mut()) {
+                certificate.key = key;
+            }
+        }
+        let held =
+            self.recoveries.held.iter().filter_map(|(name, it)| Some((name.clone(), replaced(it, replace)?)));
+        for (name, held) in held.collect::<Vec<_>>() {
+            Arc::make_mut(&mut self.recoveries).held.insert(name, held);
+        }
+        true
+    }
+
+    /// A reported change without the values that only a retired authority opens.
+    pub(super) fn without_retired(&self, held: &Arc<Held>) -> Arc<Held> {
+        let is_retired =
+            |sealed: &Sealed| self.rotation.as_ref().is_some_and(|it| !it.accepts(&sealed.authority));
+        replaced(held, &|sealed| is_retired(sealed).then(Sealed::lost)).unwrap_or_else(|| held.clone())
+    }
+}
+
+pub(super) fn replace_in_secret(record: &mut Arc<SecretRecord>, replace: Replace<'_>) {
+    if let Some(new) = replace(&record.sealed) {
+        Arc::make_mut(record).sealed = new;
+    }
+}
+
+fn key_of(record: &DomainRecord) -> Option<&Sealed> {
+    record.certificate.as_ref().map(|certificate| &certificate.key)
+}
+
+fn of_settings(settings: &Settings) -> impl Iterator<Item = &Sealed> {
+    let store = settings.backups.store.iter().map(|store| &store.sealed);
+    store.chain(settings.alerts.receivers.values().map(|receiver| &receiver.url))
+}
+
+fn of_held(held: &Held) -> Vec<&Sealed> {
+    match &held.item {
+        Item::Secret(_, record) => [&record.sealed].into(),
+        Item::Settings(settings) => of_settings(settings).collect(),
+        Item::Job(..) | Item::Node(..) | Item::User(..) | Item::Quota(..) | Item::Token(..) => Vec::new(),
+    }
+}
+
+fn replace_in_settings(settings: &mut Settings, replace: Replace<'_>) {
+    if of_settings(settings).all(|sealed| replace(sealed).is_none()) {
+        return;
+    }
+    let urls = Arc::make_mut(&mut settings.alerts).receivers.values_mut().map(|receiver| &mut receiver.url);
+    for sealed in urls.chain(settings.backups.store.iter_mut().map(|store| &mut store.sealed)) {
+        if let Some(new) = replace(sealed) {
+            *sealed = new;
+        }
+    }
+}
+
+/// None: it has no value with a replacement.
+fn replaced(held: &Held, replace: Replace<'_>) -> Option<Arc<Held>> {
+    of_held(held).into_iter().find_map(replace)?;
+    let mut held = held.clone();
+    match &mut held.item {
+        Item::Secret(_, record) => replace_in_secret(record, replace),
+        Item::Settings(settings) => replace_in_settings(settings, replace),
+        _ => {}
+    }
+    Some(Arc::new(held))
+}
