@@ -52,6 +52,7 @@ OWN_LAB = {
     "between-machines.md": (2, True),
     "api.md": (2, True),
     "recovery.md": (3, False),
+    "rotation.md": (1, False),
 }
 
 # The node of a command, if the book names none and it is not n1.
@@ -84,12 +85,14 @@ REPLACE = [
     (r"^api\.md: curl -H", "http://127.0.0.1:PORT", "$(jq -r .url ui.json)"),
     (r"^api\.md: covey agent", "…", "--data /var/lib/covey"),
     (r"^recovery\.md: covey recover($| --)", "recover", "recover --yes"),
+    (r"^rotation\.md: covey cell rotate$", "rotate", "rotate --grace 1s"),
+    (r"^rotation\.md: covey recover trust", "TOKEN", "$(covey token)"),
     # Its exit code is 1 while changes are held.
     (r"^recovery\.md: covey doctor", "doctor", "doctor | grep 'root/late was created'"),
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes|backups|metrics|alerts)\.md"
+WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes|backups|metrics|alerts|rotation)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.

@@ -50,6 +50,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let new_authority = needs_authority(me, &survey, &own, call.new_authority)?;
     let copy = if source == me { own } else { survey::fetch(cell, source).await? };
     let off = nodes_off(&copy, &survey, &call.off)?;
+    authority::check_not_replaced(cell, |node| survey.contains_key(node) || off.contains(node))?;
     let Some((number, owner)) = next_number(&survey, &copy).filter(|_| copy.roster.contains_key(&me)) else {
         let message = "no node that answers has a copy of the ledger in which this node is a member";
         return Err(Refusal::new("conflict", message, Some("run `covey recover` on an older node")));

@@ -86,8 +86,7 @@ fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
     let [brief, watcher, absent] =
         ["brief", "watcher", "absent"].map(|name| user(dir, &nodes[0], &addresses[0], "user", name));
     let admin = user(dir, &nodes[0], &addresses[0], "admin", "ops");
-    let (id, until_before) =
-        (nodes[0].json(&["cell", "--json"])["id"].take(), done(brief.command(&["context", "ls"])));
+    let id = nodes[0].json(&["cell", "--json"])["id"].take();
     let events = dir.join("events");
     let mut follow = watcher.command(&["events", "-f"]);
     let mut follow =
@@ -113,7 +112,15 @@ fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
     assert_eq!(nodes[0].json(&["cell", "--json"])["id"], id);
     assert!(!set_secret(&nodes[0], dir, "c", &large) && !set_secret(&nodes[0], dir, "during", b"new"));
     done(brief.command(&["jobs"]));
-    assert_eq!(done(brief.command(&["context", "ls"])), until_before, "the login is not prolonged");
+    let seconds = |list: String, name: &str, key: &str| {
+        let list: Value = serde_json::from_str(&list).unwrap();
+        let item = list["items"].as_array().unwrap().iter().find(|item| item["name"] == name).unwrap();
+        let time = humantime::parse_rfc3339(item[key].as_str().unwrap()).unwrap();
+        time.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs()
+    };
+    let logged_in = seconds(done(brief.command(&["user", "ls", "--json"])), "brief", "created");
+    let expires = seconds(done(brief.command(&["context", "ls", "--json"])), "covey", "until");
+    assert_eq!(expires, logged_in + 90 * 24 * 3600, "the login is not prolonged");
     until("the watcher reads on", || fs::read_to_string(&events).unwrap().contains("new_authority"));
     follow.kill().unwrap();
     assert_eq!(

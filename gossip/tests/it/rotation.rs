@@ -4,10 +4,11 @@ use std::time::SystemTime;
 
 use gossip::{
     peer::Peer,
-    tls::{Credentials, Key},
-    transport::{Event, Stream, StreamKind, Transport},
+    tls::{Authority, Credentials, Key},
+    transport::{Event, Refused, Stream, StreamKind, Transport},
 };
 use placement::ids::{CellId, Principal};
+use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use tokio::sync::mpsc::Receiver;
 use wire::{
     Call, ChangeCall, Secret,
@@ -53,6 +54,38 @@ async fn both_authorities_are_accepted_and_then_only_members_keep_their_connecti
     assert!(thief.0.open(peer, StreamKind::Request).await.is_err());
     let to_thief = Peer::new(others[1].subject.node, thief.0.local_addr().unwrap(), 1);
     assert!(node.open(to_thief, StreamKind::Request).await.is_err());
+}
+
+/// Else his connection would count as one of the new authority, and stay open.
+#[tokio::test]
+async fn the_old_authority_cannot_write_the_names_of_the_new_one() {
+    let (stolen, new, key) =
+        (Authority::create("covey").unwrap(), Cell::new("covey"), Key::generate().unwrap());
+    let old = Cell { authority: Authority::open(&stolen, "covey").unwrap(), certificate: stolen.certificate };
+    let of = |cell: &Cell| cell.credentials(&key, "n1", SystemTime::now());
+    let (node, mut events) = bind(&of(&new).with_other(of(&old)));
+    let mut issuer = CertificateParams::default();
+    issuer.distinguished_name = DistinguishedName::new();
+    issuer.distinguished_name.push(DnType::CommonName, "covey cell covey");
+    let (issuer, own) =
+        (Issuer::new(issuer, KeyPair::from_pem(&stolen.key).unwrap()), Key::generate().unwrap());
+    for (cell, is_accepted) in [(&old, true), (&new, false)] {
+        let names = [own.node().to_string(), "thief.name".into()]
+            .map(|name| format!("{name}.{:.32}.covey", cell.id().0));
+        let forged = CertificateParams::new(names)
+            .unwrap()
+            .signed_by(&KeyPair::from_pem(&own.pem()).unwrap(), &issuer);
+        let (thief, _) =
+            bind(&Credentials::new(&own.pem(), &forged.unwrap().pem(), &cell.certificate).unwrap());
+        let _stream =
+            thief.open(Peer::new(key.node(), node.local_addr().unwrap(), 1), StreamKind::Request).await;
+        match events.recv().await.unwrap() {
+            Event::Stream { .. } => assert!(is_accepted),
+            other => {
+                assert!(!is_accepted && matches!(other, Event::Refused { why: Refused::Handshake(_), .. }))
+            }
+        }
+    }
 }
 
 #[test]

@@ -1,15 +1,28 @@
 //! A new certificate authority, for a cell that has lost all nodes with the key of the old one (PROTOCOL 118).
 
 use gossip::tls::Credentials;
-use placement::{ids::CellId, ledger::Refusal};
+use placement::{
+    ids::{CellId, NodeId},
+    ledger::Refusal,
+};
 use wire::{Secret, documents::recovery::Trusted};
 
 use super::failed;
 use crate::{
+    cell::Cell,
     identity::Identity,
     join,
     server::{Services, invalid},
 };
+
+/// A node that has missed a rotation finds no majority, although the cell has one. `is_explained`: the member answers, or is declared off.
+pub(super) fn check_not_replaced(cell: &Cell, is_explained: impl Fn(&NodeId) -> bool) -> Result<(), Refusal> {
+    let ledger = cell.state();
+    let ahead = ledger.roster.keys().find(|node| !is_explained(node) && cell.is_ahead_in_authority(**node));
+    let Some(name) = ahead.map(|node| cell.name(*node)) else { return Ok(()) };
+    let hint = format!("{}. If you know that {name} is off, name it in --off", join::MISSED_HINT);
+    Err(Refusal::new("conflict", format_args!("{name} answers with another authority"), Some(&hint)))
+}
 
 /// Makes a new authority, and trusts only it. Returns the command that makes another node trust it.
 pub(super) fn replace(services: &Services) -> Result<String, Refusal> {
@@ -35,6 +48,9 @@ pub(crate) async fn trust(
         return Err(invalid("the fingerprint of an authority has 64 hex digits".into()));
     }
     let identity = Identity { cell: CellId(fingerprint.to_lowercase()), ..services.identity.identity() };
+    if services.cell.state().rotation.as_ref().is_some_and(|it| it.old == identity.cell && !it.is_running()) {
+        return Err(invalid("`covey cell rotate` has retired this authority".into()));
+    }
     if identity.cell != services.identity.identity().cell {
         let hint = "copy the command that `covey doctor` shows on a node of the cell";
         let refused = |why: String| Refusal::new("conflict", why, Some(hint));

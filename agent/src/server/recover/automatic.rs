@@ -30,24 +30,13 @@ pub(crate) async fn run(services: Arc<Services>) {
         if has_placer(&services).await {
             since = Instant::now();
         } else if since.elapsed() >= after {
-            if is_left_behind(&services).await {
-                tracing::warn!("this node does not recover the cell: other members have another authority");
-            } else if let Err(why) =
-                recover(&services, &RecoverCall::default(), "the setting recover-after").await
-            {
+            if let Err(why) = recover(&services, &RecoverCall::default(), "the setting recover-after").await {
                 tracing::warn!("the cell has no placer, and this node does not recover it: {why}");
             }
             since = Instant::now();
         }
         sleep(CHECK_INTERVAL).await;
     }
-}
-
-/// A voter that has missed a rotation finds no placer, although the cell has one.
-async fn is_left_behind(services: &Services) -> bool {
-    // Only for the connections that it makes.
-    let _ = survey::survey(services).await;
-    services.cell.is_left_behind()
 }
 
 async fn has_placer(services: &Services) -> bool {
