@@ -12,6 +12,7 @@ fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
     let off = nodes.iter().find(|node| node["voter"] == false).unwrap()["name"].as_str().unwrap().to_owned();
     let rest = cell.others(&[&off]);
     let here = rest[0].as_str();
+    cell.covey(here, &["cell", "set", "lost-after=1h"]).unwrap();
     cell.run_script(here, "printf first | covey secret set pw");
     let job = |name: &str, keys: &str, more: &str| {
         let task = "image = 'hello:1'\nsecrets = ['pw', { name = 'pw', env = 'PW' }]";
@@ -28,7 +29,7 @@ fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
     );
     let web = cell.wait_running(here, "web", 3, &rest);
     let db = cell.wait_running(here, "db", 1, &names(&[&off]))[&0].pid;
-    fs::write(format!("/proc/{db}/root/data/row"), "kept").unwrap();
+    cell.covey(here, &["cp", &cell.file("row", "kept"), "db/0:/data/row"]).unwrap();
 
     cell.kill_agent(&off).unwrap();
     for host in &rest[..2] {
@@ -49,7 +50,7 @@ fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
     let token = cell.create_token(here, 1).unwrap();
     cell.covey(&off, &["recover", "trust", address, "--token", &token]).unwrap();
     cell.wait_settled(here, &cell.hosts().unwrap());
-    let db = cell.wait_running(&off, "db", 1, &names(&[&off]))[&0].pid;
+    assert_eq!(cell.wait_running(&off, "db", 1, &names(&[&off]))[&0].pid, db);
     assert_eq!(fs::read_to_string(format!("/proc/{db}/root/data/row")).unwrap(), "kept");
 
     // A new task gets the value, which was sealed again twice.
