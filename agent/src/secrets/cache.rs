@@ -117,7 +117,8 @@ impl SecretCache {
         }
         let generation = self.cell.state().cell_generation();
         match find(&self.cell, &self.who, key) {
-            Ok(_) if self.who.authority().is_none() => None,
+            // Also if it seems lost: this node's ledger may be from before a rotation.
+            _ if self.who.authority().is_none() && self.cell.state().secrets.get(key).is_some() => None,
             Ok(record) => {
                 let value = open(&self.who, &record.sealed);
                 Some(value.map(|value| self.keep(task, key, (generation, record.index), value.into())))
