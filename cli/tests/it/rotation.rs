@@ -174,7 +174,7 @@ fn the_next_placer_finishes_a_rotation_in_each_stage() {
 
 /// Of two nodes one votes, and both have the keys.
 #[test]
-fn the_second_of_two_nodes_recovers_the_cell_during_a_rotation_and_finishes_it() {
+fn a_cell_of_two_is_recovered_during_a_rotation_and_after_it() {
     let temp = tempfile::tempdir().unwrap();
     let (dir, (mut nodes, _)) = (temp.path(), cell(temp.path(), &NAMES[..2]));
     set_secret(&nodes[0], dir, "pw", b"value");
@@ -188,7 +188,15 @@ fn the_second_of_two_nodes_recovers_the_cell_during_a_rotation_and_finishes_it()
     until("n1 has given way", || {
         first.together(&NAMES[..2]).contains(':') && status(&first)["stage"] == "done"
     });
-    let removed = done(nodes[0].command(&["node", "rm", "n1", "--force"]));
+
+    // And after it.
+    until("n1 has the new key alone", || {
+        dir.join("n1/authority.json").exists() && !dir.join("n1/rotation.json").exists()
+    });
+    nodes.remove(0).end(Signal::SIGKILL);
+    until("n1 recovers the cell", || first.covey(&["recover", "--yes"]).status.success());
+    assert!(!set_secret(&first, dir, "pw", b"value"));
+    let removed = done(first.command(&["node", "rm", "n2", "--force"]));
     assert!(
         removed.contains("It has the key of the cell's authority. Replace that now: covey cell rotate"),
         "{removed}"

@@ -130,6 +130,10 @@ fn a_key_that_is_lost_is_replaced_and_an_unused_one_forgotten() {
     let mut domains = with(vec![route("web", "a.org")]);
     run(&mut domains, (START, MINUTE), true);
     assert!(orders::next(&Domains { authority: None, ..domains.clone() }, START + DAY).is_some());
+    // Until a rotation has sealed it again, the key is one of the old authority.
+    let rotation = serde_json::json!({"id": 1, "started_ms": 0, "stage": "switch", "stage_ms": 0, "grace_ms": 0, "old": "c"});
+    let (authority, rotation) = (Some(CellId("new".into())), serde_json::from_value(rotation).unwrap());
+    assert_eq!(orders::next(&Domains { authority, rotation, ..domains.clone() }, START + DAY), None);
     domains.routes[0].is_stopped = true;
     assert_eq!(orders::next(&domains, START + 80 * DAY), None);
     domains.routes.clear();
