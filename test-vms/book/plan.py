@@ -52,6 +52,7 @@ OWN_LAB = {
     "between-machines.md": (2, True),
     "api.md": (2, True),
     "recovery.md": (3, False),
+    "rotation.md": (1, False),
 }
 
 # The node of a command, if the book names none and it is not n1.
@@ -84,6 +85,8 @@ REPLACE = [
     (r"^api\.md: curl -H", "http://127.0.0.1:PORT", "$(jq -r .url ui.json)"),
     (r"^api\.md: covey agent", "…", "--data /var/lib/covey"),
     (r"^recovery\.md: covey recover($| --)", "recover", "recover --yes"),
+    (r"^rotation\.md: covey cell rotate$", "rotate", "rotate --grace 1s"),
+    (r"^rotation\.md: covey recover trust", "TOKEN", "$(covey token)"),
     # Its exit code is 1 while changes are held.
     (r"^recovery\.md: covey doctor", "doctor", "doctor | grep 'root/late was created'"),
 ]
