@@ -10,12 +10,13 @@ mod sink;
 mod tests;
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc::SyncSender},
     time::Duration,
 };
 
-use host::clock;
+use host::{clock, supervision::unsupervised};
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::{Notify, watch},
@@ -31,7 +32,10 @@ pub(crate) use self::{
     recorder::Report,
     replicate::{keepers, replicate},
 };
-use crate::journal::Journal;
+use crate::{
+    dir::{self, quarantine},
+    journal::Journal,
+};
 
 /// How long entries are kept.
 const RETENTION_MINUTES: u64 = 90 * 24 * 60;
@@ -132,15 +136,31 @@ impl Audit {
         let shared = self.0.clone();
         let done = spawn_blocking(move || {
             let mut open = locked(&shared.file);
-            let file = open.take().map_or_else(|| AuditFile::open(&shared.path), Ok)?;
-            work(&file).inspect(|_| *open = Some(file))
+            let attempt = || {
+                let file = open.take().map_or_else(|| AuditFile::open(&shared.path), Ok)?;
+                work(&file).inspect(|_| *open = Some(file))
+            };
+            // redb panics with some damaged files.
+            let done = catch_unwind(AssertUnwindSafe(|| unsupervised(attempt)));
+            let done =
+                done.unwrap_or_else(|_| Err(redb::Error::Corrupted("reading it caused a panic".into())));
+            done.inspect_err(|error| {
+                if dir::is_database_damage(error) {
+                    // If that fails, the next call tries again.
+                    let _ = quarantine::put(
+                        shared.path.parent().unwrap_or(&shared.path),
+                        &shared.path,
+                        &error.to_string(),
+                    );
+                }
+            })
         });
         done.await.unwrap_or_else(|error| Err(redb::Error::Io(error.into()))).map_err(|error| {
             let message = format!("cannot use the audit log {}: {error}", self.0.path.display());
             Refusal::new(
                 "failed",
                 message,
-                Some("make room on its disk; if the file is damaged, move it away"),
+                Some("make room on its disk; a damaged file is quarantined, and a new one begins"),
             )
         })
     }

@@ -20,6 +20,7 @@ mod silent_machine;
 mod start;
 mod streams;
 mod voters;
+mod wait;
 
 use std::{env, fs, path::PathBuf, pin::Pin};
 
@@ -28,8 +29,12 @@ use nix::sys::stat::{Mode, umask};
 use placement::node::NodeInfo;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub use self::error::AgentError;
 use self::{assemble::assemble, end::End, open::open, start::Started};
+pub use self::{
+    error::{AgentError, Lasting},
+    wait::{should_wait, wait},
+};
+pub use crate::server::not_started::NOT_STARTED;
 use crate::{config::Config, memory};
 
 /// For tests of upgrades: the ledger level that this agent knows, instead of that of its version.

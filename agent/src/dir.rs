@@ -4,6 +4,7 @@ pub(crate) mod format;
 pub(crate) mod quarantine;
 pub(crate) mod reserve;
 mod restrict;
+pub(crate) mod twice;
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -55,17 +56,23 @@ pub enum DirError {
         env!("CARGO_PKG_VERSION")
     )]
     Downgrade { path: PathBuf, level: u32, known: u32 },
+    #[error(
+        "{path} cannot be read ({why}). This binary is on trial in an upgrade, so it leaves the file to the previous one"
+    )]
+    OnTrial { path: PathBuf, why: String },
     #[error("{path} cannot be read as {what}: {why}. Restore it from a copy, or start with a new directory")]
     Unreadable { path: PathBuf, what: &'static str, why: String },
 }
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 15] = [
+const OF_THE_CELL: [&str; 17] = [
     HTTP_KEYS,
+    "identity.copy",
     IDENTITY,
     KNOWN_LEVEL,
     SURPLUS,
+    "authority.copy",
     "authority.json",
     "joining.json",
     "members.json",
@@ -111,6 +118,7 @@ impl DataDir {
         // Bundles and overlays use the path from other mount namespaces and other working directories.
         let path = path.canonicalize().map_err(io_error("resolve", path))?;
         if !path.join("format").exists()
+            && !has_node(&path)
             && let Some(holds) = foreign(&path)?
         {
             return Err(DirError::Foreign { path, holds });
@@ -139,6 +147,28 @@ impl DataDir {
             }
         }
         format::reset(&self.path)
+    }
+}
+
+/// Whether an agent has run in the directory, as a node that has not left its cell.
+pub(crate) fn has_node(dir: &Path) -> bool {
+    let has = |names: [&str; 2]| names.iter().any(|name| dir.join(name).exists());
+    has([IDENTITY, "identity.copy"]) && has(["ledger.redb", "agent.redb"])
+}
+
+/// Whether a file or its place on the disk is damaged, so that another attempt would fail too.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    use libc::{EBADMSG, EIO, EISDIR, ENOTDIR, EUCLEAN};
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+        || matches!(error.raw_os_error(), Some(EIO | EISDIR | ENOTDIR | EBADMSG | EUCLEAN))
+}
+
+/// The same for a database.
+pub(crate) fn is_database_damage(error: &redb::Error) -> bool {
+    use redb::Error::{Corrupted, Io, TableTypeMismatch, UpgradeRequired};
+    match error {
+        Io(error) => is_damage(error),
+        other => matches!(other, Corrupted(_) | UpgradeRequired(_) | TableTypeMismatch { .. }),
     }
 }
 
@@ -202,6 +232,9 @@ pub(crate) fn read_json<T: for<'de> Deserialize<'de>>(
             why: e.to_string(),
         }),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(e) if is_damage(&e) => {
+            Err(DirError::Unreadable { path: path.to_path_buf(), what, why: e.to_string() })
+        }
         Err(e) => Err(io_error("read", path)(e)),
     }
 }

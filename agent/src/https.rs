@@ -29,6 +29,17 @@ pub struct HttpsError {
     why: Cause,
 }
 
+impl HttpsError {
+    /// Whether a file is the cause, and not the port.
+    pub(crate) fn is_about_files(&self) -> bool {
+        self.why.is::<UnusableFiles>()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct UnusableFiles(String);
+
 /// What is needed to make keys.
 pub(crate) struct Site {
     /// `HOST:PORT`
@@ -59,20 +70,27 @@ fn open_at(
 ) -> Result<(Site, Port), Cause> {
     let ip = if listen.ip().is_unspecified() { ip } else { listen.ip() }.to_string();
     let name = config.name.as_ref().unwrap_or(&ip);
-    let own = (dir.join("http-cert.pem"), dir.join("http-key.pem"));
-    let (certificate, key) = match (&config.certificate, &config.key) {
-        (Some(certificate), Some(key)) => (certificate, key),
+    let read = |path: &Path| {
+        fs::read(path).map_err(|why| UnusableFiles(format!("cannot read {}: {why}", path.display())))
+    };
+    let load = |certificate: &Path, key: &Path| {
+        Tls::new(&read(certificate)?, &read(key)?, name.clone())
+            .map_err(|why| UnusableFiles(format!("{} and {}: {why}", certificate.display(), key.display())))
+    };
+    let tls = match (&config.certificate, &config.key) {
+        (Some(certificate), Some(key)) => load(certificate, key)?,
         (None, None) => {
-            if !own.0.exists() {
-                self_sign(&[name, &ip, node, "localhost", "127.0.0.1"], &own.0, &own.1)?;
+            let (certificate, key) = (dir.join("http-cert.pem"), dir.join("http-key.pem"));
+            if let Some(Err(why)) = certificate.exists().then(|| load(&certificate, &key)) {
+                dir::quarantine::put(dir.path(), &certificate, &why.0)?;
             }
-            (&own.0, &own.1)
+            if !certificate.exists() {
+                self_sign(&[name, &ip, node, "localhost", "127.0.0.1"], &certificate, &key)?;
+            }
+            load(&certificate, &key)?
         }
         _ => return Err("a certificate and its key must be given together".into()),
     };
-    let read = |path: &Path| fs::read(path).map_err(|why| format!("cannot read {}: {why}", path.display()));
-    let tls = Tls::new(&read(certificate)?, &read(key)?, name.clone())
-        .map_err(|why| format!("{} and {}: {why}", certificate.display(), key.display()))?;
     let listener = std::net::TcpListener::bind(listen)?;
     listener.set_nonblocking(true)?;
     let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };

@@ -2,7 +2,7 @@
 
 mod handle;
 
-use std::{fmt, net::SocketAddr, path::Path, time::SystemTime};
+use std::{fmt, fs, net::SocketAddr, path::Path, time::SystemTime};
 
 use gossip::tls::{Authority, Credentials, Key, TlsError};
 use placement::{
@@ -12,7 +12,7 @@ use placement::{
 use serde::{Deserialize, Serialize};
 use wire::{AuthorityKey, join::NewNode};
 
-use crate::dir::{DataDir, DirError, IDENTITY, quarantine, read_json, remove, write_json};
+use crate::dir::{DataDir, DirError, IDENTITY, has_node, quarantine, read_json, remove, twice, write_json};
 pub use handle::IdentityHandle;
 
 /// An identity that cannot be created or read.
@@ -104,7 +104,25 @@ struct Joining {
 impl Identity {
     /// Reads the identity in `dir`; none if the node has not created or joined a cell yet.
     pub fn read(dir: &DataDir) -> Result<Option<Identity>, IdentityError> {
-        Ok(read_json(&dir.join(IDENTITY), "an identity")?)
+        let path = dir.join(IDENTITY);
+        // A node that leaves deletes its databases too.
+        if !path.exists() && has_node(dir.path()) {
+            tracing::warn!("{} is missing; its second copy replaces it", path.display());
+            let failed = |source| DirError::Io { what: "replace", path: path.clone(), source };
+            fs::rename(twice::copy_of(&path), &path).map_err(failed)?;
+        }
+        Ok(twice::read(&path, "an identity", Identity::is_sound)?)
+    }
+
+    /// Whether its key, its certificate and its names fit together.
+    fn is_sound(&self) -> bool {
+        let fits = |it: Credentials| {
+            (it.subject.node, &it.subject.name, &it.cell) == (self.node, &self.name, &self.cell)
+        };
+        match self.certificate {
+            Some(_) => self.credentials().is_ok_and(fits),
+            None => Key::from_pem(&self.key).is_ok_and(|key| key.node() == self.node),
+        }
     }
 
     /// Reads the identity in `dir`, or creates a new node in a new cell. If the node has the authority's key,
@@ -135,6 +153,10 @@ impl Identity {
         {
             let (dir, has) = (shown(dir.path()), is.name);
             return Err(IdentityError::OtherName { dir, has, wanted: name.to_string() });
+        }
+        if is.certificate.is_some() {
+            // First: a damaged identity must not cost the authority its file.
+            is.credentials_in(dir)?;
         }
         match is.authority(dir)? {
             Some(authority) if is.wants_renewal(dir, now)? => is.issue(&authority, now)?,
@@ -167,7 +189,7 @@ impl Identity {
             Some(found) => found,
             None => {
                 let made = Authority::create(&cell_name).map_err(IdentityError::Make)?;
-                write_json(&dir.join(AUTHORITY), &made, 0o600)?;
+                twice::write(&dir.join(AUTHORITY), &made)?;
                 made
             }
         };
@@ -195,25 +217,33 @@ impl Identity {
 
     /// The cell's certificate authority, if this node has its key.
     pub fn authority(&self, dir: &DataDir) -> Result<Option<Authority>, IdentityError> {
-        let held = quarantine::read_json::<AuthorityKey>(dir.path(), &dir.join(AUTHORITY), "an authority")?;
-        let Some(held) = held else {
-            return Ok(None);
+        let path = dir.join(AUTHORITY);
+        let open = |held: &AuthorityKey| Authority::open(held, &self.cell_name);
+        let is_ours = |held: &AuthorityKey| open(held).is_ok_and(|it| *it.cell() == self.cell);
+        let why = match twice::read(&path, "an authority", is_ours).map(|held| held.as_ref().map(open)) {
+            Ok(None) => return Ok(None),
+            Ok(Some(Ok(authority))) if *authority.cell() == self.cell => return Ok(Some(authority)),
+            // One of the two files is of another node, and nothing says which.
+            Ok(Some(Ok(_))) => {
+                let source = TlsError::OtherAuthority;
+                return Err(IdentityError::Damaged { dir: shown(dir.path()), file: AUTHORITY, source });
+            }
+            Ok(Some(Err(why))) => why.to_string(),
+            Err(DirError::Unreadable { why, .. }) => why,
+            Err(error) => return Err(error.into()),
         };
-        let authority = open_authority(dir, &held, &self.cell_name)?;
-        if *authority.cell() != self.cell {
-            let source = TlsError::OtherAuthority;
-            return Err(IdentityError::Damaged { dir: shown(dir.path()), file: AUTHORITY, source });
-        }
-        Ok(Some(authority))
+        quarantine::put(dir.path(), &path, &why)?;
+        Ok(None)
     }
 
     /// The key with which the node in `dir` joins a cell. It is generated at the first attempt, and kept
     /// until one succeeds.
     pub fn joining_key(dir: &DataDir) -> Result<Key, IdentityError> {
         let path = dir.join(JOINING);
-        if let Some(begun) = read_json::<Joining>(&path, "a key")? {
-            let damaged = |source| IdentityError::Damaged { dir: shown(dir.path()), file: JOINING, source };
-            return Key::from_pem(&begun.key).map_err(damaged);
+        match quarantine::read_json::<Joining>(dir.path(), &path, "a key")?.map(|it| Key::from_pem(&it.key)) {
+            Some(Ok(key)) => return Ok(key),
+            Some(Err(why)) => quarantine::put(dir.path(), &path, &why.to_string())?,
+            None => {}
         }
         let key = Key::generate().map_err(IdentityError::Make)?;
         write_json(&path, &Joining { version: 1, key: key.pem() }, 0o600)?;
@@ -281,7 +311,7 @@ impl Identity {
     }
 
     fn write(&self, dir: &Path) -> Result<(), IdentityError> {
-        Ok(write_json(&dir.join(IDENTITY), self, 0o600)?)
+        Ok(twice::write(&dir.join(IDENTITY), self)?)
     }
 }
 

@@ -15,9 +15,8 @@ use agent_core::event::RunId;
 use host::private_files;
 use placement::ids::{JobKey, TaskKey};
 
-/// Most ended runs whose logs are kept, and for how long.
+/// Most ended runs whose logs are kept.
 const MAX_RUNS: usize = 200;
-pub(crate) const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Most ended runs of one task whose logs are kept: the previous one, and one more while the current one is
 /// being replaced.
 const MAX_RUNS_PER_TASK: usize = 2;
@@ -49,12 +48,11 @@ pub fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), LogsError> {
     }
     let mut runs = list_runs(kept).map_err(failed("list", kept))?;
     runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
-    let now = SystemTime::now();
     let mut same_task = 0;
-    for (place, (old, ended)) in runs.into_iter().enumerate() {
+    for (place, (old, _)) in runs.into_iter().enumerate() {
         same_task += usize::from(old.key == run.key);
         let too_many = place >= MAX_RUNS || (old.key == run.key && same_task > MAX_RUNS_PER_TASK);
-        if too_many || now.duration_since(ended).is_ok_and(|age| age > MAX_AGE) {
+        if too_many {
             delete(kept, old)?;
         }
     }

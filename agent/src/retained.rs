@@ -20,9 +20,8 @@ use placement::ids::TaskKey;
 
 use crate::logs;
 
-/// Most runs whose files are kept on a node, and for how long.
+/// Most runs whose files are kept on a node.
 const MAX_RUNS: usize = 20;
-pub(crate) const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Files that could not be moved, listed or deleted.
 #[derive(Debug, thiserror::Error)]
@@ -157,7 +156,7 @@ mod tests {
             });
         }
         assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
-        left.delete_older_than(MAX_AGE).unwrap();
+        left.delete_older_than(Duration::from_secs(3600)).unwrap();
         assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
         left.delete_older_than(Duration::ZERO).unwrap();
         assert_eq!(left.runs().unwrap().len(), 0);

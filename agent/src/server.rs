@@ -29,6 +29,7 @@ mod log;
 mod member;
 mod metrics;
 mod misspelt;
+pub(crate) mod not_started;
 mod orphans;
 mod past;
 mod quota;
@@ -388,6 +389,13 @@ fn no_quorum(why: String) -> Refusal {
             "repeat the command later; `covey nodes` shows which nodes are alive and which vote".into(),
         ),
     }
+}
+
+/// Runs work on the disk that may take long.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, Refusal> {
+    crate::own_thread::in_own_thread(work).await.flatten().map_err(|why| Refusal::new("failed", why, None))
 }
 
 pub(crate) fn invalid(message: String) -> Refusal {

@@ -31,6 +31,7 @@ use self::{
     load::{load, open},
     writer::{Job, Writer},
 };
+use crate::dir;
 
 /// Task key → `TaskRecord`.
 const TASKS: TableDefinition<&str, &[u8]> = TableDefinition::new("tasks");
@@ -65,14 +66,17 @@ impl StoreError {
     /// Whether the file's content is wrong, and not only its disk full or busy.
     pub fn is_damage(&self) -> bool {
         use redb::{DatabaseError, StorageError};
-        use std::io::ErrorKind::{InvalidData, UnexpectedEof};
         match self {
-            StoreError::Open { source: DatabaseError::Storage(StorageError::Io(error)), .. }
-            | StoreError::Read { source: redb::Error::Io(error), .. } => {
-                matches!(error.kind(), InvalidData | UnexpectedEof)
+            StoreError::Open { source: DatabaseError::Storage(StorageError::Io(error)), .. } => {
+                dir::is_damage(error)
             }
-            StoreError::Open { source: DatabaseError::Storage(StorageError::Corrupted(_)), .. }
-            | StoreError::Read { source: redb::Error::Corrupted(_), .. } => true,
+            StoreError::Open { source, .. } => {
+                matches!(
+                    source,
+                    DatabaseError::Storage(StorageError::Corrupted(_)) | DatabaseError::UpgradeRequired(_)
+                )
+            }
+            StoreError::Read { source, .. } => dir::is_database_damage(source),
             _ => false,
         }
     }

@@ -105,7 +105,8 @@ def kinds():
     assert [job["name"] for job in call("GET", "/jobs", query=shop)["items"]] == ["nightly", "nightly.1"]
     assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]
     call("GET", "/jobs", query={"selector": "=="}, status=400)
-    assert json.loads("".join(part["text"] for _, part in events("/snapshot", "")))["reports"]
+    assert "reports" not in json.loads("".join(part["text"] for _, part in events("/snapshot", "")))
+    assert json.loads("".join(part["text"] for _, part in events("/snapshot", "with_nodes=true")))["reports"]
     assert [part["base64"] for _, part in events("/nodes/{node}/decisions", "")]
 
 
@@ -199,7 +200,7 @@ def backups():
         assert call("POST", "/store/schedule", {"schedule": "@yearly"})["snapshots"]["keep"] == 24
         saved = call("POST", "/store/snapshots")
         assert call("GET", "/store/snapshots")["items"] == [saved]
-        assert json.loads("".join(part["text"] for _, part in events("/store/snapshot", "")))["reports"]
+        assert json.loads("".join(part["text"] for _, part in events("/store/snapshot", "")))["ledger"]["jobs"]
         assert call("GET", TASK + "/backups")["items"] == []
         call("POST", TASK + "/volumes/backup", status=404)
         call("POST", TASK + "/volumes/restore", status=404)

@@ -17,7 +17,7 @@ mod verdict;
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use foca::{Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer};
-use placement::ids::NodeId;
+use placement::{fnv::fnv1a, ids::NodeId};
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{Rng, SeedableRng},
@@ -171,13 +171,9 @@ impl Membership {
         let me = self.me();
         let mut all = self.alive.clone();
         all.insert(me.id, me);
-        // FNV-1a with 64 bits. A collision does no harm: the next sync has another partner.
-        let mix = |hash: u64, n: u64| {
-            n.to_be_bytes().iter().fold(hash, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
-        };
-        all.values().fold(0xcbf2_9ce4_8422_2325, |hash, peer| {
-            mix(mix(mix(hash, peer.id.0), peer.epoch), u64::from(peer.rejoins))
-        })
+        // A collision does no harm: the next sync has another partner.
+        let numbers = all.values().flat_map(|peer| [peer.id.0, peer.epoch, u64::from(peer.rejoins)]);
+        fnv1a(numbers.flat_map(u64::to_be_bytes))
     }
 
     /// All known members, including dead ones, for another member's `Input::State`.

@@ -10,6 +10,7 @@ extern crate alloc;
 pub mod capacity;
 pub mod change;
 pub mod feasible;
+pub mod fnv;
 pub mod forecast;
 pub mod ids;
 pub mod image;

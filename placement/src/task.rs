@@ -2,6 +2,7 @@
 
 mod from_job;
 mod in_alloc;
+mod later_fields;
 mod oom;
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
@@ -10,7 +11,7 @@ use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::{in_alloc::InAlloc, oom::OomKills};
+pub use self::{in_alloc::InAlloc, later_fields::LaterFields, oom::OomKills};
 use crate::{
     ids::{Generation, JobKey, TaskKey, Version},
     image::Pinned,
@@ -140,6 +141,7 @@ impl fmt::Display for Exit {
 /// Everything that a node needs to run one index: the job's template with the overrides of the index and with image
 /// digests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct TaskSpec {
     pub job: JobKey,
     pub kind: Kind,
@@ -197,6 +199,8 @@ pub struct TaskSpec {
     /// The node stops the task when no placer has answered for so long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_after_ms: Option<u64>,
+    #[serde(skip)]
+    pub later_fields: LaterFields,
 }
 
 fn usual() -> bool {

@@ -42,6 +42,10 @@ fn bookworm() -> PathBuf {
 }
 
 fn is_installed_upgraded_and_removed(kernel_args: &'static str) {
+    passes("packaging/test", kernel_args);
+}
+
+fn passes(script: &str, kernel_args: &'static str) {
     let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let old = checkout.join("target/debian/covey_amd64.deb");
     assert!(old.exists(), "there is no {}: run `make test-deb`", old.display());
@@ -51,7 +55,7 @@ fn is_installed_upgraded_and_removed(kernel_args: &'static str) {
 
     let vm = MODULES.into_iter().fold(Vm::new(), Vm::module).debian(bookworm()).kernel_args(kernel_args);
     let vm = vm.file(old, "/root/old.deb").file(scratch.path().join("new.deb"), "/root/new.deb");
-    let output = vm.file(checkout.join("packaging/test"), "/root/test").script(SCRIPT).run(TIMEOUT).unwrap();
+    let output = vm.file(checkout.join(script), "/root/test").script(SCRIPT).run(TIMEOUT).unwrap();
     println!("{}", output.text);
     assert!(output.status == 0 && output.text.contains("== passed"), "{}", output.console);
 }
@@ -74,4 +78,10 @@ fn the_package_works_with_cgroup_v1() {
     is_installed_upgraded_and_removed(
         "systemd.unified_cgroup_hierarchy=0 systemd.legacy_systemd_cgroup_controller=1",
     );
+}
+
+#[test]
+#[ignore = "needs the package: make test-deb"]
+fn the_cell_upgrades_an_agent_of_systemd() {
+    passes("packaging/test-upgrade", "");
 }

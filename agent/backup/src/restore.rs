@@ -37,11 +37,15 @@ use crate::{
     repository::{Indexed, Repo, describe},
     scan::is_kept_attribute,
     space,
-    stage::write_differences,
+    stage::{PAGE_BYTES, write_differences},
 };
 
 /// Most wait for the store.
 const THREADS: usize = 8;
+/// A direct write waits for the disk, so smaller pieces go through the page cache.
+const MIN_DIRECT_BYTES: usize = 512 << 10;
+/// A virtual disk may keep all writes in its cache until a flush. So one thread flushes a large file while the others write.
+const FLUSH_INTERVAL_BYTES: u64 = 64 << 20;
 
 /// A part of a file.
 struct Piece<'a> {
@@ -152,7 +156,12 @@ impl<'a> Writer<'a> {
         let data = self.repo.checked(self.indexed.get_blob_cached(&(*piece.blob).into(), BlobType::Data))?;
         space::check(self.into, data.len() as u64)?;
         let write = || {
-            let file = File::options().write(true).open(self.into.join(piece.path))?;
+            let path = self.into.join(piece.path);
+            if write_directly(&path, piece.offset, &data) {
+                let is_due = (piece.offset + data.len() as u64).is_multiple_of(FLUSH_INTERVAL_BYTES);
+                return if is_due { File::open(path)?.sync_data() } else { Ok(()) };
+            }
+            let file = File::options().write(true).open(path)?;
             match piece.overwrites {
                 true => file.write_all_at(&data, piece.offset)?,
                 false => drop(write_differences(&file, piece.offset, &data, &vec![0; data.len()])?),
@@ -171,6 +180,26 @@ impl<'a> Writer<'a> {
         };
         write().map_err(Error::file("restore", piece.path))
     }
+}
+
+/// Writes a large piece without holes past the page cache. Filling the cache takes longer than the disk does, makes the threads spin
+/// for the file's lock, and pushes out what running tasks have cached.
+///
+/// Returns false if the piece or the file system is not fit for that, or after an error: the usual write reports it.
+fn write_directly(path: &Path, offset: u64, data: &[u8]) -> bool {
+    let is_aligned = offset.is_multiple_of(PAGE_BYTES as u64) && data.len().is_multiple_of(PAGE_BYTES);
+    if !is_aligned
+        || data.len() < MIN_DIRECT_BYTES
+        || data.chunks(PAGE_BYTES).any(|page| page == [0; PAGE_BYTES])
+    {
+        return false;
+    }
+    let mut aligned = Vec::<u8>::with_capacity(data.len() + PAGE_BYTES);
+    let start = aligned.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
+    aligned.resize(start, 0);
+    aligned.extend_from_slice(data);
+    let file = File::options().write(true).custom_flags(libc::O_DIRECT).open(path);
+    file.and_then(|file| file.write_all_at(&aligned[start..], offset)).is_ok()
 }
 
 /// Sets the owner first, since that clears the set-user-id bit.

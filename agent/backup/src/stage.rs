@@ -25,7 +25,7 @@ use crate::{
 /// One thread works on so much of a file, reads so much at a time, and writes only the pages that differ.
 const PART_BYTES: u64 = 32 << 20;
 const BLOCK_BYTES: usize = 128 << 10;
-const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
 const MAX_THREADS: usize = 8;
 
 /// The directory with the copies.

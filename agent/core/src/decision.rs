@@ -9,6 +9,7 @@ use std::{
 };
 
 use placement::{
+    fnv::fnv1a,
     ids::{JobKey, NodeId, TaskKey, Uid},
     is_default,
     ledger::{Freeze, JobRecord, Recoveries, TimedStep},
@@ -186,7 +187,5 @@ fn orders_of(plan: &Plan) -> Vec<Order> {
 
 /// FNV-1a of its JSON. It keeps orders short, and the job's environment out of what `covey replay` prints.
 fn hash(spec: &TaskSpec) -> String {
-    let bytes = serde_json::to_vec(spec).unwrap_or_default();
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    format!("{:016x}", bytes.iter().fold(0xcbf2_9ce4_8422_2325, step))
+    format!("{:016x}", fnv1a(serde_json::to_vec(spec).unwrap_or_default()))
 }

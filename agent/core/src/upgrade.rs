@@ -27,6 +27,11 @@ pub const TURN_TIMEOUT_MS: u64 = 300_000;
 /// The ledger's level rises by itself when all nodes have known the new one for this time.
 pub const FINISH_AFTER_MS: u64 = 24 * 3_600_000;
 
+/// A task with a shorter lease may be killed while its agent, or the placer, restarts.
+const MIN_SAFE_LEASE_MS: u64 = 5_000;
+/// In a warning.
+const MAX_NAMED_JOBS: usize = 10;
+
 /// A member of the cell, as the placer knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Node {
@@ -156,6 +161,20 @@ pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Tu
             }
         }
     }
+}
+
+/// A warning about the strict singletons that an upgrade may interrupt. No lease is extended for it.
+pub fn short_leases(ledger: &Ledger) -> Option<String> {
+    let short = ledger.leases.iter().filter(|(_, lease)| lease.holder.lease_ms < MIN_SAFE_LEASE_MS);
+    let jobs: BTreeSet<String> = short.map(|(_, lease)| lease.holder.job.to_string()).collect();
+    let mut names = jobs.iter().take(MAX_NAMED_JOBS).map(String::as_str).collect::<Vec<_>>().join(", ");
+    if jobs.len() > MAX_NAMED_JOBS {
+        names += &format!(" and {} more", jobs.len() - MAX_NAMED_JOBS);
+    }
+    let seconds = MIN_SAFE_LEASE_MS / 1000;
+    (!jobs.is_empty()).then(|| {
+        format!("a lease below {seconds} s may end while an agent restarts; the task is then killed, and starts again: {names}")
+    })
 }
 
 /// The refusal for nodes that run covey 0.1.0.

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use host::private_files;
-use placement::{ids::NodeId, job::Band};
+use placement::{fnv::fnv1a, ids::NodeId, job::Band};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use wire::{
     history::FileId,
@@ -172,8 +172,7 @@ fn next_day(id: FileId, file: &File, summed: u64) -> Result<Option<(Vec<DailySum
 /// What all versions of a sum have in common: the hash FNV-1a of its key.
 fn id(sum: &DailySum) -> i64 {
     let key = format!("{}-{} {} {} {}", sum.file.node, sum.file.number, sum.time_s, sum.band, sum.owner);
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    key.bytes().fold(0xcbf2_9ce4_8422_2325, step).cast_signed()
+    fnv1a(key.bytes()).cast_signed()
 }
 
 /// An older version does not replace a newer one. So a day whose minutes have begun to expire keeps its sum.

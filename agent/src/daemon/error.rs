@@ -1,13 +1,18 @@
 //! Why an agent could not start, or ended.
 
-use std::{io, net::SocketAddr, path::PathBuf};
+use std::{error::Error as _, io, iter, net::SocketAddr, path::PathBuf};
 
 use gossip::{driver, token::BadToken};
-use ledger::ProposeError;
+use ledger::{DiskError, ProposeError};
 
 use crate::{
-    dir::DirError, identity::IdentityError, images::registry::RegistriesError, join::JoinError,
-    runner::ScanError, server::ServerError, store::StoreError,
+    dir::{self, DirError},
+    identity::IdentityError,
+    images::registry::RegistriesError,
+    join::JoinError,
+    runner::ScanError,
+    server::ServerError,
+    store::StoreError,
 };
 
 /// An agent that could not start, or had to end.
@@ -72,6 +77,52 @@ pub enum AgentError {
     Copy(#[from] ledger::CopyError),
     #[error("this node's certificate: {0}")]
     Credentials(#[from] gossip::tls::TlsError),
+}
+
+/// Why another start would fail too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lasting {
+    /// A file in the data directory is damaged or lost.
+    Damage,
+    /// Somebody has to correct a file that he has written, or the version that he has installed.
+    Mistake,
+}
+
+impl AgentError {
+    /// None: it may pass by itself, as a full disk or a port in use does, or it is about the options.
+    pub fn lasting(&self) -> Option<Lasting> {
+        let damage = |is: bool| is.then_some(Lasting::Damage);
+        match self {
+            AgentError::Dir(error) | AgentError::Identity(IdentityError::Dir(error)) => match error {
+                DirError::Unreadable { .. } => Some(Lasting::Damage),
+                DirError::Io { source, .. } => damage(dir::is_damage(source)),
+                DirError::Newer { .. } | DirError::Downgrade { .. } | DirError::NotOurs { .. } => {
+                    Some(Lasting::Mistake)
+                }
+                DirError::Locked { .. } | DirError::Foreign { .. } | DirError::OnTrial { .. } => None,
+            },
+            AgentError::Identity(IdentityError::Damaged { .. } | IdentityError::NoCertificate { .. })
+            | AgentError::Ledger(ProposeError::Disk(DiskError::OtherNode { .. }))
+            | AgentError::LedgerGone(_) => Some(Lasting::Damage),
+            AgentError::Ledger(ProposeError::Disk(DiskError::Newer { .. }))
+            | AgentError::Registries(RegistriesError::Certificates { .. }) => Some(Lasting::Mistake),
+            AgentError::Ledger(ProposeError::Disk(error)) => damage(is_ledger_damage(error)),
+            AgentError::Https(error) => error.is_about_files().then_some(Lasting::Mistake),
+            other => {
+                let mut causes = iter::successors(other.source(), |&cause| cause.source());
+                damage(causes.any(|cause| cause.downcast_ref().is_some_and(dir::is_damage)))
+            }
+        }
+    }
+}
+
+/// Whether the ledger's file cannot be used any more.
+pub(super) fn is_ledger_damage(error: &DiskError) -> bool {
+    match error {
+        DiskError::Damaged { .. } | DiskError::LastCommitLost { .. } | DiskError::NotALedger { .. } => true,
+        DiskError::Open { source, .. } | DiskError::Read { source, .. } => dir::is_database_damage(source),
+        _ => false,
+    }
 }
 
 /// The disk's errors say themselves what was attempted.

@@ -15,7 +15,7 @@ use gossip::{
 };
 use history::History;
 use host::{clock, supervision::unsupervised};
-use ledger::{DiskError, LedgerCopy, LedgerHandle, ProposeError, known_level};
+use ledger::{LedgerCopy, LedgerHandle, ProposeError, known_level};
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 use oci::cgroup::Tree;
 use placement::{
@@ -29,7 +29,7 @@ use tokio::{
 };
 use wire::EventRecord;
 
-use super::{AgentError, duplicate_node, member_events, own_ports, raft_transport};
+use super::{AgentError, duplicate_node, error::is_ledger_damage, member_events, own_ports, raft_transport};
 use crate::{
     cell::Cell,
     config::Config,
@@ -143,8 +143,9 @@ async fn open_ledger(dir: &DataDir, identity: &Identity, peers: &Peers) -> Resul
     let path = dir.join("ledger.redb");
     let open = || LedgerHandle::open_with_peers(&path, identity.node, raft_transport::ask(peers.clone()));
     match open().await {
-        Err(ProposeError::Disk(damage @ (DiskError::Damaged { .. } | DiskError::LastCommitLost { .. })))
-            if !member_events::kept(dir).is_empty() =>
+        Err(ProposeError::Disk(damage))
+            if is_ledger_damage(&damage)
+                && (identity.admitted.is_some() || !member_events::kept(dir).is_empty()) =>
         {
             quarantine::put(dir.path(), &path, &damage.to_string())?;
             Ok(open().await?)

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DirError, FORMAT, read_json, write_json};
+use super::{DirError, FORMAT, has_node, quarantine, read_json, write_json};
 
 /// The only format of covey 0.1.0, which does not look at `ledger_level`.
 const FIRST_FORMAT: u32 = 1;
@@ -25,8 +25,12 @@ fn read(dir: &Path) -> Result<Option<Format>, DirError> {
 }
 
 /// Refuses a newer format. A new directory gets the first one.
+///
+/// So does that of a node whose file is lost: the ledger has a format and levels of its own, and [`mark_level`] follows.
 pub(super) fn check(dir: &Path) -> Result<(), DirError> {
-    match read(dir)? {
+    let found =
+        if has_node(dir) { quarantine::read_json(dir, &dir.join("format"), "a format") } else { read(dir) };
+    match found? {
         None => reset(dir),
         Some(Format { format, written_by: by, .. }) if format > FORMAT => {
             Err(DirError::Newer { path: dir.to_path_buf(), by, format })

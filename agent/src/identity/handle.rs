@@ -12,7 +12,7 @@ use placement::ids::CellId;
 use wire::AuthorityKey;
 
 use super::{AUTHORITY, Identity, IdentityError};
-use crate::dir::{DataDir, read_json, remove, write_json};
+use crate::dir::{DataDir, read_json, twice};
 
 /// The node's identity and, on a voter, the certificate authority. Clones share their state. Changes are on
 /// disk before they take effect.
@@ -66,7 +66,7 @@ impl IdentityHandle {
         if *authority.cell() != state.identity.cell {
             return Err(IdentityError::OtherAuthority);
         }
-        write_json(&self.dir.join(AUTHORITY), key, 0o600)?;
+        twice::write(&self.dir.join(AUTHORITY), key)?;
         state.authority = Some(Arc::new(authority));
         Ok(())
     }
@@ -75,7 +75,7 @@ impl IdentityHandle {
     /// trusted with the key.
     pub fn drop_authority(&self) -> Result<(), IdentityError> {
         let mut state = self.state();
-        remove(&self.dir.join(AUTHORITY))?;
+        twice::remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         Ok(())
     }
@@ -108,7 +108,7 @@ impl IdentityHandle {
             return Err(IdentityError::OtherAuthority);
         }
         // First: an agent does not start with the key of another authority.
-        remove(&self.dir.join(AUTHORITY))?;
+        twice::remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         new.write(&self.dir)?;
         state.identity = new;

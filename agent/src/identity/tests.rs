@@ -104,6 +104,7 @@ fn the_authority_comes_and_goes_with_the_vote() {
     let held = IdentityHandle::new(&dir, node.clone()).unwrap();
     let key = held.authority_key().unwrap().unwrap();
     held.drop_authority().unwrap();
+    assert!(!dir.join("authority.copy").exists());
     held.drop_authority().unwrap();
     assert!(held.authority().is_none() && held.authority_key().unwrap().is_none());
     assert_eq!(Identity::open(&dir, None, None).unwrap(), node);
@@ -116,8 +117,8 @@ fn the_authority_comes_and_goes_with_the_vote() {
     let file = fs::metadata(dir.join(AUTHORITY)).unwrap();
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
     assert!(IdentityHandle::new(&dir, node.clone()).unwrap().authority().is_some());
-    // A file that was copied from another cell.
-    write_json(&dir.join(AUTHORITY), &other, 0o600).unwrap();
+    // Files that were copied from another cell.
+    twice::write(&dir.join(AUTHORITY), &other).unwrap();
     let error = Identity::open(&dir, None, None).unwrap_err().to_string();
     assert!(error.contains("authority.json of") && error.contains("Restore"), "{error}");
 }

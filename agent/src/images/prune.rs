@@ -21,16 +21,15 @@ use tokio::{
 use wire::image::{ImageRequest, ImageResponse};
 
 use super::{Images, format_bytes, join_names};
-use crate::{
-    logs,
-    retained::{self, RetainedFiles},
-};
+use crate::{logs, retained::RetainedFiles};
 
-/// When unused images are removed.
+/// When unused images, and what ended runs have left, are removed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GcPolicy {
     /// Images that no job has used for this time are removed.
     pub max_unused_age: Duration,
+    /// The logs and files of a run are kept for this time after its end.
+    pub max_ended_age: Duration,
     /// Usage of the data directory's file system, in percent. Above the high threshold, the images that were
     /// unused for the longest time are removed until usage is below the low one.
     pub high_threshold_percent: u8,
@@ -41,6 +40,7 @@ impl Default for GcPolicy {
     fn default() -> GcPolicy {
         GcPolicy {
             max_unused_age: Duration::from_secs(7 * 24 * 3600),
+            max_ended_age: Duration::from_secs(24 * 3600),
             high_threshold_percent: 85,
             low_threshold_percent: 75,
         }
@@ -72,7 +72,8 @@ pub async fn collect_garbage(
     kept_logs: PathBuf,
     retained_files: RetainedFiles,
 ) {
-    let every = (policy.max_unused_age / 10).clamp(Duration::from_secs(1), MAX_AGE_CHECK_INTERVAL);
+    let every = (policy.max_unused_age.min(policy.max_ended_age) / 10)
+        .clamp(Duration::from_secs(1), MAX_AGE_CHECK_INTERVAL);
     let mut last_check = Instant::now();
     let mut is_full = false;
     loop {
@@ -138,14 +139,12 @@ impl Images {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
             Err(refusal) => tracing::warn!("cannot remove unused images: {refusal}"),
         }
-        let kept = kept_logs.to_path_buf();
-        if let Ok(Err(error)) = spawn_blocking(move || logs::delete_older_than(&kept, logs::MAX_AGE)).await {
+        let (kept, age) = (kept_logs.to_path_buf(), policy.max_ended_age);
+        if let Ok(Err(error)) = spawn_blocking(move || logs::delete_older_than(&kept, age)).await {
             tracing::warn!("cannot delete old logs: {error}");
         }
         let retained_files = retained_files.clone();
-        if let Ok(Err(error)) =
-            spawn_blocking(move || retained_files.delete_older_than(retained::MAX_AGE)).await
-        {
+        if let Ok(Err(error)) = spawn_blocking(move || retained_files.delete_older_than(age)).await {
             tracing::warn!("cannot delete old files of containers: {error}");
         }
     }

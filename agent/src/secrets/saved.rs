@@ -6,7 +6,9 @@ use age::{
     secrecy::{ExposeSecret as _, SecretString},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use placement::ledger::{Refusal, SecretKey, SecretRecord};
+use placement::ledger::{Receiver, Refusal, SecretKey, SecretRecord};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use wire::{
     Secret,
     backup::BackupResponse,
@@ -29,6 +31,14 @@ pub enum Opener {
     Key(String),
 }
 
+/// What was sealed in a snapshot. Not `Debug`: URLs contain passwords.
+#[derive(Default)]
+pub struct Opened {
+    pub secrets: Vec<SavedSecret>,
+    /// A document of `covey alert set`.
+    pub receivers: Option<Value>,
+}
+
 /// Makes a key. Returns its public part, and its private part under the passphrase. Blocks.
 ///
 /// # Errors
@@ -40,11 +50,12 @@ pub fn new_key(passphrase: &str) -> Result<(String, String), Refusal> {
     Ok((key.to_public().to_string(), STANDARD.encode(locked)))
 }
 
-/// Seals the first of these secrets, as many as fit into a part. Blocks.
+/// Seals the first of these secrets, as many as fit into a part, and all these receivers of alerts. Blocks.
 pub(crate) fn seal_part<'a>(
     who: &IdentityHandle,
     recipient: &str,
     secrets: impl Iterator<Item = (SecretKey, &'a SecretRecord)>,
+    receivers: impl Iterator<Item = (&'a String, &'a Receiver)>,
 ) -> Result<BackupResponse, Refusal> {
     let recipient = parse_recipient(recipient)?;
     let (cell_key, mut part, mut bytes, mut last) = (super::cell_key(who)?, Vec::new(), 0, None);
@@ -58,7 +69,16 @@ pub(crate) fn seal_part<'a>(
         }
     }
     let sealed = encrypt(&recipient, &serde_json::to_vec(&part).map_err(failed)?)?;
-    Ok(BackupResponse::Secrets { sealed, count: part.len(), last })
+    let (authority, mut tables) = (who.identity().cell, Vec::new());
+    // The URLs of the others were lost with an earlier authority.
+    for (name, it) in receivers.filter(|(_, it)| it.url.authority == authority) {
+        let url = String::from_utf8(decrypt(&cell_key, &it.url.text)?).map_err(failed)?;
+        let kind = json!(it.kind);
+        tables.push(json!({"name": name, kind.as_str().unwrap_or_default(): url, "owners": it.owners}));
+    }
+    let document = (!tables.is_empty()).then(|| json!({"receiver": tables}).to_string());
+    let receivers = document.map(|document| encrypt(&recipient, document.as_bytes())).transpose()?;
+    Ok(BackupResponse::Secrets { sealed, count: part.len(), last, receivers })
 }
 
 /// # Errors
@@ -72,8 +92,7 @@ pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, Refusal> {
 ///
 /// # Errors
 /// The passphrase or the key is wrong, or they are damaged.
-pub fn open(saved: &SavedSecrets, opener: &Opener) -> Result<Vec<SavedSecret>, Refusal> {
-    let wrong = |why: &str| Refusal::new("invalid", why, Some("--without-secrets restores all the rest"));
+pub fn open(saved: &SavedSecrets, opener: &Opener) -> Result<Opened, Refusal> {
     let key = match (&saved.key, opener) {
         (Some(locked), Opener::Passphrase(passphrase)) => {
             let mut lock = scrypt::Identity::new(SecretString::from(passphrase.as_str()));
@@ -92,16 +111,22 @@ pub fn open(saved: &SavedSecrets, opener: &Opener) -> Result<Vec<SavedSecret>, R
         }
     };
     let keys: Vec<Identity> = key.lines().filter_map(|line| line.trim().parse().ok()).collect();
-    let mut all = Vec::new();
-    for part in &saved.parts {
-        let json = keys.iter().find_map(|key| decrypt(key, part).ok());
-        let json = json.ok_or_else(|| wrong("its secrets are sealed to another key"))?;
-        all.extend(
-            serde_json::from_slice::<Vec<SavedSecret>>(&json)
-                .map_err(|_| wrong("its secrets are damaged"))?,
-        );
-    }
-    Ok(all)
+    let parts = saved.parts.iter().map(|part| open_part(&keys, part));
+    let secrets = parts.collect::<Result<Vec<Vec<SavedSecret>>, _>>()?.into_iter().flatten().collect();
+    Ok(Opened {
+        secrets,
+        receivers: saved.receivers.as_ref().map(|part| open_part(&keys, part)).transpose()?,
+    })
+}
+
+fn open_part<T: DeserializeOwned>(keys: &[Identity], part: &str) -> Result<T, Refusal> {
+    let json = keys.iter().find_map(|key| decrypt(key, part).ok());
+    let json = json.ok_or_else(|| wrong("its secrets are sealed to another key"))?;
+    serde_json::from_slice(&json).map_err(|_| wrong("its secrets are damaged"))
+}
+
+fn wrong(why: &str) -> Refusal {
+    Refusal::new("invalid", why, Some("--without-secrets restores all the rest"))
 }
 
 #[cfg(test)]
@@ -114,11 +139,11 @@ mod tests {
         let (key, other) = (Identity::generate(), Identity::generate());
         let recipient = parse_recipient(&key.to_public().to_string()).unwrap();
         let part = encrypt(&recipient, br#"[{"owner": "ann", "name": "pw", "value": "aGk="}]"#).unwrap();
-        let saved = SavedSecrets { count: 1, key: None, parts: vec![part] };
+        let saved = SavedSecrets { count: 1, key: None, parts: vec![part], receivers: None };
         let file =
             |key: &Identity| Opener::Key(format!("# a comment\n{}\n", key.to_string().expose_secret()));
-        assert_eq!(open(&saved, &file(&key)).unwrap()[0].value, Secret::encode(b"hi"));
-        assert!(open(&saved, &file(&other)).unwrap_err().message.contains("another key"));
-        assert!(open(&saved, &Opener::Passphrase("pw".into())).unwrap_err().message.contains("--key-file"));
+        assert_eq!(open(&saved, &file(&key)).unwrap().secrets[0].value, Secret::encode(b"hi"));
+        assert!(open(&saved, &file(&other)).err().unwrap().message.contains("another key"));
+        assert!(open(&saved, &Opener::Passphrase("pw".into())).err().unwrap().message.contains("--key-file"));
     }
 }

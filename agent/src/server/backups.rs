@@ -37,7 +37,10 @@ use wire::{
     peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
 };
 
-use super::{Out, Services, Stopped, change, snapshot};
+use super::{
+    Out, Services, Stopped, blocking, change,
+    snapshot::{self, Extras},
+};
 use crate::{api, peers::AskError};
 
 /// Work that takes long says so often that it goes on, and counts as lost after so long without a word.
@@ -128,13 +131,6 @@ where
         .map_err(failed)?
 }
 
-/// Runs work on the disk that may take long.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> Result<T, Refusal> {
-    crate::own_thread::in_own_thread(work).await.flatten().map_err(failed)
-}
-
 fn failed(why: impl std::fmt::Display) -> Refusal {
     Refusal::new("failed", why, None)
 }
@@ -180,7 +176,7 @@ pub(super) async fn answer(
     call: BackupCall,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    if !matches!(call, BackupCall::SaveSnapshot { .. }) {
+    if !matches!(call, BackupCall::SaveSnapshot { .. } | BackupCall::SnapshotWithNodes) {
         // The store may have been set, or the task stopped, through another node just now.
         services.cell.catch_up().await;
     }
@@ -209,7 +205,11 @@ pub(super) async fn answer(
         }
         BackupCall::SaveSnapshot { recipient, key } => {
             let secrets = snapshots::secrets(services, by, recipient, key).await?;
-            return snapshot::save(services, stamp, Some(secrets), out).await;
+            return snapshot::save(services, stamp, Extras { secrets: Some(secrets), nodes: false }, out)
+                .await;
+        }
+        BackupCall::SnapshotWithNodes => {
+            return snapshot::save(services, stamp, Extras { secrets: None, nodes: true }, out).await;
         }
         BackupCall::StoreSnapshot => {
             json!(with_progress(out, snapshots::save(services, Some(by.clone()))).await?)

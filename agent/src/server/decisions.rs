@@ -5,14 +5,13 @@ use std::{fs, io};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use placement::ledger::Refusal;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 use wire::{
     documents::replay::RecordPart,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
 
 use super::{
-    Out, Services, Stopped,
+    Out, Services, Stopped, blocking,
     forward::{ForwardError, pass},
     member,
 };
@@ -53,7 +52,9 @@ pub(super) async fn here(
 ) -> Result<(), Stopped> {
     let directory = services.recorder.flushed().await;
     let mut offset = 0;
-    for segment in blocking(move || segments_between(&directory, since_ms, until_ms)).await? {
+    for segment in
+        blocking(move || segments_between(&directory, since_ms, until_ms)).await.map_err(unreadable)?
+    {
         let read = move || match fs::read(segment.path) {
             // It was the oldest one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -62,7 +63,7 @@ pub(super) async fn here(
                 bytes
             }),
         };
-        for part in blocking(read).await?.chunks(MAX_PART_BYTES) {
+        for part in blocking(read).await.map_err(unreadable)?.chunks(MAX_PART_BYTES) {
             out.item(json!(RecordPart { offset, base64: STANDARD.encode(part) })).await?;
             offset += part.len() as u64;
         }
@@ -70,11 +71,6 @@ pub(super) async fn here(
     Ok(())
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, Refusal> {
-    let done = spawn_blocking(work).await.map_err(io::Error::other).flatten();
-    done.map_err(|error| {
-        Refusal::new("io", format_args!("cannot read the record of decisions: {error}"), None)
-    })
+fn unreadable(why: Refusal) -> Refusal {
+    Refusal::new("io", format_args!("cannot read the record of decisions: {why}"), None)
 }

@@ -73,7 +73,8 @@ pub(super) async fn refuse(mut stream: UnixStream, error: Refusal) -> std::io::R
     // Closing with unread data would reset the connection.
     let _ = stream.try_read(&mut vec![0; MAX_REFUSED_BYTES as usize]);
     let body = json!({"error": error}).to_string();
-    let head = "HTTP/1.1 403 Forbidden\r\ncontent-type: application/json\r\nconnection: close";
+    let status = if error.code == "denied" { "403 Forbidden" } else { "503 Service Unavailable" };
+    let head = format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\nconnection: close");
     stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await
 }
 

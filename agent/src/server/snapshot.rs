@@ -33,13 +33,21 @@ use crate::domains::is_own_secret;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PART_BYTES: usize = 1 << 20;
 
+/// What a file has beside the jobs, settings and rights.
+#[derive(Default)]
+pub(super) struct Extras {
+    pub(super) secrets: Option<SavedSecrets>,
+    /// The members and their reports.
+    pub(super) nodes: bool,
+}
+
 pub(super) async fn save(
     services: &Services,
     stamp: &RequestStamp,
-    secrets: Option<SavedSecrets>,
+    extras: Extras,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let (text, _turn) = take(services, &stamp.principal, secrets).await?;
+    let (text, _turn) = take(services, &stamp.principal, extras).await?;
     send(&text, out).await
 }
 
@@ -47,10 +55,10 @@ pub(super) async fn save(
 pub(super) async fn take(
     services: &Services,
     by: &Principal,
-    secrets: Option<SavedSecrets>,
+    Extras { secrets, nodes }: Extras,
 ) -> Result<(String, Turn), Refusal> {
     let turn = services.computations.take(by).await?;
-    let reports = gather::parts_within(services, NODE_TIMEOUT).await?;
+    let mut reports = gather::parts_within(services, NODE_TIMEOUT).await?;
     let ledger = gather::newest(services, services.cell.state(), &reports, NODE_TIMEOUT).await;
     let mut voters = services.cell.ledger.voters();
     voters.extend(reports.iter().filter(|report| report.voter).map(|report| report.node.id));
@@ -63,6 +71,13 @@ pub(super) async fn take(
         Arc::make_mut(&mut ledger.recoveries).held.retain(|_, held| matches!(held.item, Item::Job(..)));
         ledger.roster.values_mut().for_each(|member| member.token = None);
         ledger.principals.values_mut().for_each(|user| user.logins.clear());
+        for receiver in Arc::make_mut(&mut ledger.settings.alerts).receivers.values_mut() {
+            receiver.url.text.clear();
+        }
+        if !nodes {
+            ledger = ledger.without_members();
+            (voters, reports) = Default::default();
+        }
         let covey_snapshot = SnapshotHeader { format: FORMAT, version: env!("CARGO_PKG_VERSION").into() };
         let taken_ms = clock::now().wall_ms;
         let snapshot =
@@ -102,8 +117,12 @@ pub(super) async fn send(text: &str, out: &mut Out) -> Result<(), Stopped> {
 /// count as gone. Without a question: what the planner does with the state as it is.
 ///
 /// # Errors
-/// The question names what does not exist, or the ledger would refuse the change.
+/// The snapshot has no nodes, the question names what does not exist, or the ledger would refuse the change.
 pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> Result<Value, Refusal> {
+    if snapshot.reports.is_empty() {
+        let hint = Some("`covey snapshot save FILE --with-nodes` saves them");
+        return Err(Refusal::new("invalid", "the snapshot does not describe the nodes", hint));
+    }
     let coverage = Coverage { missing: snapshot.missing(), ..Coverage::default() };
     let CellSnapshot { taken_ms, ledger, voters, reports, .. } = snapshot;
     let (ledger, now) = (Arc::new(ledger), Now { mono_ms: 0, wall_ms: taken_ms });

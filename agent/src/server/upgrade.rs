@@ -1,6 +1,6 @@
 //! The requests of `covey upgrade`.
 
-use agent_core::upgrade::{Node, finished_level, plan};
+use agent_core::upgrade::{Node, finished_level, plan, short_leases};
 use host::clock;
 use placement::ledger::{Command, Ledger, Release, RequestStamp, Turn, UpgradeState as Stored, UpgradeStep};
 use serde_json::{Value, json};
@@ -129,7 +129,10 @@ fn planned(ledger: &Ledger, nodes: &[Node], release: &Release, turns: &[Turn]) -
     };
     let mut nodes: Vec<UpgradedNode> = nodes.iter().map(node).collect();
     nodes.sort_by_cached_key(|node| (node.turn.unwrap_or(u32::MAX), node.name.clone()));
-    of_release(ledger, release, UpgradeState::Planned, nodes)
+    Upgrade {
+        warnings: Vec::from_iter(short_leases(ledger)),
+        ..of_release(ledger, release, UpgradeState::Planned, nodes)
+    }
 }
 
 fn of_release(ledger: &Ledger, release: &Release, state: UpgradeState, nodes: Vec<UpgradedNode>) -> Upgrade {

@@ -72,7 +72,12 @@ async fn old_unused_images_are_collected() {
     load(&nodes[0], "new:1", 2, &[100_000]);
     age(&nodes[0], &old);
     // Never reached, so only the age counts.
-    let policy = GcPolicy { max_unused_age: TEN, high_threshold_percent: 100, low_threshold_percent: 100 };
+    let policy = GcPolicy {
+        max_unused_age: TEN,
+        max_ended_age: TEN,
+        high_threshold_percent: 100,
+        low_threshold_percent: 100,
+    };
     let tidying = tokio::spawn(collect_garbage(
         nodes[0].images.clone(),
         policy,
@@ -94,7 +99,12 @@ async fn disk_pressure_removes_old_images_and_keeps_recent_ones() {
     load(&nodes[0], "new:1", 2, &[100_000]);
     age(&nodes[0], &old);
     // Always reached.
-    let policy = GcPolicy { max_unused_age: TEN, high_threshold_percent: 0, low_threshold_percent: 0 };
+    let policy = GcPolicy {
+        max_unused_age: TEN,
+        max_ended_age: TEN,
+        high_threshold_percent: 0,
+        low_threshold_percent: 0,
+    };
     let tidying = tokio::spawn(collect_garbage(
         nodes[0].images.clone(),
         policy,

@@ -63,7 +63,7 @@ impl FromStr for EnvVariable {
 /// standard input or output. As with cp, the copy is placed inside DST if DST is a directory. File modes are kept; copies in
 /// the container belong to the task's user, local copies to you. An interrupted copy leaves no partial files.
 ///
-/// Files of a task that has ended, or whose job was stopped, can be copied for up to a day, without its volumes. --previous copies
+/// Files of a task that has ended, or whose job was stopped, can be copied for a day (`collect.ended`), without its volumes. --previous copies
 /// them even if the task runs again; if there are none, those of an earlier job of this name.
 #[derive(Debug, Args)]
 #[command(

@@ -9,12 +9,12 @@ use placement::job::backup::DEFAULT_KEPT_BACKUPS;
 pub(crate) enum Snapshot {
     /// Write the jobs, settings, quotas, rights and secrets of the cell to a file
     ///
-    /// Secrets are left out unless they can be sealed to a passphrase or a key. No token, login or key of the cell is saved.
-    /// The file also has the reports of the nodes, for `covey whatif --snapshot` and `covey simulate placement --snapshot`.
+    /// Secrets and the receivers of alerts are left out unless they can be sealed to a passphrase or a key. No member, token,
+    /// login or key of the cell is saved. With --with-nodes the file describes the nodes instead of having secrets.
     /// It contains the environment variables of all jobs, so only admins may save one, and only its owner can read the file.
     #[command(
         after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --passphrase-file password\n  \
-                      covey snapshot save --stored"
+                      covey snapshot save --stored\n  covey snapshot save state.json --with-nodes"
     )]
     Save(Save),
     /// Describe a snapshot, and check that it is unchanged
@@ -60,6 +60,9 @@ pub(crate) struct Save {
     /// Save to the cell's store instead, with the secrets sealed to its password
     #[arg(long, conflicts_with_all = ["file", "passphrase_file", "key"])]
     pub(crate) stored: bool,
+    /// Add the nodes and their tasks, for `covey whatif --snapshot` and `covey simulate placement --snapshot`
+    #[arg(long, conflicts_with_all = ["stored", "passphrase_file", "key"])]
+    pub(crate) with_nodes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -82,7 +85,7 @@ pub(crate) struct Restore {
     /// Open the secrets with the private key in this file of age-keygen
     #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Leave the secrets out
+    /// Leave the secrets and the receivers of alerts out
     #[arg(long, conflicts_with_all = ["passphrase_file", "key_file"])]
     pub(crate) without_secrets: bool,
     /// Do not stop the jobs that the snapshot lacks

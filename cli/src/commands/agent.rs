@@ -5,17 +5,41 @@ mod config;
 use std::{env, io, path::PathBuf, thread, time::Duration};
 
 use agent::{
-    config::Config,
-    daemon::{self, Ready},
+    config::{Config, SOCKET},
+    daemon::{self, Lasting, Ready},
 };
 use tracing_subscriber::EnvFilter;
 
 pub(super) use self::config::default_estimate;
 use crate::{args, failure::Failure, token};
 
-/// Runs until SIGTERM or SIGINT.
+/// Runs until SIGTERM or SIGINT, also if it cannot start for a reason that will last.
 pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Failure> {
     log_to_stderr("info");
+    let mut place = (args.data.clone(), socket.clone().unwrap_or_else(|| SOCKET.into()));
+    let Err(failure) = start(args, socket, &mut place) else { return Ok(()) };
+    let cause = match &failure {
+        Failure::Agent(error) => error.lasting(),
+        Failure::Config(_) => Some(Lasting::Mistake),
+        _ => None,
+    };
+    let (Some(data), socket) = place else { return Err(failure) };
+    if !cause.is_some_and(|cause| daemon::should_wait(&data, cause)) {
+        return Err(failure);
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match runtime.map(|runtime| runtime.block_on(daemon::wait(&data, &socket, failure.to_string()))) {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(failure),
+    }
+}
+
+/// `place`: the data directory and the socket, as far as they are known.
+fn start(
+    args: args::Agent,
+    socket: Option<PathBuf>,
+    place: &mut (Option<PathBuf>, PathBuf),
+) -> Result<(), Failure> {
     let hand_over = |data: &PathBuf| {
         agent::upgrade::hand_over(data).map_err(|why| Box::new(daemon::AgentError::from(why)))
     };
@@ -23,6 +47,7 @@ pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Fa
     let data = args.data.clone();
     data.iter().try_for_each(hand_over)?;
     let config = configure(args, socket)?;
+    *place = (Some(config.data.clone()), config.socket.clone());
     if data.is_none() {
         hand_over(&config.data)?;
     }

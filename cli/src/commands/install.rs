@@ -124,7 +124,10 @@ async fn set_up(
     options.config = file.is_some().then(|| CONFIG.into());
     let config = agent::configure(options, None)?;
     let found = offline::node_in(&config.data).map_err(Box::new)?;
-    let (is_marked, runs) = (config.data.join(MARK).exists(), service::answers());
+    let session = Session::new(Endpoint::Socket(SOCKET.into()))?;
+    let waits = async || service::answers() && is_not_started(&session.ask(Call::Read(ReadCall::Cell)).await);
+    let is_marked = config.data.join(MARK).exists();
+    let runs = service::answers() && !(is_marked && waits().await);
     if runs && (!is_marked || found.is_none()) {
         let message = format_args!("`covey dev`, or an agent that was set up by hand, answers on {SOCKET}");
         return Err(conflict(message, service::TAKE_OVER));
@@ -150,10 +153,10 @@ async fn set_up(
     if !runs || changed.is_some() {
         service.start()?;
     }
-    let session = Session::new(Endpoint::Socket(SOCKET.into()))?;
     let node =
         wait_until_ready(&mut service, &session, &identity, machine.advertise.or(config.advertise)).await;
-    if node.is_err() && runs && file.is_some() && changed.is_some() && service.has_failed() {
+    if node.is_err() && runs && file.is_some() && changed.is_some() && (service.has_failed() || waits().await)
+    {
         config_file::restore()?;
         service.start()?;
         say!(
@@ -211,8 +214,11 @@ async fn wait_until_ready(
     let why = loop {
         if service::answers() {
             // Errors are expected while the agent starts.
-            let list = session.ask(Call::Read(ReadCall::Nodes)).await.ok();
-            let list: Option<List<Node>> = list.and_then(|list| document::read(&list).ok());
+            let list = session.ask(Call::Read(ReadCall::Nodes)).await;
+            if is_not_started(&list) {
+                break "its agent does not start".to_owned();
+            }
+            let list: Option<List<Node>> = list.ok().and_then(|list| document::read(&list).ok());
             if list.as_ref().is_some_and(|list| list.coverage.removed) {
                 let message =
                     format_args!("this machine was the node `{}`, which its cell has removed", me.name);
@@ -245,6 +251,11 @@ async fn wait_until_ready(
         hint: "correct the cause and repeat the command; `covey doctor` checks the connections between nodes"
             .into(),
     })
+}
+
+/// Whether the answer is that of an agent which waits after a failed start.
+fn is_not_started(answer: &Result<serde_json::Value, Failure>) -> bool {
+    matches!(answer, Err(Failure::Refused(refusal)) if refusal.code == ::agent::daemon::NOT_STARTED)
 }
 
 fn greeting(node: &Identity, addr: &str) -> String {

@@ -32,13 +32,14 @@ use crate::{
 
 pub(super) async fn snapshot(args: Snapshot, session: &Session, out: &mut Output) -> Result<(), Failure> {
     match args {
-        Snapshot::Save(Save { file: Some(file), passphrase_file, key, .. }) => {
+        Snapshot::Save(Save { file: Some(file), passphrase_file, key, with_nodes, .. }) => {
             let call = match (passphrase_file, key) {
                 (Some(path), _) => {
                     let (recipient, key) = ::agent::secrets::saved::new_key(&first_line(&path)?)?;
                     Call::Backup(BackupCall::SaveSnapshot { recipient, key: Some(key) })
                 }
                 (_, Some(recipient)) => Call::Backup(BackupCall::SaveSnapshot { recipient, key: None }),
+                (None, None) if with_nodes => Call::Backup(BackupCall::SnapshotWithNodes),
                 (None, None) => Call::Snapshot,
             };
             save(&file, download(call, session).await?, out)
@@ -131,7 +132,16 @@ fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
         .map_err(|why| Refusal::new("io", format_args!("cannot write {file}: {why}"), None))?;
     let (jobs, nodes, missing) = (snapshot.ledger.jobs.len(), snapshot.reports.len(), snapshot.missing());
     let tasks: usize = snapshot.reports.iter().map(|report| report.tasks.len()).sum();
-    let mut text = format!("saved {file} (nodes: {nodes}, jobs: {jobs}, tasks: {tasks})");
+    let mut text = match nodes {
+        0 => format!("saved {file} (jobs: {jobs})"),
+        _ => format!("saved {file} (nodes: {nodes}, jobs: {jobs}, tasks: {tasks})"),
+    };
+    let receivers = snapshot.ledger.settings.alerts.receivers.len();
+    if receivers > 0 && snapshot.secrets.is_none() {
+        text += &format!(
+            "\nreceivers of alerts that are left out: {receivers}; --passphrase-file or --key seals them into it"
+        );
+    }
     if !missing.is_empty() {
         text += &format!("\nwithout an answer, and so counted as gone: {}", printable(&missing.join(", ")));
     }

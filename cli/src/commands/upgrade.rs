@@ -88,6 +88,9 @@ async fn roll(args: args::Upgrade, session: &Session, out: &mut Output) -> Resul
         }
     }
     let plan = session.ask(change(UpgradeCall::Plan(release.clone()))).await?;
+    for warning in document::read::<Upgrade>(&plan)?.warnings {
+        say!("covey: warning: {}", printable(&warning));
+    }
     if args.dry_run {
         return out.print(&plan, output::upgrade_plan);
     }

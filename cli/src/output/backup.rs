@@ -155,11 +155,12 @@ fn named(jobs: &[JobKey]) -> String {
     names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
 }
 
-/// `secrets`: how many are set, and how many are left out.
+/// `secrets`: how many are set, and how many are left out. `receivers`: the names of those that are set.
 pub(crate) fn restore_plan(
     snapshot: &CellSnapshot,
     plan: &RestorePlan,
     (secrets, omitted): (usize, usize),
+    receivers: &[&str],
 ) -> String {
     let mut lines = Vec::new();
     for (verb, jobs) in [("starts", &plan.start), ("changes", &plan.change), ("stops", &plan.stop)] {
@@ -180,12 +181,13 @@ pub(crate) fn restore_plan(
     lines.extend((omitted > 0).then(|| {
         format!("note: secrets that are left out: {omitted}; tasks wait for those that the cell lacks")
     }));
-    let receivers: Vec<String> = snapshot.ledger.settings.alerts.receivers.keys().map(text).collect();
-    if !receivers.is_empty() {
-        let names = receivers.join(", ");
-        lines.push(format!(
-            "note: receivers of alerts are not restored: {names}; `covey alert set` names them"
-        ));
+    let saved = snapshot.ledger.settings.alerts.receivers.keys();
+    let (set, left_out): (Vec<_>, Vec<_>) = saved.partition(|name| receivers.contains(&name.as_str()));
+    for (names, what) in
+        [(set, "sets the receivers of alerts"), (left_out, "note: receivers of alerts that are left out")]
+    {
+        let names: Vec<String> = names.into_iter().map(text).collect();
+        lines.extend((!names.is_empty()).then(|| format!("{what}: {}", names.join(", "))));
     }
     lines.extend(
         snapshot

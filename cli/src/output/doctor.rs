@@ -13,8 +13,8 @@ use super::{
 const MAX_MATRIX_NODES: usize = 12;
 
 pub(crate) fn doctor(document: &Doctor) -> String {
-    let mut lines = nodes(&document.nodes);
-    lines.push('\n');
+    // An agent that cannot start knows no nodes.
+    let mut lines = if document.nodes.is_empty() { String::new() } else { nodes(&document.nodes) + "\n" };
     lines.push_str(&connections(document));
     let (hints, others): (Vec<&Finding>, Vec<&Finding>) =
         document.list.items.iter().partition(|finding| finding.severity.is(Severity::Hint));

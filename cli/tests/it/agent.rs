@@ -77,11 +77,9 @@ fn an_agent_adopts_running_containers_and_does_not_start_without_its_ledger() {
 
     let ledger = dir.join("data/ledger.redb");
     fs::rename(&ledger, dir.join("copy.redb")).unwrap();
-    let data = dir.join("data");
-    let refused =
-        covey(dir, &["agent", "--json", "--listen", "127.0.0.1:0", "--data", data.to_str().unwrap()]);
-    assert_eq!(refused.status.code(), Some(1));
-    let error: Value = serde_json::from_slice(&refused.stdout).unwrap();
+    let waits = crate::unreadable::waiting(&mut self::agent(dir));
+    let error = json(dir, &["jobs", "--json"]);
+    end(waits, Signal::SIGTERM);
     let message = error["error"]["message"].as_str().unwrap();
     assert!(message.contains("the ledger of this node is gone"), "{message}");
 

@@ -3,9 +3,11 @@
 use std::{
     env, fs,
     io::{BufRead as _, BufReader},
+    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
+    time::Instant,
 };
 
 use nix::{
@@ -182,6 +184,21 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
     refused(&node, "volume backup db/0", "is not on this node");
 }
 
+#[test]
+fn the_placer_learns_of_the_volumes_of_a_task_that_could_not_start() {
+    // The agent also reports them when it measures them, 20 s after its start.
+    let (begun, node) = (Instant::now(), Node::start("cpu=2,memory=1GiB"));
+    let file = node.dir.path().join("db.toml");
+    fs::write(&file, format!("name = 'db'{}", COUNTER.replace("[\"/busybox\"", "[\"/missing\""))).unwrap();
+    ok(&node, &format!("run {}", file.display()));
+    node.until("db/0", |task| task["reason"].as_str().is_some_and(|reason| reason.contains("/missing")));
+    let failed = begun.elapsed().as_secs();
+    until("only the store is missing", || {
+        text(&node.covey(&["volume", "backup", "db/0"])).contains("no store")
+    });
+    assert!(failed >= 2 || begun.elapsed().as_secs() < 20, "only the measurement has reported them");
+}
+
 /// Starts backups until it has stopped the process of one during its pause. Returns that process, and the command.
 fn catch_in_pause(node: &Node, is_frozen: &impl Fn() -> bool) -> (Pid, Child) {
     loop {
@@ -286,6 +303,14 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     ["grant ann read.jobs", "quota set ann batch cpu=1", "cell set lost-after=7s"]
         .iter()
         .for_each(|words| drop(ok(&old, words)));
+    let (hook, alerts) = (TcpListener::bind("127.0.0.1:0").unwrap(), old.dir.path().join("alerts.toml"));
+    let receiver =
+        format!("[[receiver]]\nname = 'ops'\nwebhook = 'http://{}/s3cret'\n", hook.local_addr().unwrap());
+    fs::write(&alerts, receiver + "[[alert]]\nname = 'mine'\nproblem = 'failing'\n").unwrap();
+    ok(&old, &format!("alert set {}", alerts.display()));
+    old.run_job(
+        "name = 'all'\nkind = 'system'\n[task]\nimage = 'hello:1'\nsettle = '0s'\nports = ['http']\n",
+    );
     set_directory(&old, store.path(), &password);
     assert!(ok(&old, &format!("snapshot save {file}")).contains("secrets that are left out: 1"));
     ok(&old, &format!("snapshot save {file} --passphrase-file {password}"));
@@ -299,6 +324,10 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
         !saved.contains("correct horse") && !saved.contains("logins") && !saved.contains("sealed"),
         "{saved}"
     );
+    let member = document(&old, "nodes")["items"][0].take();
+    for absent in ["s3cret", member["id"].as_str().unwrap(), member["addr"].as_str().unwrap(), "reports"] {
+        assert!(!saved.contains(absent), "{absent} in {saved}");
+    }
     for (changed, why) in [
         (saved[..saved.len() / 2].to_owned(), "is not a complete snapshot"),
         (saved.replace("\"format\":1", "\"format\":2"), "newer format"),
@@ -320,7 +349,8 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
         "another password",
     );
     assert!(
-        ok(&new, &format!("{restore} --dry-run")).contains("starts: one\nchanges: no job\nstops: other\n")
+        ok(&new, &format!("{restore} --dry-run"))
+            .contains("starts: all, one\nchanges: no job\nstops: other\n")
     );
     assert_eq!(document(&new, "secret ls")["items"], json!([]));
 
@@ -331,10 +361,33 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_eq!(document(&new, "job other")["state"], "stopped");
     assert_eq!(document(&new, "cell")["settings"]["lost_after_ms"], 7000);
     assert_eq!(document(&new, "quota ls")["items"][0]["owner"], "ann");
+    new.until("all/0", |task| task["state"] == "running");
+    let (before, after) = (document(&old, "alert ls"), document(&new, "alert ls"));
+    assert_eq!(
+        (&after["rules"], &after["receivers"][0]["origin"]),
+        (&before["rules"], &before["receivers"][0]["origin"])
+    );
+    // The whole URL is the same.
+    assert_eq!(document(&new, &format!("alert set {}", alerts.display()))["changed"], false);
     // Her right to read has come back with her name.
     done(login(&new).command(&["history", "root/one"]));
     // The same again changes no task.
     let pid = new.task("one/0")["pid"].clone();
-    assert_eq!(document(&new, &format!("{restore} --yes"))["unchanged"], 1);
+    assert_eq!(document(&new, &format!("{restore} --yes"))["unchanged"], 2);
     assert_eq!(new.task("one/0")["pid"], pid);
+}
+
+#[test]
+fn an_upgrade_warns_of_a_lease_that_a_restart_may_outlast() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    for (name, lease) in [("short", "4s"), ("long", "5s")] {
+        let job = SINGLETON.replace("\"one\"", &format!("'{name}'\nlease = '{lease}'"));
+        node.run_job(&job.replace("secrets", "#"));
+    }
+    until("only that job is named", || {
+        let said = text(&node.covey(&["upgrade", "--dry-run"]));
+        said.contains("warning: a lease below 5 s")
+            && said.contains("root/short")
+            && !said.contains("root/long")
+    });
 }

@@ -253,9 +253,24 @@ fn files_that_cannot_be_read_are_quarantined_and_named() {
     let temp = tempfile::tempdir().unwrap();
     let start = || Node::start(temp.path(), "n1", &["--http", "127.0.0.1:0"], "");
     start().end(Signal::SIGTERM);
-    let named = ["agent.redb", "authority.json", "binaries/choice.json", "http-keys.json", "registries.json"];
-    let made_again =
-        ["address.json", "audit.redb", "copy.redb", "level.json", "members.json", "services.json"];
+    let named = [
+        "agent.redb",
+        "authority.json",
+        "binaries/choice.json",
+        "http-cert.pem",
+        "http-keys.json",
+        "registries.json",
+    ];
+    let made_again = [
+        "address.json",
+        "audit.redb",
+        "authority.copy",
+        "identity.copy",
+        "copy.redb",
+        "level.json",
+        "members.json",
+        "services.json",
+    ];
     fs::create_dir(temp.path().join("n1/binaries")).unwrap();
     for name in named.iter().chain(&made_again) {
         fs::write(temp.path().join("n1").join(name), "{\"poison".repeat(1000)).unwrap();

@@ -31,6 +31,7 @@ mod sql;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;
+mod unreadable;
 mod usage;
 #[path = "../verbs/mod.rs"]
 mod verbs;

@@ -37,6 +37,7 @@ fn calls() -> Vec<Call> {
     let others = [
         BackupCall::Store,
         BackupCall::SaveSnapshot { recipient: "age1".into(), key: Some("YWdl".into()) },
+        BackupCall::SnapshotWithNodes,
         BackupCall::StoreSnapshot,
         BackupCall::ListSnapshots,
         BackupCall::FetchSnapshot { id: None },
@@ -65,6 +66,7 @@ fn the_wire_is_as_it_was() {
         Step::Discard,
         restore,
         Step::Look,
+        Step::CheckRoom { bytes: 9 },
     ];
     let steps = steps.map(|step| BackupRequest::Step { job: job(), index: 0, step, by: Some(by.clone()) });
     let secrets = BackupRequest::Secrets { recipient: "age1".into(), after: Some(job()), by };
@@ -75,7 +77,12 @@ fn the_wire_is_as_it_was() {
     ]);
     let responses = [
         BackupResponse::Store(store()),
-        BackupResponse::Secrets { sealed: "YWdl".into(), count: 1, last: Some(job()) },
+        BackupResponse::Secrets {
+            sealed: "YWdl".into(),
+            count: 1,
+            last: Some(job()),
+            receivers: Some("YWdl".into()),
+        },
         BackupResponse::Holders(vec![Holder { generation, node: NodeId(7) }]),
         BackupResponse::Working,
         BackupResponse::Copied { backup: Default::default(), warning: None },
@@ -86,7 +93,12 @@ fn the_wire_is_as_it_was() {
         lines(requests.map(PeerRequest::Backup).collect()),
         lines(responses.map(|it| PeerResponse::Backup(it.into())).into()),
         lines(vec![MissedBackup { task: Some((job(), 0)), failure: Some("full".into()), last_ms: Some(1) }]),
-        lines(vec![SavedSecrets { count: 1, key: None, parts: vec!["YWdl".into()] }]),
+        lines(vec![SavedSecrets {
+            count: 1,
+            key: None,
+            parts: vec!["YWdl".into()],
+            receivers: Some("YWdl".into()),
+        }]),
         lines(vec![SavedSecret { owner: "ann".into(), name: "pw".into(), value: Secret::encode(b"hi") }]),
     ];
     frozen("backup", &all.concat());

@@ -83,6 +83,7 @@ fn spec() -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
+        later_fields: Default::default(),
         lease_ms: None,
         stop_after_ms: None,
     }

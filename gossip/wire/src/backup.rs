@@ -18,6 +18,8 @@ pub enum BackupCall {
     Volumes { job: JobName, index: u32, verb: VolumeVerb },
     /// As `Call::Snapshot`, with the secrets. `recipient`: a public key of age. `key`: its private key, encrypted with a passphrase.
     SaveSnapshot { recipient: String, key: Option<String> },
+    /// As `Call::Snapshot`, with the members and their reports.
+    SnapshotWithNodes,
     /// Saves a snapshot to the store: a `documents::backup::Backup`.
     StoreSnapshot,
     /// Those in the store, newest first: a `List<documents::backup::Backup>`.
@@ -101,6 +103,8 @@ pub enum Step {
     Restore { backup: Option<String>, base: Option<String>, generation: Generation, replace: bool },
     /// Answered by `InUse`.
     Look,
+    /// The same, but refused if the disk has no room for so many bytes.
+    CheckRoom { bytes: u64 },
 }
 
 /// The answer to a [`BackupRequest`].
@@ -113,6 +117,9 @@ pub enum BackupResponse {
         sealed: String,
         count: usize,
         last: Option<SecretKey>,
+        /// Only in the first answer: see `snapshot::SavedSecrets::receivers`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        receivers: Option<String>,
     },
     /// The newest data last.
     Holders(Vec<Holder>),

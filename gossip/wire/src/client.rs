@@ -156,7 +156,7 @@ pub enum Call {
     NewHttpKey(crate::http::NewKey),
     /// Ends the user's keys on that node: an `http::KeysEnded`.
     EndHttpKeys,
-    /// The ledger and the reports of all nodes: `Item`s with the `snapshot::SnapshotPart`s of a file.
+    /// The jobs, settings and rights of the cell: `Item`s with the `snapshot::SnapshotPart`s of a file.
     Snapshot,
     /// Stores a binary of covey on the node that takes the request. After an empty `Item` the client sends its bytes. Answered by a
     /// `documents::upgrade::Uploaded`.

@@ -1,4 +1,5 @@
-//! The file of `covey snapshot save`: one JSON document with the ledger and the nodes' reports.
+//! The file of `covey snapshot save`: one JSON document with the jobs, settings and rights of the ledger. With `--with-nodes` it
+//! also has the members and their reports.
 //!
 //! Its last field is `sha256`, the checksum of all bytes before that field's comma.
 
@@ -27,10 +28,13 @@ pub struct CellSnapshot {
     pub covey_snapshot: SnapshotHeader,
     /// Milliseconds since 1970.
     pub taken_ms: u64,
-    /// Without tokens, logins, remembered requests, and all that is sealed to the authority. A restore does not use its members.
+    /// Without tokens, logins, remembered requests, and all that is sealed to the authority.
     pub ledger: Ledger,
+    /// Empty without `--with-nodes`, as are the reports and the ledger's roster. A restore uses none of them.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
     pub voters: std::collections::BTreeSet<placement::ids::NodeId>,
     /// Of the nodes that answered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reports: Vec<NodeSnapshot>,
     /// None: they were left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,6 +52,9 @@ pub struct SavedSecrets {
     pub key: Option<String>,
     /// Files of age, in base64. Each has a list of `SavedSecret` in JSON.
     pub parts: Vec<String>,
+    /// One more, with the receivers of alerts as a document of `covey alert set`. None: the cell had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receivers: Option<String>,
 }
 
 /// A secret with its value in base64.

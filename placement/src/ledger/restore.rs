@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub use self::plan::RestorePlan;
 use super::{
     Answer, Completion, Expect, Ledger, NewBounds, PrincipalRecord, Quota, Refusal, Role, Settings, Share,
-    Submission, UnknownFields,
+    Submission, SystemNodes, UnknownFields,
     apply::{CHANGED, Context},
 };
 use crate::{
@@ -41,7 +41,7 @@ pub struct RestorePart {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoredCell {
-    /// The cell keeps its own store and its receivers of alerts: their passwords are sealed to one cell.
+    /// Its store and its receivers of alerts are not used: their passwords are sealed to one cell.
     pub settings: Settings,
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
     pub bounds: BTreeMap<String, Share>,
@@ -82,6 +82,19 @@ pub struct RestoredJob {
 }
 
 impl Ledger {
+    /// What a snapshot keeps: what people have asked for, and nothing about nodes (PROTOCOL 267). Users still have their logins.
+    pub fn without_members(self) -> Ledger {
+        let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
+        let Ledger { principals, removed_users, quotas, bounds, .. } = self;
+        for record in jobs.values_mut().map(Arc::make_mut) {
+            record.nodes = SystemNodes::default();
+            record.versions.iter_mut().for_each(|version| version.node = None);
+        }
+        let cell =
+            Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, ..Ledger::default() };
+        Ledger { jobs, principals, removed_users, quotas, bounds, ..cell }
+    }
+
     pub(super) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Refusal> {
         let mut new = self.clone();
         part.cell.iter().try_for_each(|cell| new.restore_cell(at, cell))?;

@@ -10,7 +10,7 @@ use alloc::{
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
     image::ARCH,
-    job::{Job, Kind},
+    job::{Job, Kind, container::Container},
     ledger::{ALLOC_LEVEL, LEASE_LEVEL},
     obstacle::{FrozenStep, Infeasible, Obstacle},
     search::{Nodes, Place, Search},
@@ -48,7 +48,25 @@ fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
         .any(|task| !task.container.files.is_empty() || task.container.images().next().is_some());
     let files = has_files.then_some((6, "files and secrets"));
     let stack = job.task.container.stack.as_ref().map(|_| (6, "stacks"));
-    files.or(stack).or(strict).or(stops).or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
+    let mut tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
+    let keys =
+        tasks.any(|task| has_level_6_settings(&task.container)).then_some((6, "the newer keys of tasks"));
+    files
+        .or(stack)
+        .or(keys)
+        .or(strict)
+        .or(stops)
+        .or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
+}
+
+/// An older node would run the task without them.
+fn has_level_6_settings(it: &Container) -> bool {
+    let texts = [&it.hostname, &it.stop_signal, &it.volumes_of];
+    it.args.is_some()
+        || it.init
+        || it.read_only
+        || texts.iter().any(|text| text.is_some())
+        || !(it.hosts.is_empty() && it.sysctls.is_empty() && it.depends_on.is_empty())
 }
 
 impl<'a> Request<'a> {

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String};
 
-use super::{InAlloc, TaskSpec};
+use super::{InAlloc, LaterFields, TaskSpec};
 use crate::{
     ids::JobKey,
     image::Pinned,
@@ -54,6 +54,7 @@ impl Job {
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
             stop_after_ms: self.stop_after_ms,
+            later_fields: LaterFields::default(),
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
         })

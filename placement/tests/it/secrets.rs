@@ -151,6 +151,17 @@ fn a_node_that_would_ignore_secrets_gets_no_offer() {
     assert_eq!(pending(&world.plan(), world.key("ann", "web", 0)), [text]);
 }
 
+#[test]
+fn a_node_that_would_ignore_a_key_of_the_task_gets_no_offer() {
+    for keys in [json!({"read_only": true}), json!({"args": ["a"]}), json!({"hostname": "a"})] {
+        let mut world = cell();
+        world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 5);
+        world.submit("ann", "web", json!({"count": 1, "task": task(keys)}));
+        let text = "n1, n2 and n3 have a version of covey without the newer keys of tasks";
+        assert_eq!(pending(&world.plan(), world.key("ann", "web", 0)), [text]);
+    }
+}
+
 fn spec(keys: Value) -> TaskSpec {
     let read = Job::from_submission(&json!({"name": "web", "task": task(keys)})).unwrap();
     read.task_spec(0, &job("ann", "web"), &[("hello:1".into(), "sha256:1".into())].into(), 0).unwrap()

@@ -107,6 +107,7 @@ fn offers(world: &World) -> Vec<(String, u64)> {
 fn at_level_6() -> World {
     let mut world = three();
     world.entry(Command::RaiseLevel { level: 6 });
+    world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 6);
     world
 }
 

@@ -58,4 +58,20 @@ fn a_volume_moves_and_outlives_its_node() {
     covey("restart db/0");
     wait_log(other, &format!("{first} end {far} {other}"));
     assert!(cell.refused(via, &["volume", "move", "db/0", far]).contains("has older volumes"));
+
+    // A node without room is refused before the task is stopped.
+    let full = rest.iter().find(|node| ![&empty, other].contains(node)).unwrap();
+    let cpu = &nodes.iter().find(|node| node["name"] == **full).unwrap()["capacity"]["cpu_milli"];
+    let task = format!(
+        "[task]\nimage = 'hello:1'\nports = ['http']\nsettle = '0s'\nestimate = false\ncpu = '{cpu}m'"
+    );
+    cell.run(
+        via,
+        &cell.file(
+            "hog.toml",
+            &format!("name = 'hog'\nband = 'production'\nrequire = ['node={full}']\n{task}"),
+        ),
+    );
+    let refused = cell.refused(via, &["volume", "move", "db/0", full]);
+    assert!(refused.contains("needs cpu") && refused.contains("has room for"), "{refused}");
 }

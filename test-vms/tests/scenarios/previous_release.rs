@@ -6,6 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use redb::{Database, ReadableTable as _, TableDefinition};
+use serde_json::{Value, json};
+
 use crate::fixture::{Cell, Task};
 
 /// With enough CPU for its health checks, also on a busy machine and during an `exec`.
@@ -61,6 +64,63 @@ fn assert_untouched(cell: &Cell, before: &BTreeMap<u64, Task>) {
         assert_eq!(&cell.wait_running(host, "web", 3, &all), before, "as {host} lists them");
     }
     assert!(before.values().all(|task| cell.containers(&task.node).contains(&task.pid)));
+}
+
+/// Ends the agent of h1, and changes the record of its only task. Returns the record as it was.
+fn change_record(cell: &Cell, change: impl Fn(&mut Value)) -> Value {
+    let (copy, stored) = (cell.file("agent.redb", ""), cell.dir("h1").join("data/agent.redb"));
+    cell.kill_agent("h1").unwrap();
+    cell.run_script("h1", &format!("cp {} {copy}", stored.display()));
+    let database = Database::open(&copy).unwrap();
+    let write = database.begin_write().unwrap();
+    let mut tasks = write.open_table(TableDefinition::<&str, &[u8]>::new("tasks")).unwrap();
+    let read = |(key, bytes): (redb::AccessGuard<'_, &str>, redb::AccessGuard<'_, &[u8]>)| {
+        (key.value().to_owned(), serde_json::from_slice::<Value>(bytes.value()).unwrap())
+    };
+    let (key, was) = tasks.first().unwrap().map(read).unwrap();
+    let mut record = was.clone();
+    change(&mut record);
+    tasks.insert(&*key, record.to_string().as_bytes()).unwrap();
+    drop(tasks);
+    write.commit().unwrap();
+    drop(database);
+    cell.run_script("h1", &format!("cp {copy} {}", stored.display()));
+    was
+}
+
+#[test]
+#[ignore = "needs the binary of the previous release in COVEY_PREVIOUS"]
+fn unknown_fields_pass_through_the_previous_release_and_this_version() {
+    let (old, new) = (PathBuf::from(env::var("COVEY_PREVIOUS").unwrap()), test_vms::binary::covey().unwrap());
+    let (cell, later) = (Cell::with_binary("later", 1, &old), json!({"deep": [1]}));
+    let all = cell.hosts().unwrap();
+    install(&cell, "h1", &new);
+    cell.run("h1", &job(&cell, "web", 1));
+    // The previous release does not know through which node a version was submitted.
+    let submitted_on = || cell.json("h1", &["history", "web"]).unwrap()["items"][0]["node"].take();
+    assert_eq!(submitted_on(), "h1");
+    let plant =
+        |record: &mut Value| (record["later"], record["spec"]["later"]) = (later.clone(), later.clone());
+    let mut before = change_record(&cell, plant);
+    for binary in [&old, &new] {
+        cell.install_covey("h1", binary).unwrap();
+        cell.start_agent("h1").unwrap();
+        // The agent writes the record again, and the ledger.
+        let pid = cell.wait_running("h1", "web", 1, &all)[&0].pid;
+        cell.covey("h1", &["restart", "web/0"]).unwrap();
+        cell.wait("the task has restarted", || {
+            let now = cell.wait_running("h1", "web", 1, &all)[&0].pid;
+            if now == pid { Err(format!("{pid} runs")) } else { Ok(()) }
+        });
+        let record = change_record(&cell, plant);
+        assert!(record["run"].as_u64() > before["run"].as_u64() && record["later"] == later, "{record}");
+        // 0.1.0 does not keep those of the specification.
+        assert!(*binary == old || record["spec"]["later"] == later, "{record}");
+        before = record;
+    }
+    cell.start_agent("h1").unwrap();
+    cell.wait_running("h1", "web", 1, &all);
+    assert_eq!(submitted_on(), "h1");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-use std::{collections::BTreeMap, fs, net::SocketAddr};
+use std::{collections::BTreeMap, fs, net::SocketAddr, thread::sleep, time::Duration};
 
 use serde_json::Value;
 use test_vms::{
@@ -98,6 +98,7 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
         "another binary has to wait"
     );
     assert_eq!(cell.json(&placer, &["upgrade", &good, "--dry-run"]).unwrap()["id"], id);
+    a_freeze_holds_it(&cell, &placer);
     // The lab starts it again.
     cell.run_script(&placer, &format!("kill -9 {}", cell.agent_pid(&placer).unwrap().unwrap()));
     let status =
@@ -109,6 +110,23 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     assert_eq!(cell.wait_running("h1", "strict", 1, &all)[&0], strict);
     assert_eq!(cell.wait_running("h1", "web", 6, &all), before);
     after_the_upgrade(&cell, &make("9.1.0", Defect::None));
+}
+
+/// The upgrade to 9.0.0 has begun its first turn. The node ends that turn in the freeze, and no other gets one.
+fn a_freeze_holds_it(cell: &Cell, placer: &str) {
+    let has_event = |text: &str| cell.covey(placer, &["events"]).is_ok_and(|events| events.contains(text));
+    let wait_event = |text: &str| cell.wait(text, || has_event(text).then_some(()).ok_or_else(String::new));
+    wait_event("restarts as covey 9.0.0");
+    cell.wait("the cell is frozen", || cell.covey(placer, &["freeze"]).map_err(|why| why.to_string()));
+    let held = cell.json(placer, &["upgrade", "--status"]).unwrap()["nodes"].take();
+    // On a slow machine the turn may have ended already.
+    let is_in_time = !held.to_string().contains("done") && !has_event("covey 9.0.0 is well");
+    wait_event("covey 9.0.0 is well");
+    // The placer would ask the node ten times in this time.
+    sleep(Duration::from_secs(2));
+    let status = cell.json(placer, &["upgrade", "--status"]).unwrap();
+    assert!(!is_in_time || status["nodes"] == held, "{status}");
+    cell.wait("the freeze ends", || cell.covey(placer, &["thaw"]).map_err(|why| why.to_string()));
 }
 
 /// All nodes run 9.0.0 from their data directories. `package`: a binary of 9.1.0.

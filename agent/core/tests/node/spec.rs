@@ -40,6 +40,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
+        later_fields: Default::default(),
         lease_ms: None,
         stop_after_ms: None,
     }

@@ -11,7 +11,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 use super::Services;
-use crate::{logs, retained::MAX_AGE};
+use crate::logs;
 
 /// Timeout for a node to report its retained files.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -75,9 +75,8 @@ fn why(nothing: Refusal, missing: &[String]) -> Refusal {
         [] => String::new(),
         missing => format!("; no answer from {}, which may have them", missing.join(", ")),
     };
-    let hours = MAX_AGE.as_secs() / 3600;
     let message = format!(
-        "{}: a node keeps what the last run of a task has written for {hours} hours, less while its disk is full or many \
+        "{}: a node keeps what the last run of a task has written for 24 hours (`collect.ended`), less while its disk is full or many \
          others end{but}",
         nothing.message
     );

@@ -8,6 +8,8 @@ use host::clock;
 use placement::{
     ids::{NodeId, RequestId},
     ledger::{Answer, Command, Entry, JobRecord, Ledger, Refusal, RequestStamp},
+    obstacle::{format_amount, resource_name},
+    preemption::may_preempt,
 };
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
@@ -15,7 +17,7 @@ use wire::{
     Call, ChangeCall, EventRecord, JobName, ReadCall,
     backup::{BackupRequest, Step},
     documents::backup::VolumesCopied,
-    peer_request::{ForwardedRequest, VolumeSelector},
+    peer_request::{ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeSelector},
 };
 
 use super::{
@@ -129,9 +131,46 @@ impl Move<'_> {
             let hint = format!("covey volume rm {job}/{index} --on {name} deletes them");
             (format!("{name} has older volumes of {job}/{index}"), Some(hint))
         } else {
-            return is_in_use(self.services, &self.of, self.to).await.map(drop);
+            return self.check_room(ledger, &name).await;
         };
         Err(Refusal::new("conflict", why, hint.as_deref()))
+    }
+
+    /// Refuses a node without room for the task's limits, or for its volumes as they were last measured.
+    async fn check_room(&self, ledger: &Ledger, name: &str) -> Result<(), Refusal> {
+        let (key, index) = self.of.clone();
+        let record = ledger.jobs.get(&key).filter(|record| record.desired_indexes().any(|it| it == index));
+        // A task in an alloc takes its room from that.
+        if let Some(job) = record.map(|record| record.job()).transpose()?.filter(|job| job.alloc.is_none()) {
+            let NodeSnapshot { node, allocations, tasks, .. } = self.report(self.to).await?;
+            let mut free = allocations.free_capacity(&node.capacity);
+            let victims = tasks
+                .iter()
+                .filter(|it| it.state.holds_resources() && may_preempt(job.priority, it.band, it.priority));
+            victims.for_each(|it| free.release(it.band, &it.limit, &it.reservation));
+            if let Some((resource, wanted, has)) = free.first_shortage(job.band, &job.template(index).limit) {
+                let ([wanted, has], resource) =
+                    ([wanted, has].map(|it| format_amount(resource, it)), resource_name(resource));
+                let message =
+                    format_args!("{key}/{index} needs {resource} {wanted}, and {name} has room for {has}");
+                return Err(Refusal::new("conflict", message, Some("`covey nodes` shows what is free")));
+            }
+        }
+        let volumes = self.report(self.from).await?.node.volumes;
+        let bytes = volumes.get(&key.to_string()).and_then(|all| all.get(&index)).map_or(0, |it| it.bytes);
+        let request = BackupRequest::Step { job: key, index, step: Step::CheckRoom { bytes }, by: None };
+        ask(self.services, self.to, request).await.map(drop)
+    }
+
+    async fn report(&self, node: NodeId) -> Result<NodeSnapshot, Refusal> {
+        let cell = &self.services.cell;
+        if node == cell.me() {
+            return gather::own(self.services).await;
+        }
+        match cell.peers.ask(node, &PeerRequest::Snapshot).await {
+            Ok(PeerResponse::Snapshot(report)) => Ok(*report),
+            _ => Err(Refusal::new("unreachable", format_args!("{} does not answer", cell.name(node)), None)),
+        }
     }
 
     /// Whether the job may run on the node with this name.

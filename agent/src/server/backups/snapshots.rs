@@ -48,12 +48,13 @@ pub(super) async fn seal(
     blocking(move || {
         let rest = ledger.secrets.iter().filter(|(key, _)| after.as_ref().is_none_or(|after| key > after));
         let wanted = rest.filter(|(key, record)| !is_own_secret(key) && !is_lost(&who, record));
-        Ok(saved::seal_part(&who, &recipient, wanted.map(|(key, record)| (key, &**record))))
+        let receivers = ledger.settings.alerts.receivers.iter().filter(|_| after.is_none());
+        Ok(saved::seal_part(&who, &recipient, wanted.map(|(key, record)| (key, &**record)), receivers))
     })
     .await?
 }
 
-/// All secrets, sealed to `recipient`. `key`: its private key under a passphrase.
+/// All secrets and the receivers of alerts, sealed to `recipient`. `key`: its private key under a passphrase.
 pub(super) async fn secrets(
     services: &Services,
     by: &Principal,
@@ -61,12 +62,16 @@ pub(super) async fn secrets(
     key: Option<String>,
 ) -> Result<SavedSecrets, Refusal> {
     saved::parse_recipient(&recipient)?;
-    let (mut all, mut after, mut bytes) = (SavedSecrets { count: 0, key, parts: Vec::new() }, None, 0);
+    let (mut all, mut after, mut bytes) =
+        (SavedSecrets { count: 0, key, parts: Vec::new(), receivers: None }, None, 0);
     while bytes <= MAX_SNAPSHOT_BYTES {
         let request = BackupRequest::Secrets { recipient: recipient.clone(), after, by: by.clone() };
-        let BackupResponse::Secrets { sealed, count, last } = ask_authority(services, request).await? else {
+        let BackupResponse::Secrets { sealed, count, last, receivers } =
+            ask_authority(services, request).await?
+        else {
             break;
         };
+        all.receivers = all.receivers.or(receivers);
         if last.is_none() {
             return Ok(all);
         }
@@ -106,14 +111,14 @@ async fn write(
 ) -> Result<Outcome, Refusal> {
     let (store, ledger) = (store::open(services).await?, services.cell.state());
     let (password, user) = (store.password.clone(), by.cloned().unwrap_or_else(|| Principal(ROOT.into())));
-    let secrets = match ledger.secrets.is_empty() {
+    let secrets = match ledger.secrets.is_empty() && ledger.settings.alerts.receivers.is_empty() {
         true => None,
         false => {
             let (recipient, key) = blocking(move || Ok(saved::new_key(&password))).await??;
             Some(secrets(services, &user, recipient, Some(key)).await?)
         }
     };
-    let (text, turn) = snapshot::take(services, &user, secrets).await?;
+    let (text, turn) = snapshot::take(services, &user, snapshot::Extras { secrets, nodes: false }).await?;
     let (source, stage) = (work.join("source"), work.join("stage"));
     empty_dir(&source.join(DIRECTORY)).await?;
     empty_dir(&stage).await?;

@@ -9,6 +9,8 @@ use placement::{
     ids::{Generation, Principal, TaskKey},
     job::backup::BackupPolicy,
     ledger::Refusal,
+    obstacle::format_amount,
+    resources::DISK,
 };
 use wire::{
     EventRecord,
@@ -16,7 +18,7 @@ use wire::{
 };
 
 use super::{Cancel, Index, blocking, detached, document, failed, process, store, unexpected};
-use crate::{journal::of_job, probe, server::Services, volumes::relative_path};
+use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
 
 /// Of `before_backup`.
 const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
@@ -33,7 +35,10 @@ pub(super) async fn run(
     step: Step,
     by: Option<Principal>,
 ) -> Result<BackupResponse, Refusal> {
-    if step == Step::Look {
+    if let Step::CheckRoom { bytes } = step {
+        check_room(services, bytes).await?;
+    }
+    if matches!(step, Step::Look | Step::CheckRoom { .. }) {
         return is_in_use(services, &index).await.map(BackupResponse::InUse);
     }
     detached(services, |services, cancel| async move {
@@ -48,6 +53,20 @@ pub(super) async fn run(
         done
     })
     .await
+}
+
+/// Refuses volumes that would make this node evict tasks for disk space.
+async fn check_room(services: &Services, bytes: u64) -> Result<(), Refusal> {
+    let volumes = services.storage.volumes.work_dir("");
+    let disk = blocking(move || Ok(volumes.ancestors().find_map(machine::disk))).await?;
+    let Some(room) = disk.map(|disk| disk.free.saturating_sub(disk.min_free())).filter(|room| *room < bytes)
+    else {
+        return Ok(());
+    };
+    let (name, [bytes, room]) =
+        (services.cell.name(services.cell.me()), [bytes, room].map(|it| format_amount(DISK, it)));
+    let message = format_args!("the volumes have {bytes}, and the disk of {name} has room for {room}");
+    Err(Refusal::new("conflict", message, Some("free some space there, or name another node")))
 }
 
 /// Whether a task here uses the volumes, from its acceptance until its container is removed.
@@ -91,7 +110,7 @@ impl Here {
         // Ids come from other nodes, and become names of directories.
         let base_dir = |id: &str| work.join(id.replace(|c: char| !c.is_ascii_hexdigit(), "_") + ".base");
         let Outcome { backups, warning } = match step {
-            Step::Look | Step::Discard => {
+            Step::Look | Step::CheckRoom { .. } | Step::Discard => {
                 return is_in_use(&self.services, &self.index).await.map(BackupResponse::InUse);
             }
             Step::Save | Step::SaveForMove => self.save(work, *step == Step::Save).await?,

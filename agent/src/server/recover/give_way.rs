@@ -23,7 +23,7 @@ use wire::recovery::{RecoveryRequest, ReportPart};
 use super::{failed, strangers, survey};
 use crate::{
     cell::Cell,
-    dir::{read_json, remove, write_json},
+    dir::{quarantine, remove, write_json},
     server::{Services, no_quorum},
 };
 
@@ -150,7 +150,8 @@ async fn give_way(
 }
 
 fn read(path: &Path) -> Result<Surplus, Refusal> {
-    Ok(read_json(path, "changes from before a recovery").map_err(failed)?.unwrap_or_default())
+    let read = quarantine::read_json(path.parent().unwrap_or(path), path, "changes from before a recovery");
+    Ok(read.map_err(failed)?.unwrap_or_default())
 }
 
 /// Reports all to the placer. It is safe to repeat this.

@@ -72,7 +72,7 @@ struct ConfigFile {
     /// Where images are pulled from.
     #[serde(default)]
     registry: RegistryTable,
-    /// When unused images are removed.
+    /// When unused images, and the files of ended tasks, are removed.
     #[serde(default)]
     collect: CollectTable,
     /// How the node predicts the usage of its tasks.
@@ -113,12 +113,14 @@ struct RegistryTable {
     mirror: BTreeMap<String, Vec<Mirror>>,
 }
 
-/// Table `collect`: when unused images are removed.
+/// Table `collect`: when unused images, and the files of ended tasks, are removed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CollectTable {
     /// Images that no job has used for this time are removed. Default `7d`.
     unused: Option<String>,
+    /// The logs and files of an ended task are kept for this time, unless the disk is short. Default `24h`.
+    ended: Option<String>,
     /// If the disk is fuller than this, in percent, the longest unused images are removed. Default 85.
     above: Option<u8>,
     /// They are removed until the disk is below this, in percent. Default 75.
@@ -276,10 +278,14 @@ impl RegistryTable {
 impl CollectTable {
     fn rules(self) -> Result<GcPolicy, String> {
         let usual = GcPolicy::default();
-        let unused = match self.unused {
-            None => usual.max_unused_age,
-            Some(text) => text.parse::<DurationArg>().map_err(|why| format!("collect.unused: {why}"))?.0,
+        let time = |key, text: Option<String>, usual| match text {
+            None => Ok(usual),
+            Some(text) => {
+                text.parse::<DurationArg>().map(|it| it.0).map_err(|why| format!("collect.{key}: {why}"))
+            }
         };
+        let max_unused_age = time("unused", self.unused, usual.max_unused_age)?;
+        let max_ended_age = time("ended", self.ended, usual.max_ended_age)?;
         let (above, below) = (
             self.above.unwrap_or(usual.high_threshold_percent),
             self.below.unwrap_or(usual.low_threshold_percent),
@@ -289,7 +295,12 @@ impl CollectTable {
                 "collect.above = {above}, collect.below = {below}: both are percentages of the disk, and below must not exceed above"
             ));
         }
-        Ok(GcPolicy { max_unused_age: unused, high_threshold_percent: above, low_threshold_percent: below })
+        Ok(GcPolicy {
+            max_unused_age,
+            max_ended_age,
+            high_threshold_percent: above,
+            low_threshold_percent: below,
+        })
     }
 }
 

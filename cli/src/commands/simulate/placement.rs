@@ -24,9 +24,12 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
     let tasks = args.tasks.as_deref().map_or(Ok(tasks), cell_files::tasks)?;
     if args.snapshot.is_some() && (nodes.is_empty() || tasks.is_empty()) {
         let message = "the snapshot has no nodes, or no tasks that should run";
-        return Err(
-            Refusal::new("invalid", message, Some("--nodes and --tasks take them from CSV files")).into()
-        );
+        return Err(Refusal::new(
+            "invalid",
+            message,
+            Some("save it --with-nodes; or --nodes and --tasks take them from CSV files"),
+        )
+        .into());
     }
     let progress = bar("places", "{bar:30} {pos}/{len} {msg}");
     progress.set_length(tasks.len() as u64);

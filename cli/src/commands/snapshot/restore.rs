@@ -1,6 +1,6 @@
 //! `covey snapshot restore`. It compares the snapshot with one of the present, and sends the difference in parts.
 
-use ::agent::secrets::saved::{self, Opener};
+use ::agent::secrets::saved::{self, Opened, Opener};
 use placement::{
     ids::JobKey,
     ledger::{Refusal, RestorePlan},
@@ -8,7 +8,7 @@ use placement::{
 use serde_json::{Value, json};
 use wire::{
     Call, ChangeCall, JobName,
-    backup::BackupChange,
+    backup::{BackupCall, BackupChange},
     snapshot::{CellSnapshot, SavedSecret},
 };
 
@@ -24,9 +24,11 @@ use crate::{
 
 pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let snapshot = load(&args.source, session).await?;
-    let secrets = open_secrets(&args, &snapshot)?;
-    let present =
-        snapshot_file::parse(&download(Call::Snapshot, session).await?, "the present state".as_ref())?;
+    let Opened { secrets, receivers } = open_secrets(&args, &snapshot)?;
+    let present = download(Call::Backup(BackupCall::SnapshotWithNodes), session).await?;
+    let present = snapshot_file::parse(&present, "the present state".as_ref())?;
+    let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
+    let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();
     let plan = RestorePlan::new(&snapshot.ledger, &present.ledger, args.keep_others, &::agent::proxy_job())?;
     let names = |jobs: &[JobKey]| jobs.iter().map(ToString::to_string).collect::<Vec<_>>();
     let omitted = snapshot.omitted_secrets
@@ -34,9 +36,9 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     let mut document = json!({
         "restored": !args.dry_run, "start": names(&plan.start), "change": names(&plan.change), "stop": names(&plan.stop),
         "unchanged": plan.unchanged, "ended": plan.ended, "with_volumes": names(&plan.with_volumes),
-        "secrets": secrets.len(), "omitted_secrets": omitted,
+        "secrets": secrets.len(), "omitted_secrets": omitted, "receivers": named,
     });
-    let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted));
+    let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted), &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);
         return out.print(&document, |_: &Value| planned);
@@ -60,6 +62,7 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     // Before the jobs, so that each task starts once, and with the right values.
     let first = changes.len().min(1);
     changes.splice(first..first, secrets.into_iter().map(set));
+    changes.extend(receivers.map(|document| ChangeCall::SetAlerts { owner: None, document }));
     for (sent, change) in changes.into_iter().enumerate() {
         session.ask(Call::Change(change)).await.inspect_err(|_| {
             if sent > 0 {
@@ -70,11 +73,9 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     out.print(&document, |_: &Value| done)
 }
 
-fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Vec<SavedSecret>, Failure> {
-    let Some(sealed) = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 && !args.without_secrets)
-    else {
-        return Ok(Vec::new());
-    };
+fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {
+    let sealed = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 || sealed.receivers.is_some());
+    let Some(sealed) = sealed.filter(|_| !args.without_secrets) else { return Ok(Opened::default()) };
     let opener = match (&args.passphrase_file, &args.key_file) {
         (Some(path), _) => Opener::Passphrase(secret::first_line(path)?),
         (_, Some(path)) => Opener::Key(secret::small_file(path)?),

@@ -29,6 +29,8 @@ pub struct Upgrade {
     pub ledger_level: u32,
     /// The newest level that `version` knows.
     pub version_level: Option<u32>,
+    /// Only in a plan: tasks that may not outlast the restart of their agent.
+    pub warnings: Vec<String>,
     /// Whether the request has changed anything.
     pub changed: bool,
 }

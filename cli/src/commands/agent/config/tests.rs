@@ -93,8 +93,15 @@ fn registries_and_image_collection_are_configured_in_the_file() {
     let unused = Duration::from_secs(36 * 3600);
     assert_eq!(
         config.collect,
-        GcPolicy { max_unused_age: unused, high_threshold_percent: 90, low_threshold_percent: 80 }
+        GcPolicy {
+            max_unused_age: unused,
+            high_threshold_percent: 90,
+            low_threshold_percent: 80,
+            ..GcPolicy::default()
+        }
     );
+    let ended = written("[collect]\nended = \"3d\"\n").unwrap().collect.max_ended_age;
+    assert_eq!(ended, Duration::from_secs(3 * 86_400));
     let why = written("[collect]\nabove = 50\n").unwrap_err();
     assert!(why.contains("collect.above = 50, collect.below = 75"), "{why}");
     assert!(

@@ -1,0 +1,52 @@
+//! Small files that nothing else can replace are stored twice: as `NAME.json`, and as `NAME.copy` (PROTOCOL 264).
+//!
+//! Earlier versions change only the first. So the copy counts only while the first is damaged, and follows it at each reading.
+
+use std::path::{Path, PathBuf};
+
+use host::private_files::FILE_MODE;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{DirError, quarantine, read_json, write_json};
+
+/// Where the copy of a file is.
+pub(crate) fn copy_of(path: &Path) -> PathBuf {
+    path.with_extension("copy")
+}
+
+pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<(), DirError> {
+    write_json(path, value, FILE_MODE)?;
+    write_copy(path, value)
+}
+
+/// On a full disk there is no copy until the next start, which is better than an old one.
+fn write_copy(path: &Path, value: &impl Serialize) -> Result<(), DirError> {
+    write_json(&copy_of(path), value, FILE_MODE).or_else(|_| super::remove(&copy_of(path)))
+}
+
+pub(crate) fn remove(path: &Path) -> Result<(), DirError> {
+    super::remove(&copy_of(path)).and_then(|()| super::remove(path))
+}
+
+/// Reads the file, and repairs it or its copy. If neither `is_sound`, the result is that of the file. The directory must be locked.
+pub(crate) fn read<T: Serialize + DeserializeOwned + PartialEq>(
+    path: &Path,
+    what: &'static str,
+    is_sound: impl Fn(&T) -> bool,
+) -> Result<Option<T>, DirError> {
+    let copy = read_json::<T>(&copy_of(path), what).ok().flatten().filter(&is_sound);
+    let why = match read_json::<T>(path, what) {
+        Ok(None) => return super::remove(&copy_of(path)).map(|()| None),
+        Ok(Some(value)) if is_sound(&value) => {
+            if copy.as_ref() != Some(&value) {
+                write_copy(path, &value)?;
+            }
+            return Ok(Some(value));
+        }
+        Ok(Some(_)) if copy.is_some() => "its keys do not fit together".to_owned(),
+        Err(DirError::Unreadable { why, .. }) if copy.is_some() => why,
+        other => return other,
+    };
+    quarantine::replace(path, &copy_of(path), &why)?;
+    write_copy(path, &copy).map(|()| copy)
+}

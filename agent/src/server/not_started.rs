@@ -1,0 +1,66 @@
+//! The answers of an agent that cannot start (see `daemon::wait`).
+
+use std::time::Duration;
+
+use gossip::frame::{self, FrameError};
+use host::clock;
+use placement::ledger::Refusal;
+use serde_json::{Value, json};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{UnixListener, UnixStream},
+    time::{sleep, timeout},
+};
+use wire::{
+    Call,
+    documents::{
+        Coverage,
+        doctor::{Doctor, Finding, Severity},
+    },
+};
+
+use super::{MAX_REFUSED_BYTES, Out, REFUSED_REQUEST_TIMEOUT, finish, http, not_root};
+use crate::api;
+
+/// The code of its refusals, and the kind of its finding.
+pub const NOT_STARTED: &str = "not_started";
+const EFFECT: &str = "its containers keep running, but it starts none, and other nodes take it for gone";
+const HINT: &str = "correct that, and start the agent again (systemctl restart covey); see docs/recovery.md";
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Accepts connections; does not return.
+pub(crate) async fn serve(listener: UnixListener, why: String) {
+    let why = format!("the agent on this machine cannot start: {why}");
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(answer(stream, why.clone()))),
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
+async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
+    let uid = stream.peer_cred().map_err(FrameError::Broken)?.uid();
+    let refusal = if uid == 0 { Refusal::new(NOT_STARTED, &why, Some(HINT)) } else { not_root(uid) };
+    if timeout(REFUSED_REQUEST_TIMEOUT, http::is_http(&stream)).await == Ok(true) {
+        return http::refuse(stream, refusal).await.map_err(FrameError::Broken);
+    }
+    let (mut read, write) = stream.into_split();
+    let (mut out, limit) = (Out::new(write), if uid == 0 { u64::MAX } else { MAX_REFUSED_BYTES });
+    let request = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<Value>(&mut (&mut read).take(limit))).await;
+    let result = match request {
+        Ok(Ok(Some(request))) if uid == 0 && request["call"] == json!(Call::Doctor) => {
+            out.item(doctor(why)).await
+        }
+        _ => Err(refusal.into()),
+    };
+    finish(&mut out, result).await
+}
+
+fn doctor(text: String) -> Value {
+    let (severity, kind) = (Severity::Wrong.into(), NOT_STARTED.into());
+    let finding =
+        Finding { severity, kind, nodes: Vec::new(), text, means: EFFECT.into(), hint: HINT.into() };
+    let coverage = Coverage { stale: true, ..Coverage::default() };
+    json!(Doctor { list: api::list(clock::now().wall_ms, coverage, vec![finding]), ..Doctor::default() })
+}

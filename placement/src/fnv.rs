@@ -1,0 +1,7 @@
+//! The hash function FNV-1a (Fowler, Noll, Vo). It is the same on all nodes and in all versions, and does not resist attacks.
+
+/// FNV-1a with 64 bits.
+pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    bytes.into_iter().fold(0xcbf2_9ce4_8422_2325, step)
+}
