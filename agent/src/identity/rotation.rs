@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use wire::{AuthorityKey, rotation::Authorities};
 
 use super::{AUTHORITY, Identity, IdentityError, IdentityHandle, handle::State};
-use crate::dir::{ROTATION_KEYS, quarantine, remove, write_json};
+use crate::dir::{ROTATION_KEYS, quarantine, remove, twice, write_json};
 
 /// The second authority of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ impl IdentityHandle {
             state.rotation_keys.change(&self.dir, |known| *known == new.fingerprint, Some(held))?;
         }
         // First: an agent does not start with the key of another authority.
-        remove(&self.dir.join(AUTHORITY))?;
+        twice::remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         let other = OtherAuthority {
             fingerprint: old.cell.clone(),
@@ -129,7 +129,7 @@ impl IdentityHandle {
         let mut state = self.state();
         let mut identity = state.identity.clone();
         if let Some((key, authority)) = state.rotation_keys.get(&identity.cell).cloned() {
-            write_json(&self.dir.join(AUTHORITY), &key, 0o600)?;
+            twice::write(&self.dir.join(AUTHORITY), &key)?;
             state.authority = Some(authority);
         }
         state.rotation_keys.change(&self.dir, |known| known != old && *known != identity.cell, None)?;

@@ -70,7 +70,8 @@ pub(super) async fn is_http(stream: &UnixStream) -> bool {
 
 /// Answers a user other than root, without parsing the request.
 pub(super) async fn refuse(stream: UnixStream, error: Refusal) -> std::io::Result<()> {
-    refuse_with(stream, "403 Forbidden", error).await
+    let status = if error.code == "denied" { "403 Forbidden" } else { "503 Service Unavailable" };
+    refuse_with(stream, status, error).await
 }
 
 /// The same with another status.

@@ -33,6 +33,7 @@ mod sql;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;
+mod unreadable;
 mod usage;
 #[path = "../verbs/mod.rs"]
 mod verbs;
