@@ -1,6 +1,7 @@
 //! The cell as this node knows it: the other nodes, the ledger and the active placer.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -14,7 +15,10 @@ use placement::{
     ids::{Activation, NodeId},
     ledger::Ledger,
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
 use wire::{
     peer_request::{PeerRequest, PeerResponse},
     recovery::{RecoveryRequest, Standing},
@@ -54,10 +58,13 @@ pub struct Cell {
     /// and after it has met one.
     new_until: Arc<AtomicU64>,
     unsure_until: Arc<AtomicU64>,
+    /// Notified when another node has refused this one as a worker. It may have been demoted.
+    pub(crate) called_worker: Arc<Notify>,
 }
 
 impl Cell {
     pub fn new(peers: Peers, ledger: LedgerHandle) -> Cell {
+        peers.follow_roles(ledger.view());
         let acting = Arc::new(watch::Sender::new(None));
         let new_until = Arc::new(AtomicU64::new(clock::now().mono_ms + NEWER_GENERATION_WAIT_MS));
         Cell {
@@ -67,6 +74,7 @@ impl Cell {
             duplicate_until: Arc::default(),
             new_until,
             unsure_until: Arc::default(),
+            called_worker: Arc::default(),
         }
     }
 
@@ -77,6 +85,15 @@ impl Cell {
     /// The ledger as this node has it: the state of a voter, or a copy.
     pub fn state(&self) -> Arc<Ledger> {
         self.ledger.state()
+    }
+
+    /// The nodes that are alive and no workers. This node may be one of them.
+    pub fn full_nodes_alive(&self) -> BTreeSet<NodeId> {
+        let mut alive = self.peers.alive();
+        alive.retain(|node| {
+            !if *node == self.me() { self.peers.is_worker_here() } else { self.peers.is_worker(*node) }
+        });
+        alive
     }
 
     /// Waits until this node's ledger has all that the placer's has now, one second at most.

@@ -157,9 +157,16 @@ async fn renewed(
     if let Some(made) = by_itself(cell, held, &key) {
         return made;
     }
+    from_others(cell, identity).await
+}
+
+/// Asks other nodes for the next certificate.
+pub(crate) async fn from_others(cell: &Cell, identity: &Identity) -> Result<String, CertificateError> {
+    let key = Key::from_pem(&identity.key)?;
     let question = PeerRequest::Renew { public_key: key.public().clone() };
     let voters = cell.ledger.voters();
-    let alive = cell.peers.members();
+    let mut alive = cell.peers.members();
+    alive.retain(|node, _| !cell.peers.is_worker(*node));
     // Known voters are asked first. A copy of the ledger may not contain the voters, so other nodes are asked
     // too.
     let others = cell.placer().into_iter().chain(voters).filter(|node| alive.contains_key(node));
@@ -190,7 +197,7 @@ async fn returned(
         return made;
     }
     let state = cell.state();
-    let known = state.roster.iter().filter(|(node, _)| **node != cell.me());
+    let known = state.full_nodes().filter(|(node, _)| **node != cell.me());
     let known = known.filter_map(|(node, member)| {
         cell.peers.address(*node).or_else(|| member.addr.as_deref()?.parse().ok())
     });

@@ -15,6 +15,7 @@ mod open;
 mod own_ports;
 pub mod placer;
 pub mod raft_transport;
+mod role;
 mod session_stream;
 mod silent_machine;
 mod start;
@@ -76,17 +77,18 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     }
 
     let agent = assemble(&config, open(&config).await?)?;
-    let Started { running, report, requests, left, mut duplicate, mut next_binary } =
+    let Started { running, report, requests, left, new_role, mut duplicate, mut next_binary } =
         agent.start(&config, &supervisor);
     ready(report);
     let end = tokio::select! {
-        _ = terminate.recv() => End::Told,
-        _ = interrupt.recv() => End::Told,
-        () = left.notified() => End::Left,
-        Ok(met) = duplicate.wait_for(Option::is_some) => met.map_or(End::Told, End::DuplicateNode),
-        Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
-        Some(why) = failures.recv() => End::Fault(why),
-    };
+            _ = terminate.recv() => End::Told,
+            _ = interrupt.recv() => End::Told,
+            () = left.notified() => End::Left,
+    () = new_role.notified() => End::NewRole(config.exe.clone()),
+            Ok(met) = duplicate.wait_for(Option::is_some) => met.map_or(End::Told, End::DuplicateNode),
+            Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
+            Some(why) = failures.recv() => End::Fault(why),
+        };
     requests.abort();
     let _ = fs::remove_file(&config.socket);
     running.end(end).await

@@ -78,9 +78,11 @@ async fn send(history: &History, cell: &Cell, origin: NodeId, to: NodeId) -> boo
     false
 }
 
-/// Stores sums that the node `from` has sent. It cannot change those of another node that is alive.
+/// Stores sums that the node `from` has sent. It cannot change those of another node that is alive, and a worker those of no other.
 pub(crate) async fn store(history: &History, cell: &Cell, from: NodeId, sums: Vec<DailySum>) -> PeerResponse {
-    let may_send = |sum: &DailySum| sum.file.node == from || !cell.peers.is_alive(sum.file.node);
+    let may_send = |sum: &DailySum| {
+        sum.file.node == from || !cell.peers.is_alive(sum.file.node) && !cell.peers.is_worker(from)
+    };
     let stored = match sums.iter().all(may_send) {
         true => history.store_sums(sums).await,
         false => Err(history::Error::Refused("a node that is alive sends its sums itself")),

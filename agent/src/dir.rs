@@ -61,9 +61,10 @@ pub enum DirError {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 15] = [
+const OF_THE_CELL: [&str; 16] = [
     HTTP_KEYS,
     IDENTITY,
+    WORKER,
     KNOWN_LEVEL,
     SURPLUS,
     "authority.json",
@@ -80,6 +81,9 @@ const OF_THE_CELL: [&str; 15] = [
 ];
 /// The node's key and certificates.
 pub(crate) const IDENTITY: &str = "identity.json";
+
+/// Marks a directory that has only what a worker may have.
+pub(crate) const WORKER: &str = "worker";
 
 /// The hashes of the keys of the HTTP API.
 pub(crate) const HTTP_KEYS: &str = "http-keys.json";

@@ -19,6 +19,7 @@ mod serve;
 mod shared_fetch;
 mod transfer;
 mod variants;
+mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,6 +47,7 @@ pub use self::{
     serve::handle_request,
     shared_fetch::{FetchPhase, Fetched},
     variants::own_manifest,
+    workers::handle_for_worker,
 };
 use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle};
 

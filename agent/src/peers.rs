@@ -1,24 +1,29 @@
 //! The other nodes: which of them are alive, the last addresses of those that are not, and streams to them.
-//! This module decides nothing.
+//! Nothing is sent to or by a worker that its table forbids, and its answers are corrected here (PROTOCOL 270, 275).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
+use agent_core::workers::Belief;
 use gossip::{
     frame::FrameError,
     peer::Peer,
     transport::{ConnectError, Stream, StreamKind, Transport},
 };
+use ledger::LedgerView;
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    worker::Passage,
+};
 
 /// Timeout of a request that is answered at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +31,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LEDGER_BYTES: usize = 4 << 30;
 /// A third of the time after which an unused connection is closed.
 const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
+
+const NOT_FOR_WORKERS: &str = "the node is a worker, and is not trusted with this";
+const NO_BACKUPS: &str = "volumes are not copied to or from a worker: it would need the password of the store, which opens all backups";
 
 /// A request to another node has failed.
 #[derive(Debug, thiserror::Error)]
@@ -67,17 +75,55 @@ pub struct Peers {
     suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// The last addresses of nodes, for when they are not alive.
     last: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
+    /// It says which nodes are workers.
+    ledger: Arc<OnceLock<Arc<LedgerView>>>,
 }
 
 impl Peers {
     /// `members`: the live members, without this node.
     pub fn new(me: NodeId, transport: Transport, members: watch::Receiver<BTreeMap<NodeId, Peer>>) -> Peers {
-        Peers { me, transport, members, suspects: watch::channel(BTreeSet::new()).1, last: Arc::default() }
+        Peers {
+            me,
+            transport,
+            members,
+            suspects: watch::channel(BTreeSet::new()).1,
+            last: Arc::default(),
+            ledger: Arc::default(),
+        }
     }
 
     /// Adds the live members that membership suspects. Without this, none is suspected.
     pub fn with_suspects(self, suspects: watch::Receiver<BTreeSet<NodeId>>) -> Peers {
         Peers { suspects, ..self }
+    }
+
+    /// Takes the roles of nodes from this ledger, also in all clones.
+    pub(crate) fn follow_roles(&self, ledger: Arc<LedgerView>) {
+        self.ledger.get_or_init(|| ledger);
+    }
+
+    /// Whether another node is a worker. Of one that the ledger does not know yet, its certificate says it.
+    pub fn is_worker(&self, node: NodeId) -> bool {
+        let known = self.ledger.get().and_then(|view| view.ledger().knows_worker(node));
+        known.unwrap_or_else(|| self.transport.shows_worker(node))
+    }
+
+    /// Whether this agent runs as a worker. It restarts when its role changes.
+    pub fn is_worker_here(&self) -> bool {
+        self.transport.began_as_worker()
+    }
+
+    /// `why`: for the user, if `node` is the worker.
+    fn check_passage(&self, node: NodeId, passage: Passage, why: &str) -> Result<(), AskError> {
+        let roles = (self.is_worker_here(), self.is_worker(node));
+        if passage.allows(roles) {
+            return Ok(());
+        }
+        let refusal = match roles {
+            (true, _) => Refusal::new("denied", "this node is a worker, and may not ask that", None),
+            _ => Refusal::new("denied", why, Some("`covey node promote NODE` makes it a full node")),
+        };
+        Err(AskError::Refused { node, refusal })
     }
 
     /// The suspected members, with a notification of each change.
@@ -147,7 +193,10 @@ impl Peers {
         let peer = here.or_else(last).or_else(connected);
         // A connection to itself would look like that of a duplicate node.
         let peer = peer.filter(|_| node != self.me()).ok_or(AskError::Unknown(node))?;
-        Ok(self.transport.open(peer, lane).await?)
+        let stream = self.transport.open(peer, lane).await?;
+        // Only now is its certificate known.
+        self.check_passage(node, lane.passage(), NOT_FOR_WORKERS)?;
+        Ok(stream)
     }
 
     /// Keeps a connection open to each of these nodes that is alive. Never returns.
@@ -176,12 +225,18 @@ impl Peers {
             let mut answers = self.begin(node, question).await?;
             answers.next().await
         };
-        timeout(after, asked).await.map_err(|_| AskError::Silent { node, after })?
+        let mut answer = timeout(after, asked).await.map_err(|_| AskError::Silent { node, after })??;
+        if let Some(view) = self.ledger.get().filter(|_| self.is_worker(node)) {
+            Belief::new(&view.ledger(), node).answer(&mut answer, host::clock::now().wall_ms);
+        }
+        Ok(answer)
     }
 
     /// Sends a request that is answered in parts. The caller sets a timeout of its own.
     pub async fn begin(&self, node: NodeId, question: &PeerRequest) -> Result<Answers, AskError> {
         let mut stream = self.open(node, StreamKind::PeerRequest).await?;
+        let why = if matches!(question, PeerRequest::Backup(_)) { NO_BACKUPS } else { NOT_FOR_WORKERS };
+        self.check_passage(node, question.passage(), why)?;
         stream.write(question).await.map_err(|source| AskError::Frame { node, source })?;
         Ok(Answers { node, stream })
     }

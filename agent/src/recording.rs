@@ -55,11 +55,13 @@ pub(crate) async fn sample(node: NodeHandle, journal: Journal, cell: Cell) {
     }
 }
 
-/// The live members that follow a node in the order of ids, as a ring. The first ones keep its copies.
+/// The live full nodes that follow a node in the order of ids, as a ring. The first ones keep its copies.
 pub(crate) fn successors(cell: &Cell, of: NodeId, count: usize) -> Vec<NodeId> {
     let ledger = cell.state();
     let ring = ledger.roster.range(of..).chain(ledger.roster.range(..of));
-    let others = ring.filter(|(node, member)| **node != of && !member.leaving && cell.peers.is_alive(**node));
+    let others = ring.filter(|(node, member)| {
+        **node != of && member.worker.is_none() && !member.leaving && cell.peers.is_alive(**node)
+    });
     others.map(|(node, _)| *node).take(count).collect()
 }
 

@@ -14,6 +14,7 @@ use host::clock;
 use placement::{
     ids::{NodeId, TaskKey},
     ledger::{Answer, Command, Entry, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
+    view::NodeStatus,
 };
 use ring::hmac;
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
@@ -118,10 +119,23 @@ pub(crate) async fn answer(
     name: String,
     (recipient, have): (&str, u64),
 ) -> Result<PeerResponse, Refusal> {
-    let has_task = placer.read(move |core| core.view()?.1.nodes.get(&node)?.tasks.get(&task).map(drop));
+    let is_worker = cell.peers.is_worker(node);
+    let has_task = placer.read(move |core| {
+        let view = core.view()?.1.nodes.get(&node)?;
+        let copy = view.tasks.get(&task)?;
+        // A worker does not keep a task by ignoring its stop, or by ending its session.
+        let has_lost = view.status != NodeStatus::Live
+            || view.stops.get(&task).is_some_and(|stop| *stop >= copy.generation);
+        (!is_worker || !has_lost).then_some(())
+    });
     let unknown = || Refusal::new(NOT_YET, "it does not know of this task on this node", None);
     has_task.await.flatten().ok_or_else(unknown)?;
     let ledger = cell.state();
+    if is_worker
+        && !ledger.entrusted_to(node).tasks.get(&task).is_some_and(|task| task.secrets.contains(&name))
+    {
+        return Err(unknown());
+    }
     let (job, _) =
         ledger.job_by_uid(task.uid).filter(|(_, job)| job.has_needed_secret(&name)).ok_or_else(unknown)?;
     let record = find(cell, who, &SecretKey { owner: job.owner.clone(), name })?;

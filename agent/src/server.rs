@@ -49,6 +49,7 @@ mod upgrade;
 mod usage;
 mod volume;
 mod watch;
+pub(crate) mod worker;
 
 use std::{
     io::ErrorKind,
@@ -125,6 +126,7 @@ pub(crate) struct Services {
     pub(crate) recovery: recover::State,
     pub(crate) upgrades: crate::upgrade::Upgrades,
     pub(crate) backups: backups::State,
+    pub(crate) worker_events: worker::QuietUntil,
     /// This node's last diagnosis for `covey doctor`.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,
@@ -277,7 +279,8 @@ async fn client(
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
     };
-    let admitted = admit(&request, services.cell.me());
+    let admitted =
+        worker::admits(services, &client, &request.call).and_then(|()| admit(&request, services.cell.me()));
     let stamp =
         match admitted.and_then(|stamp| removed::admits(&services.identity, &request.call).map(|()| stamp)) {
             Ok(stamp) => stamp,

@@ -53,6 +53,8 @@ use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
 use wire::ChangeCall;
 
+use wire::worker::WorkerChange;
+
 use crate::{
     args::{self, Cli, Global, Verb},
     endpoint::Endpoint,
@@ -189,6 +191,15 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Upgrade(args) => upgrade::upgrade(args, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
         Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
+        Verb::Node(args::cell::Node::Promote { name }) => {
+            node::role(name, WorkerChange::Promote, session, out).await
+        }
+        Verb::Node(args::cell::Node::Demote { name }) => {
+            node::role(name, WorkerChange::Demote, session, out).await
+        }
+        Verb::Node(args::cell::Node::Capacity { name, capacity }) => {
+            node::role(name, WorkerChange::Capacity(capacity.0), session, out).await
+        }
         Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
         Verb::Ui(args) => ui::ui(args, session, out).await,
         Verb::Doctor => doctor::doctor(session, out).await,
@@ -268,6 +279,9 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Upgrade(args) => args.action().into(),
         Verb::Leave(_) => "leave the cell".into(),
         Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),
+        Verb::Node(args::cell::Node::Promote { name }) => format!("promote {name}"),
+        Verb::Node(args::cell::Node::Demote { name }) => format!("demote {name}"),
+        Verb::Node(args::cell::Node::Capacity { name, .. }) => format!("set the capacity of {name}"),
         Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),
         Verb::Cell(args::cell::Cell { verb: None }) => "show the cell".into(),
         Verb::Cell(_) => "change the cell's settings".into(),

@@ -222,6 +222,9 @@ def refusals():
     call("DELETE", TASK + "/volumes", name="none", status=404)
     call("POST", "/nodes/{node}/prune", node="none", status=404)
     call("DELETE", "/nodes/{node}", status=409)
+    assert not call("POST", "/nodes/{node}/promote")["changed"]
+    call("POST", "/nodes/{node}/demote", status=409)
+    call("POST", "/nodes/{node}/capacity", {"capacity": {"cpu_milli": 1000}}, status=409)
     call("POST", "/leave", status=409)
     call("POST", "/cell/recover", query={"dry_run": ""}, status=409)
     call("POST", "/recovery", {"verb": "drop", "names": [], "all": True})

@@ -183,7 +183,7 @@ struct MembershipLoop {
     suspects: watch::Sender<BTreeSet<NodeId>>,
     incoming: mpsc::Sender<Event>,
     /// Results of state syncs.
-    seen: mpsc::Sender<Vec<MemberState>>,
+    seen: mpsc::Sender<(NodeId, Vec<MemberState>)>,
     /// Results of the search for a duplicate of this node: its address, and whether it is there and started first.
     sought: mpsc::UnboundedSender<(Peer, Option<bool>)>,
 }
@@ -193,7 +193,7 @@ impl MembershipLoop {
         mut self,
         seeds: Vec<SocketAddr>,
         mut events: mpsc::Receiver<Event>,
-        mut heard: mpsc::Receiver<Vec<MemberState>>,
+        mut heard: mpsc::Receiver<(NodeId, Vec<MemberState>)>,
         mut found: mpsc::UnboundedReceiver<(Peer, Option<bool>)>,
         mut commands: mpsc::UnboundedReceiver<DriverCommand>,
     ) {
@@ -217,7 +217,10 @@ impl MembershipLoop {
                     // No connection is accepted any more, so this node is of no use to others.
                     None => return,
                 },
-                Some(seen) = heard.recv() => self.handle(Input::State(seen)),
+                Some((from, seen)) = heard.recv() => match self.transport.shows_worker(from) {
+                    true => self.handle(Input::WorkerState(seen)),
+                    false => self.handle(Input::State(seen)),
+                },
                 Some((later, there)) = found.recv() => self.found(later, there),
                 () = sleep_until(wake.unwrap_or(later)) => self.handle(Input::Wake),
             }
@@ -226,9 +229,12 @@ impl MembershipLoop {
 
     fn event(&mut self, event: Event) {
         match event {
+            Event::Datagram { from, bytes } if self.transport.shows_worker(from) => {
+                self.handle(Input::WorkerDatagram { from, bytes: bytes.into() })
+            }
             Event::Datagram { from, bytes } => self.handle(Input::Datagram { from, bytes: bytes.into() }),
-            Event::Stream { kind: StreamKind::StateSync, stream, .. } => {
-                tokio::spawn(state_sync::answer(stream, self.local_state(), self.seen.clone()));
+            Event::Stream { kind: StreamKind::StateSync, stream, from } => {
+                tokio::spawn(state_sync::answer((from, stream), self.local_state(), self.seen.clone()));
             }
             // If the agent is too slow, streams are lost. The node still counts as alive.
             other => drop(self.incoming.try_send(other)),

@@ -7,6 +7,7 @@
 //! that depend on the health of both sides (`verdict`, `suspicion`).
 
 mod effects;
+mod hearsay;
 mod packet;
 mod reunion;
 mod seen;
@@ -38,12 +39,21 @@ pub enum Input {
     /// The time of `wake_at()` has come.
     Wake,
     /// A datagram from the node `from`, which its certificate proves.
-    Datagram { from: NodeId, bytes: Vec<u8> },
+    Datagram {
+        from: NodeId,
+        bytes: Vec<u8>,
+    },
     /// Addresses of present or former members. Announcements are sent to them until one answers. Replaces earlier
     /// addresses.
     Announce(Vec<SocketAddr>),
     /// Another member's `state()`.
     State(Vec<MemberState>),
+    /// As `Datagram` and `State`, from a worker.
+    WorkerDatagram {
+        from: NodeId,
+        bytes: Vec<u8>,
+    },
+    WorkerState(Vec<MemberState>),
     /// There is no node at the address of this duplicate of the own id. This node takes a greater epoch.
     Supersede(Peer),
     /// This node leaves the cell. The others are told, and nothing more is done.
@@ -200,7 +210,16 @@ impl Membership {
         let now = self.own_time(now);
         match input {
             Input::Wake => {}
-            Input::Datagram { from, bytes } => self.datagram(from, &bytes, now, &mut out),
+            Input::Datagram { from, bytes } => self.datagram((from, false), &bytes, now, &mut out),
+            Input::WorkerDatagram { from, bytes } => self.datagram((from, true), &bytes, now, &mut out),
+            Input::WorkerState(seen) => {
+                let (known, new): (Vec<_>, Vec<_>) = seen.into_iter().partition(|one| self.knows(&one.peer));
+                self.probe_hearsay(
+                    new.iter().filter(|one| one.health != Health::Dead).map(|one| one.peer),
+                    &mut out,
+                );
+                self.apply_state(known, now, &mut out);
+            }
             Input::Announce(addrs) => {
                 self.seeds = addrs;
                 self.announce(now, &mut out);
@@ -257,7 +276,13 @@ impl Membership {
         own
     }
 
-    fn datagram(&mut self, from: NodeId, bytes: &[u8], now: Duration, out: &mut Vec<Output>) {
+    fn datagram(
+        &mut self,
+        (from, is_worker): (NodeId, bool),
+        bytes: &[u8],
+        now: Duration,
+        out: &mut Vec<Output>,
+    ) {
         let garbled = |why: String| Output::InvalidMessage(InvalidMessage::Datagram(bytes.len(), from, why));
         if bytes.len() > timing::MAX_PACKET {
             return out.push(garbled("it is too long".to_string()));
@@ -276,6 +301,11 @@ impl Membership {
         if packet.header.dst.known_id().is_none() && packet.header.message == Message::Announce {
             // The sender knew only this node's address.
             packet.header.dst = self.me();
+        }
+        if is_worker {
+            let new: Vec<_> =
+                packet.updates.extract_if(.., |one| one.id().id != from && !self.knows(one.id())).collect();
+            self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()), out);
         }
         // A member that leaves reports its own death.
         let doubted = packet.updates.extract_if(.., |one| one.id().id != from && self.is_doubtful(one, now));

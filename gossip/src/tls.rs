@@ -27,8 +27,8 @@ pub use authority::{Authority, NODE_CERTIFICATE_LIFETIME, PRINCIPAL_CERTIFICATE_
 pub use key::{Binding, Key, Verify};
 pub use principal::ClientCredentials;
 pub use recovery::is_recovered;
-pub(crate) use subject::key_hash;
 pub use subject::{BadSubject, CertificateIdentity, Subject};
+pub(crate) use subject::{is_of_worker, key_hash};
 pub use verify::{PinnedAuthority, validity};
 
 /// ALPN protocol between members of the cell, which both have certificates.
@@ -63,6 +63,11 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Whether the certificate is that of a worker.
+    pub fn is_of_worker(&self) -> bool {
+        self.chain.first().is_some_and(is_of_worker)
+    }
+
     /// From the node's key (PKCS#8), its certificate and the authority's certificate, all PEM. Whether the certificate
     /// has expired is not checked here; the peers do that.
     pub fn new(key: &str, certificate: &str, authority: &str) -> Result<Credentials, TlsError> {

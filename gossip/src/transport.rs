@@ -15,6 +15,7 @@ mod removed;
 mod silence;
 mod sole_member;
 mod stream;
+mod workers;
 
 use std::{
     collections::BTreeMap,
@@ -145,6 +146,7 @@ struct Shared {
     /// Limits the connections of principals.
     open: ConnectionLimit,
     conflicts: Conflicts,
+    began_as_worker: bool,
 }
 
 impl Transport {
@@ -183,6 +185,7 @@ impl Transport {
             revoked,
             open: ConnectionLimit::default(),
             conflicts: Conflicts::default(),
+            began_as_worker: me.is_of_worker(),
         };
         let transport = Transport { shared: Arc::new(shared) };
         tokio::spawn(accept::all(transport.clone(), teller));

@@ -1,6 +1,7 @@
 //! Which nodes can run a task, and why the others cannot.
 
 use alloc::{
+    borrow::Cow,
     collections::BTreeMap,
     string::{String, ToString},
     vec::Vec,
@@ -12,7 +13,7 @@ use crate::{
     ids::NodeId,
     image::is_same_value,
     job::{Band, Constraint, Job, Op, Template},
-    node::TAINT,
+    node::{ROLE, TAINT, WORKER},
     obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
     task::Report,
     view::{NodeStatus, NodeView, View},
@@ -152,16 +153,35 @@ impl<'a> CandidateNode<'a> {
     }
 }
 
+/// The name of the job that answers for all domains.
+pub const PROXY_JOB: &str = "covey-proxy";
+
 impl Job {
+    /// Whether its tasks need what no worker gets: the keys of all domains, or the password of the store for backups.
+    pub fn needs_full_node(&self) -> bool {
+        self.name == PROXY_JOB || self.backup.schedule.is_some()
+    }
+
+    /// `require`, and the constraint that follows from [`Job::needs_full_node`].
+    pub(crate) fn constraints(&self) -> impl Iterator<Item = Cow<'_, Constraint>> {
+        let full_node = || Constraint { label: ROLE.into(), op: Op::Ne, values: Vec::from([WORKER.into()]) };
+        self.require.iter().map(Cow::Borrowed).chain(self.needs_full_node().then(full_node).map(Cow::Owned))
+    }
+
+    /// Whether it may run on workers at all.
+    pub fn allows_workers(&self) -> bool {
+        self.constraints().all(|c| c.label != ROLE || satisfies(&c, Some(WORKER)))
+    }
+
     /// Whether a node with these labels satisfies `require`, and has only taints that the job tolerates.
     pub fn allows<'n>(&self, label: impl Fn(&str) -> Option<&'n str>) -> bool {
-        self.require.iter().all(|c| satisfies(c, label(&c.label)))
+        self.constraints().all(|c| satisfies(&c, label(&c.label)))
             && untolerated(&self.tolerate, label(TAINT)).next().is_none()
     }
 
     /// The reasons why it does not allow the node.
     pub(crate) fn unmet_on(&self, node: &NodeView) -> impl Iterator<Item = Infeasible> {
-        let unmet = self.require.iter().filter(|c| !satisfies(c, node.label(&c.label)));
+        let unmet = self.constraints().filter(|c| !satisfies(c, node.label(&c.label)));
         let unmet = unmet.map(|unmet| Infeasible::UnmetConstraint {
             constraint: unmet.to_string(),
             label: unmet.label.clone(),

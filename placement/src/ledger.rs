@@ -43,6 +43,7 @@ mod summary;
 mod system;
 mod update;
 mod upgrade;
+mod workers;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -87,6 +88,7 @@ pub use system::{NodeUse, SystemNodes};
 pub(crate) use update::UPDATE_LEVEL;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 pub use upgrade::{Binary, Release, Turn, UPGRADE_LEVEL, Upgrade, UpgradeState, UpgradeStep};
+pub use workers::{Entrusted, EntrustedTask, MAX_WORKER_RESOURCES, Worker, WorkerStep};
 
 use crate::{
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId},
@@ -140,6 +142,12 @@ pub struct Ledger {
     /// The authority's signatures of the removals, in hex. A removed node believes nothing else.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<NodeId, String>,
+    /// What is entrusted to each worker. A removed one keeps an empty record.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub entrusted: SharedMap<NodeId, Arc<Entrusted>>,
+    /// This is not the whole ledger, but the part for that worker. No entry can be applied to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<NodeId>,
     #[serde(default, skip_serializing_if = "Settings::is_default")]
     pub settings: Settings,
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
@@ -211,6 +219,8 @@ impl Default for Ledger {
             roster: SharedMap::new(),
             removed: BTreeSet::new(),
             removals: BTreeMap::new(),
+            entrusted: SharedMap::new(),
+            part_of: None,
             settings: Settings::default(),
             rebalancing: false,
             freeze: None,

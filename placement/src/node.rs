@@ -17,8 +17,9 @@ use crate::{
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
-pub const DETECTED_LABELS: [&str; 15] = [
+pub const DETECTED_LABELS: [&str; 16] = [
     "node",
+    ROLE,
     "arch",
     "kernel",
     "os",
@@ -38,6 +39,9 @@ pub const DETECTED_LABELS: [&str; 15] = [
 /// The label of a node whose agent serves the HTTP API and the page: `HOST:PORT`.
 pub const HTTPS: &str = "net.https";
 
+/// The label that the ledger gives to workers, with the value [`WORKER`]. Full nodes do not have it.
+pub const ROLE: &str = "node.role";
+pub const WORKER: &str = "worker";
 /// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
 pub const TAINT: &str = "taint";
 

@@ -267,6 +267,12 @@ impl fmt::Display for Obstacle {
             Infeasible::NoMatchingNode { constraint, label, values } => {
                 no_match(f, constraint, label, values)
             }
+            Infeasible::UnmetConstraint { label, value: Some(_), .. } if label == crate::node::ROLE => {
+                write!(
+                    f,
+                    "it needs a full node (for `require`, `backup`, or as the proxy), not a worker like {nodes}"
+                )
+            }
             Infeasible::UnmetConstraint { constraint, label, value } => match value {
                 Some(value) => write!(f, "it requires {constraint}, but {label} is {value} on {nodes}"),
                 None => write!(f, "it requires {constraint}, but {nodes} {has} no label {label}"),

@@ -76,7 +76,7 @@ impl Nodes {
             priority: job.priority,
             demand: self.table.demand(job.band, &task.limit, task.ports.len()),
             image: digests.filter_map(|digest| self.table.digests.get(digest).copied()).collect(),
-            require: job.require.clone(),
+            require: job.constraints().map(|constraint| constraint.into_owned()).collect(),
             prefer: job.prefer.clone(),
             tolerate: job.tolerate.clone(),
         };

@@ -52,6 +52,7 @@ OWN_LAB = {
     "between-machines.md": (2, True),
     "api.md": (2, True),
     "recovery.md": (3, False),
+    "workers.md": (3, False),
 }
 
 # The node of a command, if the book names none and it is not n1.
@@ -89,7 +90,7 @@ REPLACE = [
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes|backups|metrics|alerts)\.md"
+WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|compose|configurations|secrets|placement|lab|domains|volumes|backups|metrics|alerts|workers)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.

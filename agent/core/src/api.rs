@@ -77,6 +77,7 @@ impl Seen {
         About {
             placer: self.placer == Some(node),
             voter: self.voters.contains(&node),
+            worker: self.ledger.is_worker(node),
             alive: self.alive.contains(&node),
             stale: self.stale,
             draining: self.ledger.roster.get(&node).is_some_and(|member| member.draining),
@@ -95,6 +96,7 @@ pub fn list<T>(wall_ms: u64, coverage: Coverage, items: Vec<T>) -> List<T> {
 pub struct About<'a> {
     pub placer: bool,
     pub voter: bool,
+    pub worker: bool,
     /// The node is alive according to the membership protocol.
     pub alive: bool,
     /// No placer was queried. In this case, a missing report does not mean that the node is gone.
@@ -135,6 +137,7 @@ pub fn node(row: &NodeRow, about: &About<'_>) -> Node {
         admin: admin.into(),
         placer: about.placer,
         voter: about.voter,
+        worker: about.worker,
         labels: row.labels.clone(),
         version: info.map(|i| i.version.clone()),
         capacity: info.map(|i| i.capacity.clone()),

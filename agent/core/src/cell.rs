@@ -30,6 +30,7 @@ pub fn next_voter_change(
     levels: &BTreeMap<NodeId, u32>,
     now_ms: u64,
 ) -> Option<VoterChange> {
+    candidates.retain(|id, _| !ledger.is_worker(*id));
     let takes_part = |id: &NodeId| voters.voters.contains(id) || voters.learners.contains_key(id);
     candidates.retain(|id, _| match levels.get(id) {
         Some(level) => *level >= ledger.level,
@@ -66,13 +67,11 @@ pub fn may_drop_authority(me: NodeId, voters: &BTreeSet<NodeId>, is_learner: boo
     voters.len() >= 2 && !voters.contains(&me) && !is_learner
 }
 
-/// The node that gets the certificate authority's key although it does not vote: with a single voter, the oldest other member that is
+/// The node that gets the certificate authority's key although it does not vote: with a single voter, the oldest other full node that is
 /// alive (PROTOCOL 118).
 pub fn second_holder(ledger: &Ledger, voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let others = ledger
-        .roster
-        .iter()
-        .filter(|(id, _)| voters.len() == 1 && alive.contains(id) && !voters.contains(id));
+    let others =
+        ledger.full_nodes().filter(|(id, _)| voters.len() == 1 && alive.contains(id) && !voters.contains(id));
     others.min_by_key(|(_, member)| member.admitted).map(|(id, _)| *id)
 }
 
@@ -96,7 +95,15 @@ pub fn copy_source(
 /// `conflict`: it is the only node. `no_quorum`: no other node is alive.
 pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Result<(), Refusal> {
     let name = ledger.roster.get(&me).map_or_else(|| me.to_string(), |member| member.name.clone());
-    let mut others = ledger.roster.keys().filter(|node| **node != me).peekable();
+    let mut others = ledger.full_nodes().map(|(node, _)| node).filter(|node| **node != me).peekable();
+    if others.peek().is_none() && ledger.roster.len() > 1 {
+        let message = format_args!("{name} is the only full node of its cell, and workers cannot take over");
+        return Err(Refusal::new(
+            "conflict",
+            message,
+            Some("first add a node, or run `covey node promote NODE`"),
+        ));
+    }
     if others.peek().is_none() {
         let message = format_args!("{name} is the only node of its cell");
         let hint = "to end the cell, stop its agent and delete its data directory";

@@ -17,6 +17,7 @@ mod services;
 mod upgrade;
 pub mod voter_loss;
 mod voters;
+pub mod workers;
 
 use std::{
     borrow::Borrow,
@@ -59,6 +60,9 @@ pub struct CellFacts {
     /// The voters, as far as this node knows.
     pub voters: BTreeSet<NodeId>,
     pub drained: BTreeSet<NodeId>,
+    pub workers: BTreeSet<NodeId>,
+    /// The results of the module `workers`.
+    pub about_workers: Vec<Finding>,
     /// What has a schedule of backups, if the cell has no store.
     pub without_store: Vec<String>,
     /// The nodes that have not returned since a recovery.
@@ -105,7 +109,11 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     // The other nodes do not answer a removed node, nor one with a wrong clock, so nothing can be said about them.
     let wrong_clock = network::own_clock(facts, &mut found);
-    if !wrong_clock && !facts.examined.get(&facts.this_node).is_some_and(|me| me.removed) {
+    // A worker asks no other node.
+    if !wrong_clock
+        && !facts.workers.contains(&facts.this_node)
+        && !facts.examined.get(&facts.this_node).is_some_and(|me| me.removed)
+    {
         network::unresponsive_nodes(facts, &mut found);
         voters::quorum(facts, &mut found);
         voters::placer(facts, &mut found);
@@ -127,7 +135,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     found.extend(backups::no_store(&facts.without_store));
     quota::promised(facts, &mut found);
     domains::domains(&facts.domains, facts.now_ms, &mut found);
-    found.extend(facts.alerts.iter().cloned());
+    found.extend(facts.alerts.iter().chain(&facts.about_workers).cloned());
     found.extend(open_ports::of_old_jobs(&facts.open_jobs));
     node::disks(facts, &mut found);
     found.sort();
@@ -148,6 +156,11 @@ impl CellFacts {
 
     fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
         nodes.into_iter().map(|node| self.name(node)).collect()
+    }
+
+    /// The nodes that have answered, and can vote.
+    fn examined_full_nodes(&self) -> BTreeSet<NodeId> {
+        self.examined.keys().copied().filter(|node| !self.workers.contains(node)).collect()
     }
 
     /// The newest ledger entry that any node has.

@@ -36,3 +36,4 @@ pub mod slowness;
 pub mod summary;
 pub mod upgrade;
 pub mod usage_summary;
+pub mod workers;

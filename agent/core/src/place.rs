@@ -29,6 +29,7 @@ mod session;
 mod strict;
 mod timeouts;
 mod update_status;
+mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -182,6 +183,7 @@ struct Active {
     returns: rebalance::Returns,
     singletons: strict::Singletons,
     recording: recording::Recording,
+    workers: workers::Workers,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -255,6 +257,8 @@ impl PlacerCore {
         if let Some(active) = &mut self.active {
             (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
             let is_due = active.expire(now, &mut actions) | active.update_leases(now, &mut actions);
+            let is_due =
+                active.review_workers(now, is_due || effect == Effect::Replan, &mut actions) | is_due;
             let effect = if is_due { Effect::Replan } else { effect };
             if effect == Effect::Replan {
                 active.replan(now, &mut actions);
@@ -264,6 +268,7 @@ impl PlacerCore {
             active.propose_timed(now, &mut actions);
             active.mark_rebalancing(now, &mut actions);
             active.share_services(now, &mut actions);
+            active.entrust(now, &mut actions);
             if effect != Effect::Nothing {
                 actions.push(PlacerAction::ViewChanged);
             }
@@ -300,6 +305,7 @@ impl Active {
             losses: brake::Losses::default(),
             singletons: strict::Singletons::default(),
             recording: recording::Recording::default(),
+            workers: workers::Workers::default(),
             returns: rebalance::Returns::new(&ledger, now),
             ledger: Arc::default(),
         };

@@ -116,7 +116,7 @@ impl LedgerCopy {
         let mut ledger = self.view.ledger();
         self.check_generation(&ledger)?;
         let has = ledger.applied;
-        if first > has + 1 {
+        if first > has + 1 || ledger.part_of.is_some() {
             return Err(CopyError::Gap { first, has });
         }
         let (mut new, mut clocks) = (Vec::new(), Vec::new());

@@ -211,6 +211,11 @@ impl LedgerHandle {
         self.view.ledger()
     }
 
+    /// Reads the state without keeping the ledger open.
+    pub fn view(&self) -> Arc<LedgerView> {
+        self.view.clone()
+    }
+
     /// Watches the index of the last applied entry.
     pub fn applied_index(&self) -> watch::Receiver<u64> {
         self.view.applied_index()

@@ -19,10 +19,10 @@ const COPY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the keepers are determined, and failed copies repeated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The nodes that keep all entries: the oldest members that are alive, since these change least.
+/// The nodes that keep all entries: the oldest full nodes that are alive, since these change least.
 pub(crate) fn keepers(cell: &Cell) -> Vec<NodeId> {
     let ledger = cell.state();
-    let mut alive: Vec<_> = ledger.roster.iter().filter(|(node, _)| cell.peers.is_alive(**node)).collect();
+    let mut alive: Vec<_> = ledger.full_nodes().filter(|(node, _)| cell.peers.is_alive(**node)).collect();
     alive.sort_by_key(|(_, member)| (member.leaving, member.admitted));
     alive.into_iter().take(KEEPERS).map(|(node, _)| *node).collect()
 }

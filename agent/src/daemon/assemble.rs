@@ -139,6 +139,7 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         recovery: Default::default(),
         upgrades,
         backups: Default::default(),
+        worker_events: Default::default(),
         examined: Default::default(),
         storage: containers.storage.clone(),
         containers,

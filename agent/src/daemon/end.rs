@@ -32,6 +32,8 @@ pub(super) enum End {
     Told,
     /// The binary at this path continues in this process.
     Upgrade(PathBuf),
+    /// The node was promoted or demoted. The same binary, at this path, starts again in this process.
+    NewRole(PathBuf),
     /// The node has left its cell.
     Left,
     /// Another agent with this node's key started earlier, at this address.
@@ -78,6 +80,9 @@ impl Running {
             End::Upgrade(_) => {
                 journal.node("agent_stopped", "stopped for an upgrade; containers keep running".into())
             }
+            End::NewRole(_) => {
+                journal.node("agent_stopped", "restarts with its new role; containers keep running".into())
+            }
             End::Left => journal.node("agent_stopped", "this node has left the cell".into()),
             End::DuplicateNode(_) => {
                 let text =
@@ -94,7 +99,7 @@ impl Running {
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;
         let _ = timeout(WRITE_TIMEOUT, journal.history().close()).await;
-        let stays = matches!(end, End::Told | End::Upgrade(_) | End::Fault(_)) && !dev;
+        let stays = matches!(end, End::Told | End::Upgrade(_) | End::NewRole(_) | End::Fault(_)) && !dev;
         if let End::Left = end {
             let _ = spawn_blocking(move || driver.leave()).await;
         }
@@ -128,6 +133,10 @@ impl Running {
                 // The new agent would not reap this child.
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, true), path })
+            }
+            End::NewRole(path) => {
+                containers.server.stop();
+                Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, false), path })
             }
             End::Left => Ok(dir.forget_cell()?),
             // The cell does not know the containers that ran here, and starts their tasks elsewhere. The next

@@ -17,7 +17,10 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    worker::{IS_WORKER, WorkerRequest},
+};
 
 use crate::{cell::Cell, peers::AskError, session};
 
@@ -25,6 +28,8 @@ use crate::{cell::Cell, peers::AskError, session};
 const MAX_WAIT: Duration = Duration::from_secs(10);
 /// Interval between the pulls of a voter, which detect that it is no longer one.
 const VOTER_PULL_INTERVAL: Duration = Duration::from_secs(3);
+/// For each so many members a worker pauses once more between two pulls.
+const MEMBERS_PER_DELAY: u32 = 50;
 /// Bytes of text in one message.
 const MAX_PART_BYTES: usize = 1 << 20;
 
@@ -61,6 +66,10 @@ async fn pull_all(cell: &Cell, mut copy: LedgerCopy, sources: &watch::Sender<Cop
             (kept, Ok(())) => (copy, failed) = (kept, false),
             (kept, Err(error)) => {
                 copy = kept;
+                if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == IS_WORKER)
+                {
+                    cell.called_worker.notify_one();
+                }
                 sources.send_modify(|sources| sources.pulled(from, BTreeSet::new(), false));
                 if !std::mem::replace(&mut failed, true) {
                     tracing::debug!("the copy of the ledger lags: {error}");
@@ -72,6 +81,9 @@ async fn pull_all(cell: &Cell, mut copy: LedgerCopy, sources: &watch::Sender<Cop
         let (has, members) = (cell.state().applied, cell.state().roster.len());
         if wait.is_zero() {
             while_raft_delivers(cell).await;
+        } else if cell.peers.is_worker_here() {
+            // Each answer has the whole roster.
+            sleep(pull_delay(members) * (1 + members as u32 / MEMBERS_PER_DELAY)).await;
         } else if has.saturating_sub(had) < MAX_UPDATE_ENTRIES as u64 {
             sleep(pull_delay(members)).await;
         }
@@ -98,9 +110,13 @@ fn whom(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(NodeId, Du
     let voter = cell.ledger.voters().contains(&me) && matches!(role, Role::Follower { leader: Some(_) });
     let wait = if voter { Duration::ZERO } else { MAX_WAIT };
     let turn = host::clock::now().mono_ms as usize / 1000;
-    let follower =
-        sources.borrow().next(me, cell.placer(), |node| cell.peers.is_alive(node)).filter(|_| !voter);
-    follower.or_else(|| copy_source(me, cell.placer(), &cell.peers.alive(), turn)).map(|node| (node, wait))
+    let follower = sources
+        .borrow()
+        .next(me, cell.placer(), |node| cell.peers.is_alive(node) && !cell.peers.is_worker(node))
+        .filter(|_| !voter);
+    follower
+        .or_else(|| copy_source(me, cell.placer(), &cell.full_nodes_alive(), turn))
+        .map(|node| (node, wait))
 }
 
 async fn pull(
@@ -113,12 +129,16 @@ async fn pull(
     let generation = copy.begin_pull();
     let pulled = async {
         let Ledger { applied: after, clock_ms, .. } = *cell.state();
-        let question = PeerRequest::PullLedger {
-            after,
-            wait_ms: wait.as_millis() as u64,
-            level: known_level(),
-            generation,
-            changed_ms: Some(clock_ms),
+        let wait_ms = wait.as_millis() as u64;
+        let question = match cell.peers.is_worker_here() {
+            true => PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }),
+            false => PeerRequest::PullLedger {
+                after,
+                wait_ms,
+                level: known_level(),
+                generation,
+                changed_ms: Some(clock_ms),
+            },
         };
         match cell.peers.begin(from, &question).await?.next_joined(wait + MAX_WAIT / 2).await? {
             PeerResponse::Entries { first, entries, voters } => {
@@ -153,14 +173,8 @@ enum Pulled {
     Whole(String),
 }
 
-/// Answers a `PullLedger` request.
-pub async fn answer(
-    mut stream: Stream,
-    cell: &Cell,
-    (generation, after): (CellGeneration, u64),
-    wait_ms: u64,
-    level: u32,
-) {
+/// Waits until the ledger has an entry after `after`, at most `wait_ms`. It does not wait for another generation.
+async fn await_entry(cell: &Cell, (generation, after): (CellGeneration, u64), wait_ms: u64) {
     let mut applied = cell.ledger.applied_index();
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
     let is_same = || cell.state().cell_generation() == generation;
@@ -173,11 +187,48 @@ pub async fn answer(
             }
         }
     }
+}
+
+fn other_generation() -> PeerResponse {
+    PeerResponse::Refused(Refusal::new("conflict", "its ledger is of another cell generation", None))
+}
+
+/// Answers the `PullPart` of the node `from`.
+pub(super) async fn answer_part(
+    mut stream: Stream,
+    cell: &Cell,
+    from: NodeId,
+    (generation, after): (CellGeneration, u64),
+    wait_ms: u64,
+) {
+    await_entry(cell, (generation, after), wait_ms).await;
+    let ledger = cell.state();
+    let sent = if ledger.cell_generation() != generation {
+        stream.write(&other_generation()).await
+    } else if ledger.applied > after {
+        whole(&mut stream, &ledger.part_for(from)).await
+    } else {
+        stream
+            .write(&PeerResponse::Entries { first: 0, entries: Vec::new(), voters: present_voters(cell) })
+            .await
+    };
+    if sent.is_ok() {
+        stream.finish().await;
+    }
+}
+
+/// Answers a `PullLedger` request.
+pub async fn answer(
+    mut stream: Stream,
+    cell: &Cell,
+    (generation, after): (CellGeneration, u64),
+    wait_ms: u64,
+    level: u32,
+) {
+    await_entry(cell, (generation, after), wait_ms).await;
     let sent = match cell.ledger.updates_since(after) {
-        _ if !is_same() => {
-            let refusal = Refusal::new("conflict", "its ledger is of another cell generation", None);
-            stream.write(&PeerResponse::Refused(refusal)).await
-        }
+        _ if cell.state().cell_generation() != generation => stream.write(&other_generation()).await,
+
         LedgerUpdate::Entries(entries) if entries.iter().all(|entry| entry_level(entry) <= level) => {
             stream
                 .write(&PeerResponse::Entries { first: after + 1, entries, voters: present_voters(cell) })
@@ -203,9 +254,11 @@ fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
     Some(cell.ledger.voters()).filter(|voters| has_leader && voters.contains(&cell.me())).unwrap_or_default()
 }
 
-/// Answers a request for the whole ledger, of whatever cell generation.
-pub(super) async fn answer_whole(mut stream: Stream, cell: &Cell) {
-    if whole(&mut stream, &cell.state()).await.is_ok() {
+/// Answers a request for the whole ledger, of whatever cell generation. A worker gets its part.
+pub(super) async fn answer_whole(mut stream: Stream, cell: &Cell, from: NodeId) {
+    let ledger = cell.state();
+    let part = cell.peers.is_worker(from).then(|| ledger.part_for(from));
+    if whole(&mut stream, part.as_ref().unwrap_or(&ledger)).await.is_ok() {
         stream.finish().await;
     }
 }

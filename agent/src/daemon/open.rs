@@ -96,6 +96,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     }
     let identity = enter(config, &dir).await?;
     duplicate_node::refuse(&dir, &identity).await?;
+    let is_worker = super::role::tidy(&dir, &identity)?;
     let listener = server::listen(&config.socket).await?;
     let (tree, problems) = Tree::open_below(&identity.node.to_string(), config.cgroup.as_deref());
     warnings.extend(problems.iter().map(|w| format!("{}: {} ({})", w.problem, w.effect, w.hint)));
@@ -115,7 +116,9 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
         warnings.push(format!("{error}: a copy of this data directory may not be recognised"));
     }
     let ledger = open_ledger(&dir, &identity, &peers).await?;
-    create_cell(&ledger, &dir, &identity, state.promise).await?;
+    if !is_worker {
+        create_cell(&ledger, &dir, &identity, state.promise).await?;
+    }
     let copy = ledger.open_copy(&dir.join("copy.redb")).await?;
     let cell = Cell::new(peers, ledger);
     let journal = open_journal(&dir, &identity, std::mem::take(&mut state.events), &mut warnings)?;

@@ -36,6 +36,8 @@ pub(super) struct Started {
     pub(super) requests: JoinHandle<()>,
     /// Notified when this node has left its cell.
     pub(super) left: Arc<Notify>,
+    /// Notified when it has the certificate of another role.
+    pub(super) new_role: Arc<Notify>,
     /// The address of an agent that has this node's key and started earlier.
     pub(super) duplicate: watch::Receiver<Option<SocketAddr>>,
     /// The binary that an upgrade has brought, when it is to run.
@@ -72,7 +74,7 @@ impl Agent {
         supervisor.spawn("membership", member_events::note(news, cell.clone(), journal.clone(), met));
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
-        start_cell(supervisor, &services);
+        let new_role = start_cell(supervisor, &services);
         let next_binary = start_upgrades(supervisor, &services, dir.path());
         start_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
@@ -121,7 +123,7 @@ impl Agent {
             ledger,
             dev: config.dev,
         };
-        Started { running, report, requests, left: services.left.clone(), duplicate, next_binary }
+        Started { running, report, requests, left: services.left.clone(), new_role, duplicate, next_binary }
     }
 }
 
@@ -178,14 +180,17 @@ fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::
     supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
 }
 
-/// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.
-fn start_cell(supervisor: &Supervisor, services: &Services) {
+/// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log. The result is
+/// notified when this node has another role.
+fn start_cell(supervisor: &Supervisor, services: &Services) -> Arc<Notify> {
     let Services { node, placer, cell, journal, identity, .. } = services;
     let (cell, identity) = (|| cell.clone(), || identity.clone());
     let survey = level::Survey::new(services.upgrades.known_since().clone());
     supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey));
     supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
-    supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
+    if !services.cell.peers.is_worker_here() {
+        supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
+    }
     supervisor.spawn("elections", voters::stand(cell()));
     supervisor.spawn("early elections", super::early_election::run(cell()));
     supervisor.spawn("authority", voters::let_go(cell(), identity()));
@@ -194,6 +199,9 @@ fn start_cell(supervisor: &Supervisor, services: &Services) {
     let learn = move |proof: &str| removed::learn(&held, &node, &log, proof);
     let warn = |why: &str| tracing::warn!("{why}");
     supervisor.spawn("certificates", certificates::keep(cell(), identity(), warn, learn));
+    let new_role = Arc::new(Notify::new());
+    supervisor.spawn("role", super::role::follow(cell(), identity(), journal.clone(), new_role.clone()));
+    new_role
 }
 
 /// Starts the parts that copy, report and delete images and volumes.
@@ -201,7 +209,9 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
     let Services { node, cell, journal, containers, storage, .. } = services;
     let (images, volumes) = (|| storage.images.clone(), || storage.volumes.clone());
     let bundles = || containers.bundles.clone();
-    supervisor.spawn("image copies", images::maintain_replicas(images()));
+    if !cell.peers.is_worker_here() {
+        supervisor.spawn("image copies", images::maintain_replicas(images()));
+    }
     let (logs, retained) = (storage.logs.clone(), storage.retained.clone());
     supervisor.spawn("image pruning", images::collect_garbage(images(), config.collect, logs, retained));
     supervisor.spawn("image reports", images::report(images(), node.clone()));

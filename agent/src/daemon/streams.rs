@@ -7,16 +7,19 @@ use ledger::NewerCopy;
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::sync::mpsc;
 use wire::{
+    Reply,
+    join::JoinResponse,
     peer_request::{PeerRequest, PeerResponse},
     recovery::RecoveryRequest,
     upgrade::UpgradeRequest,
+    worker::WorkerRequest,
 };
 
 use super::{late_commands, ledger_copy, member_events, raft_transport, session_stream::SessionStream};
 use crate::{
     cell::Acting,
     images, join, recording, removed,
-    server::{self, Services},
+    server::{self, Services, worker},
     session::{self, AgentEnd},
     upgrade::transfer,
 };
@@ -27,6 +30,12 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
         let services = services.clone();
         match event {
             Event::Stream { from, kind, stream } => drop(tokio::spawn(answer(from, kind, stream, services))),
+            Event::Request { stream, .. } if services.cell.peers.is_worker_here() => {
+                tokio::spawn(async move { worker::send_on(&services, stream, Reply::Error).await });
+            }
+            Event::Joining { stream, .. } if services.cell.peers.is_worker_here() => {
+                tokio::spawn(async move { worker::send_on(&services, stream, JoinResponse::Refused).await });
+            }
             Event::Request { from, key, stream } => {
                 tokio::spawn(async move {
                     let name = from.0.clone();
@@ -68,6 +77,9 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
         return tracing::debug!(
             "node {from} has a certificate, but is not in the roster: its stream is dropped"
         );
+    }
+    if worker::check(&services, from, kind.passage(), || format!("a stream of the kind {kind:?}")).is_err() {
+        return;
     }
     match kind {
         StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
@@ -112,7 +124,20 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
         Ok(None) => return,
         Err(error) => return tracing::debug!("a request of node {from}: {error}"),
     };
+    if let Err(refusal) = worker::check(services, from, request.passage(), || worker::name_of(&request)) {
+        return tell(stream, PeerResponse::Refused(refusal)).await;
+    }
     match request {
+        PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }) => {
+            ledger_copy::answer_part(stream, &services.cell, from, (generation, after), wait_ms).await
+        }
+        PeerRequest::Worker(request) => {
+            tell(stream, worker::answer(services, from, request).await.unwrap_or_else(PeerResponse::Refused))
+                .await
+        }
+        PeerRequest::Image(request) if services.cell.peers.is_worker(from) => {
+            images::handle_for_worker(from, request, stream, &services.storage.images).await
+        }
         PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
             services.recovery.saw(&services.cell, from, generation);
             let copy =
@@ -123,7 +148,7 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
             ledger_copy::answer(stream, &services.cell, (generation, after), wait_ms, level).await
         }
         PeerRequest::Recovery(RecoveryRequest::Ledger) => {
-            ledger_copy::answer_whole(stream, &services.cell).await
+            ledger_copy::answer_whole(stream, &services.cell, from).await
         }
         PeerRequest::Recovery(request) => {
             let answer = server::recover::answer(services, from, request).await;

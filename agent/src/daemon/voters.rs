@@ -54,7 +54,7 @@ pub(super) async fn run(
         let now = clock::now().mono_ms;
         let about = placer.nodes().await;
         let (ledger, alive) = (cell.state(), cell.peers.alive());
-        let _ = company.update(ledger.roster.keys().copied(), &alive, now);
+        let _ = company.update(ledger.full_nodes().map(|(node, _)| *node), &alive, now);
         let drained = |id| ledger.roster.get(&id).is_some_and(|member| member.draining);
         let leaving = |id| ledger.roster.get(&id).is_some_and(|member| member.leaving);
         let (rack, silent) = (|node| rack(&ledger, &about, node), |node| cell.ledger.unresponsive(node));

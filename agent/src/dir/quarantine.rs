@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::{DirError, io_error};
 
-pub(super) const DIRECTORY: &str = "quarantine";
+pub(crate) const DIRECTORY: &str = "quarantine";
 
 /// The files that may be quarantined, and what their loss means.
 const EFFECTS: [(&str, &str); 6] = [

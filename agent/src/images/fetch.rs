@@ -140,6 +140,7 @@ impl Images {
             if blobs.is_empty() {
                 return Ok(());
             }
+            self.borrow_credentials(name).await;
             let digests: Vec<Digest> = blobs.iter().map(|blob| blob.digest).collect();
             let locations = self.locate_blobs(&digests).await;
             let nowhere = blobs.iter().find(|blob| !locations.nodes.contains_key(&blob.digest));

@@ -58,8 +58,15 @@ pub(super) async fn send_request(
 }
 
 impl Images {
-    /// All other nodes that are alive.
+    /// All other full nodes that are alive. Workers keep no names and no replicas, and are no source.
     pub(super) fn other_nodes(&self) -> Vec<NodeId> {
+        let mut nodes = self.other_members();
+        nodes.retain(|node| !self.0.cell.peers.is_worker(*node));
+        nodes
+    }
+
+    /// All other nodes that are alive.
+    pub(super) fn other_members(&self) -> Vec<NodeId> {
         self.0.cell.peers.members().into_keys().filter(|node| self.0.cell.is_admitted(*node)).collect()
     }
 
@@ -67,7 +74,7 @@ impl Images {
     pub(super) fn absent_nodes(&self) -> Vec<String> {
         let (me, alive) = (self.0.cell.me(), self.0.cell.peers.alive());
         let ledger = self.0.cell.state();
-        let absent = ledger.roster.iter().filter(|(id, _)| **id != me && !alive.contains(id));
+        let absent = ledger.full_nodes().filter(|(id, _)| **id != me && !alive.contains(id));
         absent.map(|(_, member)| member.name.clone()).collect()
     }
 

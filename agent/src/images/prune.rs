@@ -92,7 +92,7 @@ pub async fn collect_garbage(
 impl Images {
     /// Removes images that no job has used for this time from all nodes that answer.
     pub async fn prune(&self, unused_ms: u64) -> (Vec<PruneResult>, Vec<String>) {
-        let others = self.request_each(self.other_nodes(), ImageRequest::Prune { unused_ms });
+        let others = self.request_each(self.other_members(), ImageRequest::Prune { unused_ms });
         let (here, others) = tokio::join!(self.prune_local(unused_ms), others);
         let (mut all, mut unanswered) = (vec![here], Vec::new());
         for (node, answer) in others {

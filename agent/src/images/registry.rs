@@ -191,6 +191,19 @@ impl Registries {
         Ok(changed)
     }
 
+    /// On a worker: replaces all credentials, and writes none to the disk.
+    pub(super) fn replace_credentials(&self, credentials: Vec<Credential>) {
+        if self.0.credentials.replace(credentials) {
+            self.clear_failures();
+        }
+    }
+
+    /// The hosts of an image's registry and of its mirrors.
+    pub(super) fn hosts_of(&self, name: &str) -> Vec<String> {
+        let endpoints = self.reference(name).map(|reference| self.0.settings.endpoints(&reference));
+        endpoints.into_iter().flatten().map(|endpoint| endpoint.host).collect()
+    }
+
     /// All credentials of the cell, including removed ones.
     pub(super) fn credentials(&self) -> Vec<Credential> {
         self.0.credentials.all()

@@ -98,7 +98,8 @@ async fn admitted(
             let command = Command::Join { node: key.node(), name: name.clone(), token_hash, addr: None };
             let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
             Ok(JoinResponse::Node(Box::new(NewNode {
-                certificate: issued(authority.issue(key, name, now))?,
+                // With the role that the roster has for it.
+                certificate: renew(&ledger.state(), authority, key, now)?,
                 authority: authority.certificate().to_string(),
                 cell: cell.name,
                 promise,
@@ -149,7 +150,10 @@ pub fn renew(
     let Some(member) = ledger.roster.get(&node) else {
         return Err(Refusal::new("denied", format_args!("this cell has no node {node}"), Some(again)));
     };
-    let made = authority.issue(key, &member.name, now);
+    let made = match member.worker {
+        Some(_) => authority.issue_worker(key, &member.name, now),
+        None => authority.issue(key, &member.name, now),
+    };
     made.map_err(|e| Refusal::new("internal", format_args!("no certificate can be made: {e}"), None))
 }
 
@@ -167,9 +171,15 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
     }
 }
 
-/// Addresses of some members that are alive.
+/// Addresses of some full nodes that are alive.
 pub(super) fn members(cell: &Cell) -> Vec<SocketAddr> {
-    cell.peers.members().values().map(|peer| peer.addr).take(MAX_MEMBER_ADDRESSES).collect()
+    cell.peers
+        .members()
+        .values()
+        .filter(|peer| !cell.peers.is_worker(peer.id))
+        .map(|peer| peer.addr)
+        .take(MAX_MEMBER_ADDRESSES)
+        .collect()
 }
 
 pub(super) fn later(why: impl std::fmt::Display) -> Refusal {

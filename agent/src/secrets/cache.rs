@@ -100,6 +100,8 @@ impl SecretCache {
         let cached = values.get_mut(key)?;
         let record = ledger.secrets.get(key).filter(|record| record.index == cached.index);
         let is_current = match cached.generation == ledger.cell_generation() {
+            // A worker's part may not have the task yet.
+            true if self.cell.peers.is_worker_here() && ledger.secrets.get(key).is_none() => true,
             true => record.is_some() || cached.index > ledger.applied,
             // No node can give it again.
             false => record.is_some_and(|record| is_lost(&self.who, record)),
@@ -117,6 +119,7 @@ impl SecretCache {
         }
         let generation = self.cell.state().cell_generation();
         match find(&self.cell, &self.who, key) {
+            _ if self.cell.peers.is_worker_here() => None,
             Ok(_) if self.who.authority().is_none() => None,
             Ok(record) => {
                 let value = open(&self.who, &record.sealed);

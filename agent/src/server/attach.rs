@@ -129,7 +129,10 @@ async fn find(
 /// ledger may be behind.
 fn admitted(services: &Services, call: &AttachCall, stamp: &RequestStamp) -> Result<About, Refusal> {
     let action = Action::of(&Call::Attach(call.clone()), &stamp.principal.0);
-    access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+    // A worker knows no users, and takes such a request only from a full node.
+    if !services.cell.peers.is_worker_here() {
+        access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+    }
     let (job, index) = call.task();
     Ok(About { job: change::key(stamp, job), index })
 }

@@ -118,7 +118,7 @@ pub(super) async fn show(
     follow: bool,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let mut nodes: BTreeSet<NodeId> = services.cell.state().roster.keys().copied().collect();
+    let mut nodes: BTreeSet<NodeId> = services.cell.state().full_nodes().map(|(node, _)| *node).collect();
     let mut after = Positions::new();
     let (mut entries, missing) = gather(services, nodes, &filter, &mut after).await;
     if !follow {

@@ -136,6 +136,7 @@ async fn execute(
         }
         ChangeCall::RemoveToken { id } => quota::remove_token(services, stamp, id).await,
         ChangeCall::Label { node, labels } => member::label(services, stamp, node, labels.clone()).await,
+        ChangeCall::Worker { node, change } => super::worker::change(services, stamp, node, change).await,
         ChangeCall::Upgrade(call) => super::upgrade::decide(services, stamp, call).await,
         ChangeCall::Resolve { verb, names, all } => {
             recover::resolve(services, stamp, *verb, (names, *all)).await

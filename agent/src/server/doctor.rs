@@ -52,9 +52,10 @@ pub(super) async fn doctor(services: &Services) -> Value {
     let cell = &services.cell;
     let ledger = cell.state();
     let mut asked = JoinSet::new();
-    // Other nodes do not answer a removed node.
+    // Other nodes do not answer a removed node, nor a worker.
     let removed = services.identity.identity().removed.is_some();
-    for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && !removed) {
+    let is_alone = removed || cell.peers.is_worker_here();
+    for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && !is_alone) {
         let peers = cell.peers.clone();
         asked.spawn(async move {
             let patience = if peers.is_alive(node) { DIAGNOSIS_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
@@ -76,9 +77,18 @@ pub(super) async fn doctor(services: &Services) -> Value {
         domains: Domains::of(&ledger, &list, services.identity.identity().cell),
         alerts: core::alert_findings(&ledger, clock::now().wall_ms),
         open_jobs: core::open_jobs(&ledger),
+        workers: ledger.roster.keys().copied().filter(|node| ledger.is_worker(*node)).collect(),
+        about_workers: core::workers::misplaced(&ledger),
         ..CellFacts::default()
     };
-    if removed {
+    if cell.peers.is_worker_here() && !removed {
+        facts.workers.insert(cell.me());
+        facts.about_workers = vec![core::workers::on_worker(
+            &services.identity.identity().name,
+            !cell.full_nodes_alive().is_empty(),
+        )];
+    }
+    if is_alone {
         facts.roster = [(cell.me(), services.identity.identity().name)].into();
         facts.voters.clear();
     }

@@ -60,7 +60,12 @@ impl EventFilter {
     ) -> Result<EventFilter, Refusal> {
         past::complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
         past::complete(services, stamp, (&mut None, None), &mut call.about)?;
-        let owners = services.cell.state().readable_owners(&stamp.principal);
+        // A worker knows no users. The node that has asked it selects the events.
+        let owners = services
+            .cell
+            .state()
+            .readable_owners(&stamp.principal)
+            .filter(|_| !services.cell.peers.is_worker_here());
         Ok(EventFilter { call, reader: stamp.principal.clone(), owners })
     }
 
@@ -276,6 +281,20 @@ impl<'a> Following<'a> {
     }
 
     fn take(&mut self, node: NodeId, heard: Heard) -> Result<Vec<EventRecord>, Refusal> {
+        let cell = &self.services.cell;
+        if !cell.peers.is_worker(node) {
+            return self.events_in(node, heard);
+        }
+        // A worker speaks only in its own name, and cannot end the command.
+        let heard = if matches!(heard, Heard::Refused(_)) { Heard::Over } else { heard };
+        let named = self
+            .events_in(node, heard)?
+            .into_iter()
+            .map(|event| EventRecord { node: cell.name(node), ..event });
+        Ok(named.filter(|event| self.filter.takes(event)).collect())
+    }
+
+    fn events_in(&mut self, node: NodeId, heard: Heard) -> Result<Vec<EventRecord>, Refusal> {
         match heard {
             Heard::Past(mut events) => {
                 events.sort_by_key(|event| event.seq);

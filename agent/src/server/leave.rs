@@ -36,6 +36,15 @@ pub(super) async fn leave(
     let me = services.cell.me();
     let name = services.identity.identity().name;
     let patience = deadline_ms.map(Duration::from_millis);
+    if services.cell.peers.is_worker_here()
+        && services.cell.full_nodes_alive().is_empty()
+        && services.identity.identity().removed.is_none()
+    {
+        let message = format_args!("{name} cannot leave: it is a worker, and no full node is alive");
+        return Err(
+            Refusal::new("no_quorum", message, Some(agent_core::doctor::workers::WITHOUT_FULL_NODE)).into()
+        );
+    }
     if services.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.
         let left = emptied(services, patience, "tasks have ended", out).await?;
@@ -83,6 +92,9 @@ async fn insist(
     part: &str,
     change: ChangeCall,
 ) -> Result<(), Refusal> {
+    if services.cell.peers.is_worker_here() {
+        return super::worker::ask_placer(services, &change).await;
+    }
     let id = RequestId(format!("{}-{part}", request.id.0));
     let request = Request { id, call: Call::Change(change.clone()), ..request.clone() };
     let stamp = super::admit(&request, services.cell.me())?;

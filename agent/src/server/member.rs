@@ -33,6 +33,10 @@ pub(super) async fn label(
         let message = "the label `arch` cannot be set: it decides which images the node can run";
         return Err(invalid(message.to_owned()).into());
     }
+    if labels.contains_key(placement::node::ROLE) {
+        let message = "the label `node.role` cannot be set: `covey node demote` and `promote` change it";
+        return Err(invalid(message.to_owned()).into());
+    }
     let (by, remark) = (&stamp.principal.0, remark(services, stamp));
     let shown: Vec<String> = labels
         .iter()
@@ -92,7 +96,7 @@ pub(super) async fn drain(
             services.journal.by(&stamp.principal, EventRecord { index: Some(index), ..event });
         }
     }
-    let (voters, here) = (services.cell.ledger.voters(), services.cell.peers.alive());
+    let (voters, here) = (services.cell.ledger.voters(), services.cell.full_nodes_alive());
     let next_loss = voter_loss::consequence_without(id, &voters, &here).filter(|_| on && !leaves);
     let next_loss = next_loss.map(|means| format!("while {name} is off, {means}"));
     super::gather::catch_up(services).await;

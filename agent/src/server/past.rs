@@ -210,8 +210,11 @@ pub(super) async fn answer_query(
     others.sort();
     others.dedup();
     others.retain(|node| ledger.roster.contains_key(node) && *node != services.cell.me());
+    // A worker passes nothing on.
+    let workers: Vec<NodeId> = others.extract_if(.., |node| ledger.is_worker(*node)).collect();
     let (peers, passed_on) = (services.cell.peers.clone(), query.clone());
-    let (own, mut all) = tokio::join!(
+    let (of_workers, own, mut all) = tokio::join!(
+        ask_each(&services.cell.peers, workers, query),
         timeout(READ_TIMEOUT, services.journal.history().read(query.clone(), copy)),
         fan_out(&others, query, move |node, others| ask(
             peers.clone(),
@@ -222,7 +225,22 @@ pub(super) async fn answer_query(
         )),
     );
     merge(&mut all, own.unwrap_or_default(), query);
+    merge(&mut all, of_workers, query);
     all
+}
+
+/// The answers of these nodes, which are asked directly.
+async fn ask_each(peers: &Peers, mut nodes: Vec<NodeId>, query: &Query) -> Answer {
+    let (mut all, mut asked) = (Answer::default(), JoinSet::new());
+    loop {
+        while asked.len() < FAN_OUT
+            && let Some(node) = nodes.pop()
+        {
+            asked.spawn(ask(peers.clone(), node, query.clone(), Vec::new(), None));
+        }
+        let Some(answer) = asked.join_next().await else { return all };
+        merge(&mut all, answer.ok().flatten().unwrap_or_default(), query);
+    }
 }
 
 async fn ask(

@@ -134,7 +134,10 @@ async fn read(
     out: &mut Out,
 ) -> Result<(), Stopped> {
     let read = Read::of(call, stamp, forwarded.images.as_ref());
-    let mut document = gather::gather(services, forwarded, &read).await?;
+    let mut document = match services.cell.peers.is_worker_here() {
+        true => super::worker::read(services, &read).await?,
+        false => gather::gather(services, forwarded, &read).await?,
+    };
     match call {
         ReadCall::Why { job, index: None } => {
             let job = change::key(stamp, job);

@@ -33,6 +33,7 @@ use crate::{
 /// How long volumes are kept after their job has ended: the user may run it again.
 const MAX_UNUSED_AGE_MS: u64 = 24 * 3_600_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A placer that has heard a majority so recently is still the placer.
 const MAX_QUORUM_AGE_MS: u64 = 1_000;
 
@@ -87,6 +88,10 @@ async fn is_up_to_date(cell: &Cell, ledger: &Ledger) -> bool {
         Some(placer) if placer == cell.me() => {
             cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS)
         }
+        Some(placer) if cell.peers.is_worker_here() => cell
+            .standing(placer, ANSWER_TIMEOUT)
+            .await
+            .is_some_and(|it| it.is_placer && it.applied <= ledger.applied),
         Some(placer) => match cell.peers.ask(placer, &PeerRequest::Diagnose).await {
             Ok(PeerResponse::Diagnosis(node)) => node.is_placer && node.applied <= ledger.applied,
             _ => false,
@@ -117,7 +122,8 @@ impl Volumes {
             // A stack that is stopped keeps its data, as with Compose.
             let keeps = |record: &Arc<JobRecord>| !record.stopped || record.document.get("stack").is_some();
             let wanted = ledger.jobs.get(&job).is_some_and(keeps)
-                || ledger.recoveries.held.contains_key(&job.to_string());
+                || ledger.recoveries.held.contains_key(&job.to_string())
+                || ledger.is_silent_on_volumes(&job);
             if wanted || mounted.iter().any(|source| source.starts_with(&dir)) {
                 let _ = fs::remove_file(&mark);
                 continue;

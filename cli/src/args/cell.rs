@@ -13,7 +13,7 @@ use placement::ledger::{Role, grants::RIGHTS};
 /// token can use it until it expires or is used up.
 ///
 /// A node joins with `covey join HOST --token …`. A user logs in with `covey login`: a `user` may change its own jobs,
-/// an `admin` everything.
+/// an `admin` everything. A `worker` is a node that is trusted less: it gets only what its own tasks need, and never votes.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey token > token                      then on the machine that joins:\n  \
@@ -25,7 +25,7 @@ pub(crate) struct Token {
     #[command(subcommand)]
     pub(crate) verb: Option<TokenVerb>,
     /// Role that the token gives
-    #[arg(long, value_name = "node|user|admin", default_value = "node", value_parser = parse_role)]
+    #[arg(long, value_name = "node|worker|user|admin", default_value = "node", value_parser = parse_role)]
     pub(crate) role: Role,
     /// Name of the user or admin; required for these roles
     #[arg(long, value_name = "NAME", required_if_eq_any = [("role", "user"), ("role", "admin")], value_parser = parse_user_name)]
@@ -48,7 +48,7 @@ fn parse_uses(text: &str) -> Result<u32, &'static str> {
 impl Token {
     pub(crate) fn uses(&self) -> u32 {
         self.uses.unwrap_or(match self.role {
-            Role::Node => 100,
+            Role::Node | Role::Worker => 100,
             Role::User | Role::Admin => 1,
         })
     }
@@ -98,9 +98,10 @@ pub(crate) enum Context {
 fn parse_role(text: &str) -> Result<Role, String> {
     match text {
         "node" => Ok(Role::Node),
+        "worker" => Ok(Role::Worker),
         "user" => Ok(Role::User),
         "admin" => Ok(Role::Admin),
-        _ => Err("must be node, user or admin".into()),
+        _ => Err("must be node, worker, user or admin".into()),
     }
 }
 
@@ -205,6 +206,38 @@ pub(crate) enum Node {
         /// Also if the node is alive
         #[arg(long)]
         force: bool,
+    },
+    /// Make a worker a full node
+    ///
+    /// It gets the whole ledger, may vote, and its root becomes an admin of the cell. Its agent restarts; its tasks go on.
+    #[command(after_help = "Example: covey node promote w1")]
+    Promote {
+        /// Name of the worker
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+    /// Make a full node a worker
+    ///
+    /// It gives up its vote, and deletes the ledger, the cell's authority, the passwords of registries, the audit log and the
+    /// history. Its agent restarts; its tasks go on. A node that is in the wrong hands keeps all that: remove it with `covey
+    /// node rm --force`.
+    #[command(after_help = "Example: covey node demote n3")]
+    Demote {
+        /// Name of the node
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+    /// Set the most that a worker counts with
+    ///
+    /// The cell keeps the capacity of a worker's first report, and does not believe a higher one later.
+    #[command(after_help = "Example: covey node capacity w1 cpu=8,memory=32GiB")]
+    Capacity {
+        /// Name of the worker
+        #[arg(value_name = "NODE")]
+        name: String,
+        /// The resources that change
+        #[arg(value_name = "cpu=…,memory=…")]
+        capacity: super::node_values::Capacity,
     },
     /// Stop orphaned containers on a node's host
     ///

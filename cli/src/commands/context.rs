@@ -212,7 +212,7 @@ pub(super) fn save_node_order(before: &[String], now: &[String]) {
 
 /// Stores the current addresses of the cell's nodes. `answered` is the address of the node that sent them.
 pub(super) fn save_node_addresses(nodes: &List<Node>, answered: Option<String>) {
-    let alive = nodes.items.iter().filter(|node| node.state.is(NodeState::Alive));
+    let alive = nodes.items.iter().filter(|node| node.state.is(NodeState::Alive) && !node.worker);
     let addresses: Vec<String> = alive
         .filter_map(|node| node.addr.as_ref()?.parse::<SocketAddr>().ok())
         .map(|addr| addr.to_string())

@@ -1,10 +1,12 @@
-//! Verbs about one node: label, leave, node rm, node prune.
+//! Verbs about one node: label, leave, and the subcommands of node.
 
 use std::collections::BTreeMap;
 
+use placement::obstacle::{format_amount, resource_name};
 use wire::{
     Call, ChangeCall,
-    documents::node::{Labelled, Left, Orphan, Pruned, Removed},
+    documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged},
+    worker::WorkerChange,
 };
 
 use crate::{
@@ -37,6 +39,34 @@ pub(super) async fn remove(
     let done = session.ask(Call::Change(ChangeCall::NodeRemove { node, leaves: false, force })).await?;
     out.print(&done, |done: &Removed| {
         format!("removed {}; its certificate is revoked", printable(&done.name))
+    })
+}
+
+pub(super) async fn role(
+    node: String,
+    change: WorkerChange,
+    session: &Session,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let done = session.ask(Call::Change(ChangeCall::Worker { node, change: change.clone() })).await?;
+    out.print(&done, |done: &RoleChanged| {
+        let name = printable(&done.name);
+        match (&change, done.changed) {
+            (WorkerChange::Capacity(_), _) => {
+                let amounts = done.capacity.iter().flat_map(|capacity| &capacity.0);
+                let amounts = amounts.map(|(of, amount)| {
+                    format!("{} {}", printable(resource_name(of)), format_amount(of, *amount))
+                });
+                format!("{name} counts with at most {}", amounts.collect::<Vec<_>>().join(", "))
+            }
+            (WorkerChange::Promote, true) => format!("{name} is a full node now"),
+            (WorkerChange::Promote, false) => format!("{name} is a full node already"),
+            (WorkerChange::Demote, false) => format!("{name} is a worker already"),
+            (WorkerChange::Demote, true) => format!(
+                "{name} is a worker now, and deletes what it had as a full node\n\
+                 if it may have kept the cell's authority, replace that: covey cell rotate"
+            ),
+        }
     })
 }
 

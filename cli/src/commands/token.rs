@@ -25,7 +25,7 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
         return out
             .print(&json!(documents::cell::NewToken::new(token.clone(), made)), |_: &Value| token.clone());
     }
-    if let (Role::Node, Some(name)) = (args.role, &args.name) {
+    if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
         return Err(Refusal::new("invalid", "a token for nodes has no name", Some(&hint)).into());
     }
@@ -72,10 +72,12 @@ fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
     let whom = match (role, uses) {
         (Role::Node, 1) => "one node can join".to_owned(),
         (Role::Node, _) => format!("up to {uses} nodes can join"),
+        (Role::Worker, 1) => "one worker can join".to_owned(),
+        (Role::Worker, _) => format!("up to {uses} workers can join"),
         (_, _) => format!("{} can log in as {role}", printable(made.name.as_deref().unwrap_or("?"))),
     };
     let command = match role {
-        Role::Node => format!("covey join HOST --token {token}"),
+        Role::Node | Role::Worker => format!("covey join HOST --token {token}"),
         Role::User | Role::Admin => format!("covey login --node HOST:7411 --token {token}"),
     };
     format!("covey: until {expires} {whom} with this command (HOST is any node of the cell)\n  {command}")

@@ -41,6 +41,7 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         let role = match (node.placer, node.voter) {
             (true, _) => "placer",
             (false, true) => "voter",
+            (false, false) if node.worker => "worker",
             (false, false) => "-",
         };
         let mut state = text(&node.state);

@@ -76,6 +76,9 @@ const CALLS: &str = r#"
 {"change": {"remove_user": {"principal": "none"}}}
 {"change": {"remove_token": {"id": "none"}}}
 {"change": {"label": {"node": "none", "labels": {}}}}
+{"change": {"worker": {"node": "none", "change": "promote"}}}
+{"change": {"worker": {"node": "none", "change": "demote"}}}
+{"change": {"worker": {"node": "none", "change": {"capacity": {}}}}}
 {"change": {"node_remove": {"node": "none", "force": true}}}
 {"change": {"drain": {"node": "none", "on": true}}}
 {"change": {"drain": {"node": "none", "on": false}}}

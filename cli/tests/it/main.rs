@@ -35,3 +35,4 @@ mod usage;
 #[path = "../verbs/mod.rs"]
 mod verbs;
 mod whatif;
+mod workers;

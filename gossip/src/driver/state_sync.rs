@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::membership::StateSync;
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{MemberState, Peer, Stream, StreamKind, Transport};
+use super::{MemberState, NodeId, Peer, Stream, StreamKind, Transport};
 
 /// For a whole sync. The next one is with another member.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,13 +21,13 @@ pub(super) async fn ask(
     transport: Transport,
     with: Peer,
     local: LocalState,
-    seen: mpsc::Sender<Vec<MemberState>>,
+    seen: mpsc::Sender<(NodeId, Vec<MemberState>)>,
 ) {
     let talk = async {
         let mut stream = transport.open(with, StreamKind::StateSync).await.ok()?;
         stream.write(&StateSync::Compare { digest: hex(local.digest) }).await.ok()?;
         if let StateSync::Members { members } = stream.read().await.ok()?? {
-            seen.send(members).await.ok()?;
+            seen.send((with.id, members)).await.ok()?;
             stream.write(&StateSync::Members { members: local.members }).await.ok()?;
         }
         stream.finish().await;
@@ -36,7 +36,11 @@ pub(super) async fn ask(
     let _ = timeout(SYNC_TIMEOUT, talk).await;
 }
 
-pub(super) async fn answer(mut stream: Stream, local: LocalState, seen: mpsc::Sender<Vec<MemberState>>) {
+pub(super) async fn answer(
+    (from, mut stream): (NodeId, Stream),
+    local: LocalState,
+    seen: mpsc::Sender<(NodeId, Vec<MemberState>)>,
+) {
     let talk = async {
         let StateSync::Compare { digest } = stream.read().await.ok()?? else { return None };
         if digest == hex(local.digest) {
@@ -44,7 +48,7 @@ pub(super) async fn answer(mut stream: Stream, local: LocalState, seen: mpsc::Se
         } else {
             stream.write(&StateSync::Members { members: local.members }).await.ok()?;
             if let StateSync::Members { members } = stream.read().await.ok()?? {
-                seen.send(members).await.ok()?;
+                seen.send((from, members)).await.ok()?;
             }
         }
         stream.finish().await;

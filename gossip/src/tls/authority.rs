@@ -87,6 +87,19 @@ impl Authority {
         self.sign(public_key, name, names, uses, now, NODE_CERTIFICATE_LIFETIME)
     }
 
+    /// As [`Authority::issue`], for a worker. Clients and new nodes see that before they send anything.
+    pub fn issue_worker(
+        &self,
+        public_key: &PublicKey,
+        name: &str,
+        now: SystemTime,
+    ) -> Result<String, TlsError> {
+        let mut names = Subject { node: public_key.node(), name: name.to_string() }.dns_names(&self.cell);
+        names.push(subject::WORKER_NAME.into());
+        let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(public_key, name, names, uses, now, NODE_CERTIFICATE_LIFETIME)
+    }
+
     /// Issues a certificate (PEM) for the holder of this key, who logged in as `principal`. Valid for
     /// `PRINCIPAL_CERTIFICATE_LIFETIME`. It contains no rights; the ledger checks those for every request.
     pub fn issue_principal(

@@ -22,13 +22,13 @@ impl Key {
     }
 }
 
-/// Whether one of the proofs shows that a member of this ledger has begun a newer generation.
+/// Whether one of the proofs shows that a full node of this ledger has begun a newer generation.
 pub fn is_recovered(ledger: &Ledger, proofs: &[RecoveryProof]) -> bool {
     // One signature at most is checked, however many a stranger sends.
     let newer = proofs.iter().filter(|proof| proof.number > ledger.cell_generation().number);
     newer
         .filter_map(|proof| Some((proof, proof.public_key.parse::<PublicKey>().ok()?)))
-        .find(|(_, key)| ledger.roster.contains_key(&key.node()))
+        .find(|(_, key)| ledger.roster.get(&key.node()).is_some_and(|member| member.worker.is_none()))
         .is_some_and(|(proof, key)| key.has_signed(&message(ledger, proof.number), &proof.signature))
 }
 

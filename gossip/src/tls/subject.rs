@@ -140,6 +140,15 @@ impl Subject {
     }
 }
 
+/// A further name in the certificate of a worker (PROTOCOL 273). It ends with no cell's suffix, so earlier versions skip it.
+pub(super) const WORKER_NAME: &str = "worker.role.covey";
+
+/// Whether this is the certificate of a worker.
+pub(crate) fn is_of_worker(certificate: &CertificateDer<'_>) -> bool {
+    EndEntityCert::try_from(certificate)
+        .is_ok_and(|parsed| parsed.valid_dns_names().any(|dns| dns == WORKER_NAME))
+}
+
 pub(super) fn any_name(cell: &CellId) -> String {
     format!("any.{}", suffix(cell))
 }

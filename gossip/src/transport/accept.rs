@@ -125,7 +125,7 @@ pub(super) fn who(connection: &Connection, cell: &CellId) -> Option<Result<Certi
     certificate(connection).map(|certificate| CertificateIdentity::read(&certificate, cell))
 }
 
-fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
+pub(super) fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.into_iter().next()
 }

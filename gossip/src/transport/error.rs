@@ -83,6 +83,11 @@ pub enum JoinError {
     Bind(#[from] BindError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
+    #[error(
+        "{0} is a worker, and no full node that it knows answers. Start one; if all are lost, restore a snapshot in a new cell \
+         (docs/workers.md)"
+    )]
+    Worker(SocketAddr),
 }
 
 impl From<TlsError> for JoinError {

@@ -1,7 +1,7 @@
 //! The open connections by peer.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -38,6 +38,8 @@ struct Table {
     /// Callers that want a connection to the same peer wait for the first one's attempt.
     attempts: BTreeMap<(Option<NodeId>, SocketAddr), Arc<tokio::sync::Mutex<()>>>,
     renewed: Option<ClientConfig>,
+    /// The nodes whose last certificate was a worker's. They stay when the connection ends: its streams may still be read.
+    workers: BTreeSet<NodeId>,
 }
 
 impl Links {
@@ -76,7 +78,12 @@ impl Links {
     /// Uses `connection` from now on. If both sides have just connected to each other, both keep the connection that
     /// the smaller id opened. The other one ends by its idle timeout, since it may be in use.
     pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {
+        let is_worker = super::workers::leads_to_worker(&connection);
         let mut table = self.table();
+        match is_worker {
+            true => table.workers.insert(node),
+            false => table.workers.remove(&node),
+        };
         // Not at each one, since a voter has a connection to every node.
         table.added += 1;
         if table.added * SWEEPS_PER_TABLE > table.links.len() {
@@ -93,6 +100,10 @@ impl Links {
             return;
         }
         table.links.insert(node, Link { connection, dialled, since: Instant::now() });
+    }
+
+    pub(super) fn shows_worker(&self, node: NodeId) -> bool {
+        self.table().workers.contains(&node)
     }
 
     pub(super) fn forget(&self, node: NodeId) {

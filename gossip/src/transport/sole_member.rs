@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::{
     BindError, CONNECT_TIMEOUT, ConnectError, IDLE_TIMEOUT, JoinError, Stream, StreamKind, binding, client,
-    duplicate_node, settings,
+    duplicate_node, settings, workers,
 };
 use crate::tls::{self, Binding, ClientCredentials, Credentials, PinnedAuthority, Subject};
 
@@ -19,7 +19,7 @@ const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// to `cell`.
 pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), JoinError> {
     let pinned = Arc::new(PinnedAuthority::new(cell.clone()));
-    let connection = alone(to, tls::pinned(Arc::clone(&pinned))?, cell).await;
+    let connection = full_node(to, tls::pinned(Arc::clone(&pinned))?, cell, StreamKind::Join).await;
     let connection = connection.map_err(|error| match (error, pinned.other()) {
         (JoinError::Connect(ConnectError::Lost { to, .. }), Some(other)) => {
             ConnectError::Subject { to, source: other.clone() }.into()
@@ -33,8 +33,28 @@ pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), Jo
 
 /// Opens a stream for one request of a principal.
 pub async fn request(to: SocketAddr, me: &ClientCredentials) -> Result<Stream, JoinError> {
-    let connection = alone(to, me.client_config()?, &me.cell).await?;
+    let connection = full_node(to, me.client_config()?, &me.cell, StreamKind::Request).await?;
     begin(to, &connection, StreamKind::Request).await
+}
+
+/// Connects to `to`; if that is a worker, to a full node that it names.
+async fn full_node(
+    to: SocketAddr,
+    tls: rustls::ClientConfig,
+    cell: &CellId,
+    kind: StreamKind,
+) -> Result<Connection, JoinError> {
+    let connection = alone(to, tls.clone(), cell).await?;
+    if !workers::leads_to_worker(&connection) {
+        return Ok(connection);
+    }
+    for other in workers::named_nodes(begin(to, &connection, kind).await?).await {
+        match alone(other, tls.clone(), cell).await {
+            Ok(connection) if !workers::leads_to_worker(&connection) => return Ok(connection),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Err(JoinError::Worker(to))
 }
 
 /// Opens a connection, which ends with the last of its streams.

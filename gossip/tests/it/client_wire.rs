@@ -195,6 +195,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: false, force: false }),
         Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: true, force: false }),
         Call::NodePrune { node: Some("n2".into()) },
+        Call::Change(ChangeCall::Worker { node: "n2".into(), change: wire::worker::WorkerChange::Demote }),
         Call::Change(ChangeCall::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: None }),
         Call::Change(ChangeCall::Drain {
             node: "n2".into(),

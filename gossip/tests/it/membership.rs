@@ -289,3 +289,39 @@ fn a_node_whose_later_life_the_others_remember_outlives_it() {
     let out = duplicate.handle(Input::State(b.state()), ms(7));
     assert!(out.contains(&Output::DuplicateNode(a.me())), "{out:?}");
 }
+
+#[test]
+fn a_worker_cannot_give_another_member_an_address() {
+    let addr = |host: u8| SocketAddr::from(([10, 0, 0, host], 7946));
+    let [me, voter, worker, new] = [0, 1, 2, 3].map(|n| Peer::new(Sim::id(n), addr(n as u8), 1));
+    let alive = |peers: &[Peer]| -> Vec<_> {
+        peers.iter().map(|peer| MemberState { peer: *peer, incarnation: 0, health: Health::Alive }).collect()
+    };
+    let (mut node, mut liar) = (Membership::new(me, 1, ms(0)), Membership::new(worker, 2, ms(0)));
+    node.handle(Input::State(alive(&[voter, worker])), ms(1));
+    let forged = Peer { epoch: u64::MAX, addr: addr(99), ..voter };
+    liar.handle(Input::State(alive(&[me, forged])), ms(1));
+    let sent_to = |to: Peer, out: Vec<Output>| {
+        out.into_iter().find_map(|output| match output {
+            Output::Datagram { to: receiver, bytes } if receiver.addr == to.addr => Some(bytes),
+            _ => None,
+        })
+    };
+    // The answer to an announcement lists the members.
+    let announcement = sent_to(worker, node.handle(Input::Announce(vec![worker.addr]), ms(2))).unwrap();
+    let feed = sent_to(me, liar.handle(Input::Datagram { from: me.id, bytes: announcement }, ms(3))).unwrap();
+    node.handle(Input::WorkerDatagram { from: worker.id, bytes: feed.clone() }, ms(4));
+    let out = node.handle(Input::WorkerState(alive(&[forged, new])), ms(5));
+    assert_eq!(node.members().copied().collect::<BTreeSet<_>>(), [voter, worker].into());
+
+    // A member that it names counts once that has answered.
+    let probe = Input::Datagram { from: me.id, bytes: sent_to(new, out).unwrap() };
+    let answer = sent_to(me, Membership::new(new, 3, ms(0)).handle(probe, ms(6))).unwrap();
+    assert!(
+        node.handle(Input::WorkerDatagram { from: new.id, bytes: answer }, ms(7)).contains(&Output::Up(new))
+    );
+    // A full node is believed.
+    assert!(
+        node.handle(Input::Datagram { from: worker.id, bytes: feed }, ms(8)).contains(&Output::Up(forged))
+    );
+}

@@ -144,6 +144,9 @@ verbs! {
     Undrain: "undrain", Admin, AtEnd;
     NodeRm: "node rm", Admin, AtEnd;
     NodePrune: "node prune", Admin, AtEnd;
+    NodePromote: "node promote", Admin, AtEnd;
+    NodeDemote: "node demote", Admin, AtEnd;
+    NodeCapacity: "node capacity", Admin, AtEnd;
     Leave: "leave", Admin, AtStart;
     Recover: "recover", Admin, AtEnd;
     Upgrade: "upgrade", Admin, AtEnd;

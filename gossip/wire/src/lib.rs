@@ -33,6 +33,7 @@ pub mod summary;
 pub mod upgrade;
 pub mod usage;
 mod whatif;
+pub mod worker;
 
 pub use self::{
     attach::{AttachCall, TerminalSize},

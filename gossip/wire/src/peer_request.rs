@@ -125,6 +125,7 @@ pub enum PeerRequest {
     },
     /// Stop orphaned containers on the node's host. Answered by `Orphans`.
     EndOrphans,
+    Worker(crate::worker::WorkerRequest),
     Upgrade(crate::upgrade::UpgradeRequest),
     Image(ImageRequest),
     Backup(crate::backup::BackupRequest),
@@ -231,6 +232,8 @@ pub enum PeerResponse {
     Switch(crate::upgrade::Switch),
     KnownLevel(crate::upgrade::KnownLevel),
     Image(ImageResponse),
+    /// For registries.
+    Credentials(Vec<crate::image::Credential>),
     Backup(Box<crate::backup::BackupResponse>),
     Monitoring(MonitoringResponse),
     /// How much of the audit log it has on its disk.

@@ -136,6 +136,12 @@ impl Store {
         Ok(parts.collect())
     }
 
+    /// The digests of an image's config and layers. Empty if its manifest is not here.
+    pub fn blobs_of(&self, image: &Digest) -> Vec<Digest> {
+        let manifest = self.document::<Manifest>("manifest", image);
+        manifest.map(|manifest| manifest.blobs().map(|blob| blob.digest).collect()).unwrap_or_default()
+    }
+
     /// Begin to receive a blob of `size` bytes, or continue after an interruption. Reads what was received before.
     pub fn receive_blob(&self, part: &ImageBlob, size: u64) -> Result<IncomingBlob, Error> {
         if size >= MIN_RESUMABLE_BYTES

@@ -41,16 +41,26 @@ pub const ROOT: &str = "root";
 pub enum Role {
     /// A node: a machine that runs an agent.
     Node,
+    /// A node that is trusted less: it gets only what its own tasks need, and never votes.
+    Worker,
     /// May change its own jobs.
     User,
     /// May change everything.
     Admin,
 }
 
+impl Role {
+    /// Whether a machine joins with such a token. With the others, a person logs in.
+    pub fn is_for_nodes(self) -> bool {
+        matches!(self, Role::Node | Role::Worker)
+    }
+}
+
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Role::Node => "node",
+            Role::Worker => "worker",
             Role::User => "user",
             Role::Admin => "admin",
         })
@@ -138,8 +148,8 @@ impl Ledger {
             return Err(Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits"));
         }
         match (new.role, new.name) {
-            (Role::Node, None) => {}
-            (Role::Node, Some(_)) => {
+            (Role::Node | Role::Worker, None) => {}
+            (Role::Node | Role::Worker, Some(_)) => {
                 let hint = "leave out --name: a node brings its own when it joins";
                 return Err(Refusal::new("invalid", "a token for nodes has no name", Some(hint)));
             }
@@ -202,8 +212,20 @@ impl Ledger {
         token_hash: &str,
     ) -> Result<Answer, Refusal> {
         let who = new.node.to_string();
-        self.usable_token(at, token_hash, &who, false)?;
+        let role = self.usable_token(at, token_hash, &who, false)?.role;
+        // Jobs choose nodes by their names.
+        if let Some(known) =
+            self.roster.get(&new.node).filter(|it| it.worker.is_some() && it.name != new.name)
+        {
+            let message = format_args!("this machine has joined as the worker `{}`", known.name);
+            return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name"));
+        }
+        // A member keeps its role, whatever token it shows later.
+        let is_new_worker = role == Role::Worker && !self.roster.contains_key(&new.node);
         let (admitted, mut changed) = self.add_member(at, new)?;
+        if is_new_worker && let Some(member) = self.roster.get_mut(&new.node) {
+            member.set_worker(Some(Default::default()));
+        }
         changed |= self.count_use(token_hash, who);
         if let Some(member) = self.roster.get_mut(&new.node).filter(|_| self.level >= REMOVAL_LEVEL) {
             member.token.get_or_insert_with(|| token_hash.into());
@@ -275,12 +297,12 @@ impl Ledger {
             return Err(denied(format_args!("the token may only read metrics"), again));
         }
         match (login, token.role) {
-            (false, Role::Node) | (true, Role::User | Role::Admin) => {}
+            (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
             (false, role) => {
                 let message = format_args!("the token is for `covey login` (role {role}), not for a node");
                 return Err(denied(message, again));
             }
-            (true, Role::Node) => {
+            (true, Role::Node | Role::Worker) => {
                 return Err(denied(format_args!("the token is for nodes, not for `covey login`"), again));
             }
         }

@@ -98,6 +98,7 @@ impl Ledger {
             Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
             Command::Label { node, labels } => self.label(*node, labels),
             Command::Address { node, addr } => self.address(*node, addr),
+            Command::Worker(node, step) => self.step_worker(*node, step),
             Command::Token { hash, role, name, uses, ttl_ms } => {
                 let (role, name, uses, ttl_ms) = (*role, name.as_deref(), *uses, *ttl_ms);
                 self.token(at, &NewToken { hash, role, name, uses, ttl_ms })
@@ -193,6 +194,13 @@ impl Ledger {
         if !self.roster.contains_key(&node) {
             let message = format_args!("the node {node} is not in the roster: it cannot be the placer");
             return Err(Refusal::new("not_found", message, None));
+        }
+        if self.is_worker(node) {
+            return Err(Refusal::new(
+                "denied",
+                format_args!("the node {node} is a worker: it cannot be the placer"),
+                None,
+            ));
         }
         self.activation = Activation { cell: at.cell, index: at.index };
         self.placer = Some(node);

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     BackupStep, Completion, DomainSettings, DomainStep, HostNetwork, LeaseChanges, Monitoring, NewBounds,
     NewQuota, NodeLossSettings, RecoveryStep, Role, RunTime, Sealed, SecretKey, Submission, TimedStep,
-    UpdateStep, UpdateVerb, UpgradeStep,
+    UpdateStep, UpdateVerb, UpgradeStep, WorkerStep,
 };
 use crate::{
     ids::{CellId, JobKey, NodeId, Principal, Uid, Version},
@@ -64,6 +64,8 @@ pub enum Command {
         node: NodeId,
         addr: String,
     },
+    /// Changes the role of a node, or what is entrusted to a worker.
+    Worker(NodeId, WorkerStep),
     /// Creates a token. `hash` is the SHA-256 of its secret. It expires `ttl_ms` after the entry's `at_ms`.
     Token {
         hash: String,

@@ -43,7 +43,7 @@ use crate::{
 ///
 /// 7: the variants of images, and closed ports.
 ///
-/// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots and backups.
+/// 8: alerts, the job key `metrics`, upgrades, workers, the freeze, restored snapshots and backups.
 pub const LEVEL: u32 = 8;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
@@ -86,6 +86,9 @@ impl Command {
                 7
             }
             Command::Upgrade(_) => super::UPGRADE_LEVEL,
+            Command::Worker(..) | Command::Token { role: super::Role::Worker, .. } => {
+                super::workers::WORKER_LEVEL
+            }
             Command::Domain(..) => DOMAIN_LEVEL,
             Command::Set { domains, .. } if !domains.is_empty() => DOMAIN_LEVEL,
             Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,

@@ -74,7 +74,7 @@ impl Ledger {
     /// Whether a principal may change the jobs of an owner: his own, those of a team, or all.
     pub fn may_change(&self, principal: &Principal, owner: &str) -> bool {
         let of_owner = || self.has_right(principal, &format!("{}{owner}", grants::JOBS));
-        let known = self.role(principal).is_some_and(|role| role != Role::Node);
+        let known = self.role(principal).is_some_and(|role| !role.is_for_nodes());
         known && (principal.0 == owner || self.has_right(principal, grants::ADMIN_JOBS) || of_owner())
     }
 
@@ -181,6 +181,7 @@ fn may(
         | Command::DrainWithin { .. }
         | Command::Label { .. }
         | Command::Address { .. }
+        | Command::Worker(..)
         | Command::Token { .. }
         | Command::Join { .. }
         | Command::Login { .. }
@@ -225,7 +226,7 @@ fn may(
             let message = format_args!("`{who}` is a user: only admins may change the cell");
             Err(Refusal::new("denied", message, Some("ask an admin, or root on any node")))
         }
-        (Role::Node, _) => {
+        (Role::Node | Role::Worker, _) => {
             let message = format_args!("`{who}` is a node: nodes may not make user requests");
             Err(Refusal::new("denied", message, Some("log in as a user: covey login")))
         }

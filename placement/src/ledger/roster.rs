@@ -4,7 +4,7 @@ use alloc::{collections::BTreeMap, string::String};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger, Refusal, UnknownFields,
+    Answer, Ledger, Refusal, UnknownFields, Worker,
     apply::{CHANGED, Context, UNCHANGED},
 };
 use crate::{ids::NodeId, job::name};
@@ -37,9 +37,12 @@ pub struct Member {
     /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_deadline_ms: Option<u64>,
-    /// It is being drained in order to leave the cell, so it must not vote.
+    /// It is about to leave the cell, or to become a worker, so it must not vote.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub leaving: bool,
+    /// None: it is a full node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<Worker>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -110,7 +113,9 @@ impl Ledger {
             let message = format_args!("the node {node} is the placer");
             return Err(Refusal::conflict(message, "stop its agent, and another node takes over"));
         }
-        self.roster.remove(&node).ok_or_else(|| no_node(node))?;
+        if self.roster.remove(&node).ok_or_else(|| no_node(node))?.worker.is_some() {
+            self.entrusted.insert(node, Default::default());
+        }
         self.removed.insert(node);
         if let Some(proof) = proof.filter(|proof| proof.len() <= MAX_PROOF_BYTES) {
             self.removals.insert(node, proof.into());
@@ -156,7 +161,8 @@ impl Ledger {
         let fits = |text: &str| text.len() <= MAX_LABEL_BYTES && !text.chars().any(char::is_control);
         for (key, value) in labels {
             let bad_key = key.is_empty() || key.contains(|c: char| c.is_whitespace() || c == '=');
-            if bad_key || !fits(key) || !value.as_deref().is_none_or(fits) {
+            let is_role = key == crate::node::ROLE && member.worker.is_some();
+            if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
                 return Err(Refusal::invalid(format_args!("`{key}` cannot be set as a label")));
             }
         }
@@ -185,7 +191,7 @@ fn is_address(addr: &str) -> Result<(), Refusal> {
     }
 }
 
-fn no_node(node: NodeId) -> Refusal {
+pub(super) fn no_node(node: NodeId) -> Refusal {
     let hint = "`covey nodes` lists the nodes";
     Refusal::new("not_found", format_args!("there is no node {node} in the roster"), Some(hint))
 }

@@ -82,6 +82,13 @@ impl Secrets {
         self.0.get(owner).into_iter().flatten().map(move |(name, record)| (key(name), record))
     }
 
+    pub(super) fn insert(&mut self, key: &SecretKey, record: SecretRecord) {
+        Arc::make_mut(&mut self.0)
+            .entry(key.owner.clone())
+            .or_default()
+            .insert(key.name.clone(), Arc::new(record));
+    }
+
     fn remove(&mut self, key: &SecretKey) {
         let all = Arc::make_mut(&mut self.0);
         all.get_mut(&key.owner).and_then(|own| own.remove(&key.name));

@@ -6,6 +6,7 @@ use core::cmp::Reverse;
 
 use super::{Plan, PlannedUpdate, allocs, settle::JobProgress};
 use crate::{
+    node::{ROLE, WORKER},
     obstacle::{Infeasible, Obstacle},
     table::Table,
 };
@@ -41,7 +42,10 @@ pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
             }
         };
         let demand = table.demand(copy.report.band, &more, 0);
-        if table.shortage(row, &demand).is_some() {
+        // A worker must not get the files of a version that is not for workers.
+        let is_barred = copy.node.label(ROLE) == Some(WORKER)
+            && wanted.job_of(index).is_ok_and(|job| !job.allows_workers());
+        if is_barred || table.shortage(row, &demand).is_some() {
             jobs[at].outdated.push(copy);
             continue;
         }

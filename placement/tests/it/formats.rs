@@ -361,6 +361,38 @@ fn entries_about_the_loss_of_nodes() {
 }
 
 #[test]
+fn workers_and_their_entries() {
+    use placement::ledger::{Entrusted, EntrustedTask, Worker, WorkerStep};
+    let (job, key) = (JobKey { owner: "ann".into(), name: "db".into() }, "1.7.0".parse().unwrap());
+    let (generation, limit) = ([1, 3, 5].into(), placement::resources::Resources::new(100, 1 << 20));
+    let task = EntrustedTask {
+        volumes: Some((job.clone(), 0)),
+        job,
+        generation,
+        version: Default::default(),
+        band: placement::job::Band::Batch,
+        limit: limit.clone(),
+        grace_ms: 10_000,
+        lease_ms: Some(5_000),
+        secrets: ["pw".into()].into(),
+        images: [("db:1".into(), "sha256:0f".into())].into(),
+    };
+    let mut entrusted = Entrusted { ended: [(key, generation)].into(), ..Entrusted::default() };
+    entrusted.add(key, &task);
+    let worker = Worker { capacity: Some(limit.clone()), arch: Some("x86_64".into()) };
+    let steps = [
+        WorkerStep::GiveUpVote,
+        WorkerStep::Demote { worker: worker.clone(), entrusted },
+        WorkerStep::Promote,
+        WorkerStep::Pin(worker),
+        WorkerStep::SetCapacity(limit),
+        WorkerStep::Entrust([(key, task)].into()),
+        WorkerStep::Withdraw(vec![(key, generation)]),
+    ];
+    frozen("workers", &steps.map(|step| Command::Worker(NodeId(2), step)));
+}
+
+#[test]
 fn leases_and_their_entries() {
     use placement::ledger::{Holder, Lease, LeaseChanges, Leases};
     let (job, key) = (JobKey { owner: "ann".into(), name: "db".into() }, "1.7.0".parse().unwrap());

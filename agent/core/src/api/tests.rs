@@ -216,6 +216,7 @@ fn documents_keep_their_form() {
     let about = About {
         placer: true,
         voter: true,
+        worker: false,
         alive: true,
         draining: true,
         addr: Some("10.0.0.9:7411"),

@@ -32,6 +32,7 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     let returning = returning.filter_map(|id| view.nodes.get_key_value(id));
     let named = voting().chain(returning).chain(view.nodes.iter().take(MAX_OTHER_NODES));
     let facts = CellFacts {
+        workers: named.clone().map(|(id, _)| *id).filter(|id| seen.ledger.is_worker(*id)).collect(),
         ledger_level: seen.ledger.level,
         roster: named.map(|(id, node)| (*id, node.name.clone())).collect(),
         voters: seen.voters.clone(),

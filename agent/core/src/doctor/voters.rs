@@ -16,6 +16,7 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
     let voters = facts.all_voters();
     let (here, away): (Vec<NodeId>, Vec<NodeId>) =
         voters.iter().copied().partition(|node| facts.examined.contains_key(node));
+    let full_nodes = facts.examined_full_nodes().len();
     let majority = here.len() * 2 > voters.len();
     let has_placer = facts.examined.values().any(|node| node.is_placer);
     if !majority {
@@ -51,7 +52,7 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
         let means = voter_loss::consequence(here.len(), voters.len()).unwrap_or_else(|| {
             "the cell tolerates fewer further failures until another node has the vote".into()
         });
-        let hint = match facts.examined.len() > here.len() {
+        let hint = match full_nodes > here.len() {
             true => "nothing: the vote goes to another node within seconds",
             false if away.iter().all(|node| facts.clock_conflicts.contains(node)) => {
                 "set the clock of its machine"
@@ -60,12 +61,12 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
         };
         let finding = finding("voter_away", facts.names(away), text, &means, hint);
         found.push(Finding { severity: Severity::Note, ..finding });
-    } else if voters.len() < voters::target_size(facts.examined.len()) {
+    } else if voters.len() < voters::target_size(full_nodes) {
         let text = format!(
             "{} of {} nodes vote, and {} should",
             voters.len(),
-            facts.examined.len(),
-            voters::target_size(facts.examined.len())
+            full_nodes,
+            voters::target_size(full_nodes)
         );
         let means = "the ledger tolerates fewer failures than it could";
         let hint = "nothing: more nodes get a vote within seconds; check again then";
@@ -104,7 +105,7 @@ pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
 /// Votes that no other node can take over.
 pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
     let voters = facts.all_voters();
-    let here: BTreeSet<NodeId> = facts.examined.keys().copied().collect();
+    let here: BTreeSet<NodeId> = facts.examined_full_nodes();
     for node in facts.drained.intersection(&here) {
         let Some(means) = voter_loss::consequence_without(*node, &voters, &here) else { continue };
         let name = facts.name(*node);
@@ -114,7 +115,10 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
         let finding = finding("drained_voter", vec![name], text, &means, hint);
         found.push(Finding { severity: Severity::Note, ..finding });
     }
-    if facts.roster.len() == 2 && voters.len() == 1 && voters.is_subset(&here) {
+    if facts.roster.keys().filter(|node| !facts.workers.contains(node)).count() == 2
+        && voters.len() == 1
+        && voters.is_subset(&here)
+    {
         let names = facts.names(voters);
         let text = format!("of two nodes, only {} votes", list(&names));
         let means = "if it fails, the cell takes no changes until it is back, or until covey recover";

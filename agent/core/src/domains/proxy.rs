@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::Domains;
 
 /// The name of the job.
-const NAME: &str = "covey-proxy";
+const NAME: &str = placement::feasible::PROXY_JOB;
 /// The secret of root that has the configuration.
 pub const CONFIGURATION: &str = "covey-proxy.json";
 /// Marks the job as covey's own. Another job of this name is left alone.

@@ -68,7 +68,7 @@ impl Active {
     pub(super) fn on_report(
         &mut self,
         id: NodeId,
-        from: FromAgent,
+        mut from: FromAgent,
         now: Now,
         actions: &mut Vec<PlacerAction>,
     ) -> Effect {
@@ -92,6 +92,7 @@ impl Active {
         }
         (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
 
+        self.believe(id, &mut from, now, actions);
         let effect = self.apply_report(id, from.session, from.report, now, actions);
         if effect == Effect::Replan {
             self.update_last_reports(id);

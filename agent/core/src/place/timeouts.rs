@@ -100,7 +100,8 @@ impl Active {
             .refusals()
             .chain(self.services_due())
             .chain(self.timers.wake_ms)
-            .chain(self.singletons.due());
+            .chain(self.singletons.due())
+            .chain(self.workers.due());
         // The deadlines of updates are wall time, since they are in the ledger.
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
         let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);

@@ -11,3 +11,4 @@ mod profiles;
 mod recoveries;
 mod script;
 mod survey;
+mod workers;

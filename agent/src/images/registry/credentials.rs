@@ -85,6 +85,12 @@ impl Credentials {
         Ok(true)
     }
 
+    /// Only in memory. Returns whether they differ from the known ones.
+    pub(super) fn replace(&self, credentials: Vec<Credential>) -> bool {
+        let new: BTreeMap<_, _> = credentials.into_iter().map(|it| (it.registry.clone(), it)).collect();
+        std::mem::replace(&mut *locked(&self.known), new.clone()) != new
+    }
+
     pub(super) fn all(&self) -> Vec<Credential> {
         locked(&self.known).values().cloned().collect()
     }

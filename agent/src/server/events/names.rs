@@ -16,7 +16,7 @@ const KINDS: &str = "\
     image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
     images_collected initializing killed labelled leased ledger_behind ledger_level log_lost moved \
     names_restored new_authority no_notice node_alive node_avoided node_drained node_gone node_removed \
-    node_described \
+    node_described node_demoted node_promoted capacity_set worker_refused \
     not_changed not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward \
     preempted quota_set readopted ready recovered refused registry_login reload_failed reloaded removed \
     restarted restarting rules_restored scaled schedule_paused schedule_resumed secret_removed \

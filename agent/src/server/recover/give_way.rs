@@ -94,7 +94,10 @@ async fn newer_member(cell: &Cell, asked: &mut NodeId) -> Option<NodeId> {
     *asked = {
         let roster = &cell.state().roster;
         let in_turn = roster.range((Excluded(*asked), Unbounded)).chain(roster.range(..=*asked));
-        in_turn.map(|(node, _)| *node).find(|node| *node != cell.me() && cell.peers.is_alive(*node))?
+        in_turn
+            .filter(|(_, member)| member.worker.is_none())
+            .map(|(node, _)| *node)
+            .find(|node| *node != cell.me() && cell.peers.is_alive(*node))?
     };
     let standing = cell.standing(*asked, survey::patience(cell, *asked)).await?;
     (standing.generation.number > cell.ledger.generation().number).then_some(*asked)
@@ -126,6 +129,8 @@ async fn give_way(
     let (own, theirs, path) = (halted.newest.clone(), ledger.clone(), path.to_owned());
     let noted = spawn_blocking(move || {
         let new = match newer_copy {
+            // A worker has nothing that the cell would take from it.
+            _ if theirs.part_of.is_some() || own.part_of.is_some() => Surplus::default(),
             Some(copy) => own.surplus_after_loss(me, &theirs, copy.changed_ms),
             None => own.surplus(me, &theirs),
         };

@@ -72,7 +72,7 @@ impl State {
     }
 }
 
-/// Asks all members.
+/// Asks all members but workers.
 ///
 /// # Errors
 /// `conflict`: a node answers, but not this question. It may belong to a majority, and could not give way.
@@ -80,7 +80,7 @@ pub(super) async fn survey(services: &Services) -> Result<Survey, Refusal> {
     let cell = &services.cell;
     let nodes: BTreeSet<NodeId> = cell.state().roster.keys().copied().chain(cell.peers.alive()).collect();
     let mut asked = JoinSet::new();
-    for node in nodes.into_iter().filter(|node| *node != cell.me()) {
+    for node in nodes.into_iter().filter(|node| *node != cell.me() && !cell.peers.is_worker(*node)) {
         let cell = cell.clone();
         asked.spawn(async move { standing_of(&cell, node).await });
     }
@@ -95,6 +95,7 @@ pub(super) async fn survey(services: &Services) -> Result<Survey, Refusal> {
 async fn standing_of(cell: &Cell, node: NodeId) -> Result<Option<(NodeId, Standing)>, Refusal> {
     let standing = cell.standing(node, patience(cell, node)).await;
     if standing.is_none()
+        && !cell.peers.is_worker(node)
         && cell.peers.is_alive(node)
         && cell.peers.ask_within(node, &PeerRequest::Ping, DEAD_NODE_TIMEOUT).await.is_ok()
     {

@@ -63,7 +63,7 @@ pub(super) struct Sources<'a> {
     /// Those whose jobs the user may see. None: all.
     owners: Option<BTreeSet<String>>,
     fetcher: Arc<Fetcher>,
-    /// The files, and the nodes that have answered. Known from the first scan on.
+    /// The files, and the full nodes that have answered. Known from the first scan on.
     known: Option<(Vec<Source>, BTreeSet<NodeId>)>,
 }
 
@@ -92,7 +92,9 @@ impl<'a> Sources<'a> {
             answer.files.iter().map(|id| (*id, vec![id.node])).collect();
         answer.copies.iter().for_each(|copy| files.entry(copy.file).or_default().push(copy.keeper));
         let source = |(number, (file, holders))| Source { number, file: Some(file), holders };
-        ((0..=u16::MAX).zip(files).map(source).collect(), answer.nodes)
+        // Daily sums are read from full nodes: a worker could forge those of others.
+        let holders = answer.nodes.into_iter().filter(|node| !cell.peers.is_worker(*node)).collect();
+        ((0..=u16::MAX).zip(files).map(source).collect(), holders)
     }
 
     /// None: the scan is not valid.

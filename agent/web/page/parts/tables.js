@@ -85,7 +85,7 @@ export const shortNodeTable = nodes => html`<table class="nodes"><tbody>
   ${byName(nodes).map(node => nodeRow(node, RESOURCES.map(resource => html`<td>${nodeMeter(resource, node)}</td>`)))}
   </tbody></table>`;
 
-export const rolesOf = node => [node.placer && 'placer', node.voter && 'voter'].filter(Boolean);
+export const rolesOf = node => [node.placer && 'placer', node.voter && 'voter', node.worker && 'worker'].filter(Boolean);
 export const placeOf = ({ labels }) => ['zone', 'rack'].filter(key => labels[key]).map(key => `${key} ${labels[key]}`);
 
 export function nodeTable(nodes) {

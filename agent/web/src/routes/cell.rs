@@ -16,7 +16,7 @@ use wire::{
         doctor::Doctor,
         freeze::FreezeChanged,
         image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
-        node::{Drained, Labelled, Left, Node, Pruned, Removed},
+        node::{Drained, Labelled, Left, Node, Pruned, Removed, RoleChanged},
         recovery::Recovered,
         usage::{Top, Usage},
         whatif::{More, WhatIf},
@@ -27,6 +27,7 @@ use wire::{
     snapshot::SnapshotPart,
     sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
     usage::UsageBy,
+    worker::WorkerChange,
 };
 
 use crate::{
@@ -154,6 +155,12 @@ pub(super) fn changes() -> Vec<Route> {
             (labels: BTreeMap<String, Option<String>>) -> Labelled,
             |c| ChangeCall::Label { node: c.path("node")?, labels })
         .with_whatif(),
+        route!(POST "/v1/nodes/{node}/promote", "Makes a worker a full node", () -> RoleChanged,
+            |c| ChangeCall::Worker { node: c.path("node")?, change: WorkerChange::Promote }),
+        route!(POST "/v1/nodes/{node}/demote", "Makes a full node a worker", () -> RoleChanged,
+            |c| ChangeCall::Worker { node: c.path("node")?, change: WorkerChange::Demote }),
+        route!(POST "/v1/nodes/{node}/capacity", "Sets the most that a worker counts with", (capacity: Resources) -> RoleChanged,
+            |c| ChangeCall::Worker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
             |c| Call::NodePrune { node: c.path("node")? }),
         route!(DELETE "/v1/nodes/{node}", "Removes a node that is gone, for good", (

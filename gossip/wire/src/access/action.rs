@@ -11,6 +11,7 @@ use crate::{
     AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall,
     backup::{BackupCall, BackupChange, VolumeVerb},
     upgrade::UpgradeCall,
+    worker::WorkerChange,
 };
 
 /// A call as the access check and the audit log see it.
@@ -235,6 +236,7 @@ impl Asker<'_> {
                     labels.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| format!("{key}-"));
                 self.asks(Verb::Label).with(node).fields(labels).each("", removed)
             }
+            ChangeCall::Worker { node, change } => self.worker(node, change),
             ChangeCall::Upgrade(call) => self.upgrade(call),
             ChangeCall::Resolve { verb, names, all } => {
                 self.asks(Verb::Recover).with(verb.name()).each("", names).flag("--all", *all)
@@ -246,6 +248,14 @@ impl Asker<'_> {
                 self.asks(Verb::Drain).with(node).each("deadline_ms=", deadline_ms)
             }
             ChangeCall::Drain { node, on: false, .. } => self.asks(Verb::Undrain).with(node),
+        }
+    }
+
+    fn worker(&self, node: &str, change: &WorkerChange) -> Action {
+        match change {
+            WorkerChange::Promote => self.asks(Verb::NodePromote).with(node),
+            WorkerChange::Demote => self.asks(Verb::NodeDemote).with(node),
+            WorkerChange::Capacity(capacity) => self.asks(Verb::NodeCapacity).with(node).fields(capacity),
         }
     }
 

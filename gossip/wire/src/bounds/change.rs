@@ -9,7 +9,7 @@ use super::{
     Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_JOBS, MAX_NAME, MAX_RIGHT, MAX_URL,
     check_labels, check_names, each, items, job_document, job_documents, over, secret_name, text,
 };
-use crate::{ChangeCall, RunJob, Secret, upgrade::UpgradeCall};
+use crate::{ChangeCall, RunJob, Secret, upgrade::UpgradeCall, worker::WorkerChange};
 
 impl ChangeCall {
     pub(super) fn check(&self) -> Checked {
@@ -85,6 +85,12 @@ impl ChangeCall {
             }
             ChangeCall::NodeRemove { node, leaves: _, force: _ }
             | ChangeCall::Drain { node, on: _, leaves: _, deadline_ms: _ } => text("node", node, MAX_NAME),
+            ChangeCall::Worker { node, change } => {
+                text("node", node, MAX_NAME)?;
+                let WorkerChange::Capacity(capacity) = change else { return Ok(()) };
+                items("capacity", capacity.0.len(), placement::ledger::MAX_WORKER_RESOURCES)?;
+                capacity.0.keys().try_for_each(|name| text("capacity", name, MAX_NAME))
+            }
             ChangeCall::Upgrade(call) => call.check(),
             ChangeCall::Resolve { names, verb: _, all: _ } => check_names(names),
         }

@@ -176,6 +176,11 @@ pub enum ChangeCall {
         node: String,
         labels: BTreeMap<String, Option<String>>,
     },
+    /// Promotes or demotes a node, or sets the capacity of a worker. Answered by a `documents::node::RoleChanged`.
+    Worker {
+        node: String,
+        change: crate::worker::WorkerChange,
+    },
     /// Plans, starts, aborts or finishes an upgrade of the agents.
     Upgrade(crate::upgrade::UpgradeCall),
     /// Decides on nodes or held changes after a recovery. Answered by a `documents::recovery::Resolved`.

@@ -22,6 +22,9 @@ pub struct Node {
     pub placer: bool,
     /// It votes in the ledger's quorum.
     pub voter: bool,
+    /// It is trusted less: it has only what its own tasks need, and never votes. Absent: it is a full node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub worker: bool,
     /// Those that the node detects, and over them those that operators set.
     pub labels: BTreeMap<String, String>,
     /// covey's version there. None until the node's first report.
@@ -121,6 +124,19 @@ pub struct Labelled {
     pub name: String,
     /// All that operators have set. None: the node has been removed meanwhile.
     pub labels: Option<BTreeMap<String, String>>,
+    pub changed: bool,
+}
+
+/// `covey node promote`, `demote` and `capacity`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RoleChanged {
+    pub id: NodeId,
+    pub name: String,
+    /// It is a worker now.
+    pub worker: bool,
+    /// The most that a worker counts with.
+    pub capacity: Option<Resources>,
     pub changed: bool,
 }
 

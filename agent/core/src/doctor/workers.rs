@@ -1,0 +1,55 @@
+//! Findings about workers.
+
+use placement::ledger::Ledger;
+
+use super::{Finding, Severity, finding, list};
+
+/// What cannot be done on a worker without a full node, and how to go on.
+pub const WITHOUT_FULL_NODE: &str = "start a full node. If all are lost, a worker cannot recover the cell: it has neither the ledger nor the \
+authority. Start a new cell, run `covey snapshot restore FILE` there, and join this machine to it (docs/workers.md)";
+
+/// What `covey doctor` says on a worker. `has_full_node`: one is alive.
+pub fn on_worker(name: &str, has_full_node: bool) -> Finding {
+    let nodes = vec![name.to_owned()];
+    if has_full_node {
+        let (text, means) = (format!("{name} is a worker"), "only this node was examined");
+        let found =
+            finding("worker", nodes, text, means, "for the whole cell, run `covey doctor` on a full node");
+        return Finding { severity: Severity::Hint, ..found };
+    }
+    let means =
+        "its tasks go on; but nothing can be changed, placed or recovered, and no secret can be fetched";
+    finding(
+        "no_full_node",
+        nodes,
+        format!("{name} is a worker, and no full node is alive"),
+        means,
+        WITHOUT_FULL_NODE,
+    )
+}
+
+/// Tasks that were on workers before their jobs came to need a full node. They stay there until they move.
+pub fn misplaced(ledger: &Ledger) -> Vec<Finding> {
+    let of_worker = |(node, entrusted): (_, &std::sync::Arc<placement::ledger::Entrusted>)| {
+        let jobs: std::collections::BTreeSet<_> = entrusted.tasks.values().map(|task| &task.job).collect();
+        let is_barred = |job| {
+            ledger
+                .jobs
+                .get(job)
+                .is_some_and(|it| !it.is_ended() && it.job().is_ok_and(|it| !it.allows_workers()))
+        };
+        let jobs: Vec<String> =
+            jobs.into_iter().filter(|job| is_barred(*job)).map(ToString::to_string).collect();
+        let name = &ledger.roster.get(node).filter(|_| !jobs.is_empty())?.name;
+        let text = format!("the worker {name} still runs tasks that now need a full node: {}", list(&jobs));
+        let means = "it has their secrets, and their volumes are not backed up";
+        Some(finding(
+            "on_worker",
+            vec![name.clone()],
+            text,
+            means,
+            &format!("covey drain {name}, or covey node promote {name}"),
+        ))
+    };
+    ledger.entrusted.iter().filter_map(of_worker).collect()
+}

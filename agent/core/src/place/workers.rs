@@ -1,0 +1,197 @@
+//! The placer and workers. An offer waits until the ledger entrusts its task to the worker (PROTOCOL 271), reports count only within
+//! that (275), and tasks that are over are withdrawn (276). Without workers nothing here has state or a timer.
+
+mod review;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use placement::{
+    ids::{Generation, NodeId, TaskKey, Version},
+    ledger::{Command, Entrusted, EntrustedTask, Member, WorkerStep},
+    shared_map::SharedMap,
+    task::Report,
+    time::Now,
+};
+use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, ToAgent};
+
+use super::{Active, PlacerAction};
+use crate::workers::Belief;
+
+/// An entry that is not applied within this time is proposed again. Tasks are withdrawn no more often.
+const RETRY_INTERVAL_MS: u64 = 1_000;
+/// The most tasks in one entry.
+const MAX_TASKS_PER_ENTRY: usize = 200;
+/// The most copies that are stopped for one report.
+const MAX_STRAYS: usize = 2_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Workers {
+    /// The roster from which `ids` was read.
+    roster: SharedMap<NodeId, Member>,
+    ids: BTreeSet<NodeId>,
+    waiting: BTreeMap<NodeId, Waiting>,
+    /// Copies that should have ended: their generation, and the monotonic time at which they are withdrawn all the same.
+    overdue: BTreeMap<(NodeId, TaskKey), (Generation, u64)>,
+    /// Monotonic time of the next look at all that is entrusted.
+    review_ms: Option<u64>,
+}
+
+/// The messages to one worker, of which the first waits for the ledger.
+#[derive(Debug, Default)]
+struct Waiting {
+    messages: VecDeque<ToAgent>,
+    proposed: BTreeSet<(TaskKey, Generation, Version)>,
+    again_ms: u64,
+}
+
+impl Workers {
+    /// Monotonic time of the next step without an event.
+    pub(super) fn due(&self) -> Option<u64> {
+        self.waiting.values().map(|waiting| waiting.again_ms).chain(self.review_ms).min()
+    }
+}
+
+/// What the ledger lacks for this message.
+fn lacking(message: &ToAgent, entrusted: &Entrusted) -> Option<(TaskKey, EntrustedTask)> {
+    let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
+        return None;
+    };
+    let needed = EntrustedTask::of(offer.key.index, (offer.generation, offer.version), &offer.spec);
+    entrusted.tasks.get(&offer.key).is_none_or(|known| !known.covers(&needed)).then_some((offer.key, needed))
+}
+
+impl Active {
+    /// Takes the messages to workers out of `actions`, and puts back those that may be sent now, in their order.
+    pub(super) fn entrust(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+        let Workers { ids, waiting, .. } = &mut self.workers;
+        if ids.is_empty() && waiting.is_empty() {
+            return;
+        }
+        let is_held = |action: &mut PlacerAction| matches!(action, PlacerAction::Send { node, .. } if ids.contains(node));
+        for action in actions.extract_if(.., is_held) {
+            if let PlacerAction::Send { node, message } = action {
+                // No recovery reads a worker's part, so the worker need not wait for it (PROTOCOL 30).
+                waiting.entry(node).or_default().messages.push_back(ToAgent { needs_entry: 0, ..message });
+            }
+        }
+        for (node, mut waiting) in std::mem::take(waiting) {
+            let (session, entrusted) =
+                (self.links.get(&node).and_then(|link| link.session), self.ledger.entrusted_to(node));
+            waiting.messages.retain(|message| Some(message.session) == session);
+            let is_free =
+                |message: &ToAgent| !self.ledger.is_worker(node) || lacking(message, &entrusted).is_none();
+            let free = waiting.messages.iter().take_while(|message| is_free(message)).count();
+            actions
+                .extend(waiting.messages.drain(..free).map(|message| PlacerAction::Send { node, message }));
+            if !waiting.messages.is_empty() {
+                self.propose_waiting((node, &entrusted), &mut waiting, now, actions);
+                self.workers.waiting.insert(node, waiting);
+            }
+        }
+    }
+
+    fn propose_waiting(
+        &self,
+        (node, entrusted): (NodeId, &Entrusted),
+        waiting: &mut Waiting,
+        now: Now,
+        actions: &mut Vec<PlacerAction>,
+    ) {
+        if waiting.again_ms <= now.mono_ms {
+            waiting.proposed.clear();
+            waiting.again_ms = now.mono_ms + RETRY_INTERVAL_MS;
+        }
+        let (mut seen, mut new) = (BTreeSet::new(), Vec::new());
+        for message in &waiting.messages {
+            let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
+                continue;
+            };
+            // A later offer of the same task has its turn when this one is sent.
+            if seen.insert(offer.key) && waiting.proposed.insert((offer.key, offer.generation, offer.version))
+            {
+                new.extend(
+                    lacking(message, entrusted)
+                        .map(|(key, task)| (key, self.with_earlier(key, task, entrusted))),
+                );
+            }
+        }
+        for tasks in new.chunks(MAX_TASKS_PER_ENTRY) {
+            let step = WorkerStep::Entrust(tasks.iter().cloned().collect());
+            actions.push(PlacerAction::Propose(Command::Worker(node, step)));
+        }
+    }
+
+    /// Adds what the copy that is there may still need.
+    fn with_earlier(&self, key: TaskKey, mut task: EntrustedTask, entrusted: &Entrusted) -> EntrustedTask {
+        let Some(earlier) = entrusted.tasks.get(&key) else { return task };
+        task.generation = task.generation.max(earlier.generation);
+        task.version = task.version.max(earlier.version);
+        task.lease_ms = task.lease_ms.max(earlier.lease_ms);
+        if let Some(wanted) =
+            self.intent.by_uid(key.uid).filter(|_| !task.secrets.is_superset(&earlier.secrets))
+        {
+            task.secrets.extend(
+                wanted.record.needed_secrets().into_iter().filter(|name| earlier.secrets.contains(name)),
+            );
+        }
+        task
+    }
+
+    /// Corrects the report of a worker. Copies that were not entrusted to it are told to end.
+    pub(super) fn believe(
+        &mut self,
+        id: NodeId,
+        from: &mut FromAgent,
+        now: Now,
+        actions: &mut Vec<PlacerAction>,
+    ) {
+        let Some(node) = self.view.nodes.get(&id).filter(|_| self.ledger.is_worker(id)) else { return };
+        let belief = Belief::new(&self.ledger, id);
+        // They would change what tasks on other nodes reserve.
+        from.profiles.clear();
+        let mut end_strays = |tasks: &[Report]| {
+            for stray in tasks.iter().filter(|report| !belief.has(report)).take(MAX_STRAYS) {
+                let (key, generation, reason) =
+                    (stray.key, stray.generation, "it is not entrusted to this worker".into());
+                let command = match stray.state.is_final() {
+                    true => PlacerCommand::Forget { key },
+                    false => PlacerCommand::Stop { key, generation, reason, if_down: false },
+                };
+                self.send(id, command, actions);
+            }
+        };
+        if let AgentReport::Refused { refused: OfferRefusal::Stale { seen }, .. } = &mut from.report {
+            seen.seq = seen.seq.min(self.seq);
+        }
+        match &mut from.report {
+            AgentReport::Full { node: info, allocations, tasks, .. } => {
+                end_strays(tasks);
+                belief.info(info, now.wall_ms);
+                belief.tasks(tasks);
+                belief.allocations(allocations, tasks.iter());
+                self.workers.review_ms = Some(now.mono_ms);
+            }
+            AgentReport::Delta(delta)
+            | AgentReport::Accepted { delta, .. }
+            | AgentReport::Refused { delta, .. }
+            | AgentReport::StillReady { delta, .. }
+            | AgentReport::UpdateRefused { delta, .. } => {
+                end_strays(&delta.tasks);
+                let Delta { node: info, allocations, tasks, gone, .. } = delta;
+                info.iter_mut().for_each(|info| belief.info(info, now.wall_ms));
+                belief.tasks(tasks);
+                let changed: BTreeSet<&TaskKey> =
+                    tasks.iter().map(|report| &report.key).chain(gone.iter()).collect();
+                let others = node.tasks.values().filter(|report| !changed.contains(&report.key));
+                belief.allocations(allocations, others.chain(tasks.iter()));
+            }
+            AgentReport::AskLease(request) => {
+                match self.ledger.entrusted_to(id).tasks.get(&request.key).and_then(|task| task.lease_ms) {
+                    Some(longest) => request.lease_ms = request.lease_ms.min(longest),
+                    None => from.report = AgentReport::Ping,
+                }
+            }
+            AgentReport::Ping => {}
+        }
+    }
+}

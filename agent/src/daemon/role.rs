@@ -1,0 +1,88 @@
+//! A node that is promoted or demoted (PROTOCOL 277). It gets a certificate with its new role, and its agent restarts in the same
+//! process, so that nothing stays in its memory. At that start it deletes what belongs to its earlier role.
+
+use std::{fs, future::pending, io, sync::Arc, time::Duration};
+
+use tokio::{sync::Notify, time::sleep};
+
+use super::AgentError;
+use crate::{
+    cell::Cell,
+    certificates::{self, CertificateError},
+    dir::{DataDir, HTTP_KEYS, SURPLUS, WORKER, quarantine},
+    identity::{Identity, IdentityError, IdentityHandle},
+    journal::Journal,
+    recording,
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The ledger in any form. Neither role can go on with that of the other.
+const LEDGER: [&str; 5] = ["ledger.redb", "ledger.commits", "copy.redb", "copy.damaged", SURPLUS];
+/// What else a worker must not have. The history of a full node has copies, and events about all jobs.
+const OF_FULL_NODES: [&str; 7] = [
+    "authority.json",
+    "audit.redb",
+    "registries.json",
+    HTTP_KEYS,
+    "history",
+    "decisions",
+    quarantine::DIRECTORY,
+];
+
+/// Deletes what belongs to another role than that of the certificate. Returns whether the node is a worker.
+pub(super) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentError> {
+    let is_worker = identity.credentials()?.is_of_worker();
+    let mark = dir.join(WORKER);
+    if is_worker == mark.exists() {
+        return Ok(is_worker);
+    }
+    for path in LEDGER.iter().chain(OF_FULL_NODES.iter().filter(|_| is_worker)).map(|name| dir.join(name)) {
+        match if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                return Err(AgentError::Io { what: "delete", path, source });
+            }
+            _ => {}
+        }
+    }
+    // The mark changes last, so that an interrupted start does all again.
+    let sync = || fs::File::open(dir.path())?.sync_all();
+    let marked = sync().and_then(|()| if is_worker { fs::write(&mark, "") } else { fs::remove_file(&mark) });
+    marked.and_then(|()| sync()).map_err(|source| AgentError::Io { what: "change", path: mark, source })?;
+    Ok(is_worker)
+}
+
+/// Notifies `restart` when the node has the certificate of another role. Never returns.
+pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, restart: Arc<Notify>) {
+    let (was_worker, mut applied) = (cell.peers.is_worker_here(), cell.ledger.applied_index());
+    loop {
+        let differs =
+            || cell.state().roster.get(&cell.me()).is_some_and(|me| me.worker.is_some() != was_worker);
+        tokio::select! {
+            () = async { while !differs() && applied.changed().await.is_ok() {} } => {}
+            () = cell.called_worker.notified() => {}
+        }
+        match renew(&cell, &held, was_worker).await {
+            Ok(true) => break,
+            Ok(false) => {}
+            Err(error) => tracing::debug!("no certificate for this node's new role yet: {error}"),
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    recording::copy_now(journal.history(), &cell).await;
+    restart.notify_one();
+    pending().await
+}
+
+/// Asks another node for a certificate, and keeps it if it has another role. Returns whether it has.
+async fn renew(cell: &Cell, held: &IdentityHandle, was_worker: bool) -> Result<bool, CertificateError> {
+    let identity = held.identity();
+    let certificate = certificates::from_others(cell, &identity).await?;
+    let new = Identity { certificate: Some(certificate.clone()), ..identity };
+    if new.credentials().map_err(IdentityError::Make)?.is_of_worker() == was_worker {
+        return Ok(false);
+    }
+    // With that key, the next start could issue itself the certificate of a full node.
+    held.drop_authority()?;
+    held.renewed(certificate)?;
+    Ok(true)
+}

@@ -1,0 +1,199 @@
+//! Workers (docs/workers.md): the check of all that comes from or to one, the answers to their own requests, and the commands that
+//! change roles. `local` is what a worker does for its clients.
+
+mod local;
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use host::clock;
+use placement::{
+    ids::{NodeId, RequestId},
+    ledger::{Answer, Command, Entry, Refusal, RequestStamp, WorkerStep},
+};
+use serde_json::{Value, json};
+use wire::{
+    documents::node::RoleChanged,
+    peer_request::{PeerRequest, PeerResponse},
+    worker::{IS_WORKER, Passage, WorkerChange, WorkerRequest},
+};
+
+pub(crate) use self::local::send_on;
+pub(super) use self::local::{admits, ask_placer, read};
+use super::{
+    Services, change::propose, forward::ForwardError, gather, invalid, leave::hand_over, member::find,
+    no_quorum,
+};
+use crate::journal::of_node;
+
+/// The least time between two events about refused workers.
+const EVENT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Monotonic time in milliseconds before which no further refusal becomes an event.
+#[derive(Default)]
+pub(crate) struct QuietUntil(AtomicU64);
+
+/// Checks whether a stream or a request of the node `from` may be answered. `what`: for the event.
+///
+/// # Errors
+/// `worker`.
+pub(crate) fn check(
+    services: &Services,
+    from: NodeId,
+    passage: Passage,
+    what: impl FnOnce() -> String,
+) -> Result<(), Refusal> {
+    let peers = &services.cell.peers;
+    let from_worker = peers.is_worker(from);
+    if passage.allows((from_worker, peers.is_worker_here())) {
+        return Ok(());
+    }
+    if !from_worker {
+        return Err(Refusal::new("denied", "it is a worker, and takes no such request", None));
+    }
+    let (name, now_ms) = (services.cell.name(from), clock::now().mono_ms);
+    let QuietUntil(quiet) = &services.worker_events;
+    if quiet.load(Ordering::Relaxed) <= now_ms {
+        quiet.store(now_ms + EVENT_INTERVAL.as_millis() as u64, Ordering::Relaxed);
+        services.journal.add(of_node(
+            "worker_refused",
+            &name,
+            format!("the worker {name} was refused {}", what()),
+        ));
+    }
+    Err(Refusal::new(IS_WORKER, format_args!("{name} is a worker, and may not ask that"), None))
+}
+
+/// The kind of a request, without its content.
+pub(crate) fn name_of(request: &PeerRequest) -> String {
+    let kind = match json!(request) {
+        Value::Object(fields) => fields.into_iter().next().map(|(kind, _)| kind).unwrap_or_default(),
+        other => other.as_str().unwrap_or_default().to_owned(),
+    };
+    format!("a request of the kind `{kind}`")
+}
+
+/// Answers a request of the worker `from`, other than that for its part of the ledger.
+pub(crate) async fn answer(
+    services: &Services,
+    from: NodeId,
+    request: WorkerRequest,
+) -> Result<PeerResponse, Refusal> {
+    let (ledger, name) = (services.cell.state(), services.cell.name(from));
+    let is_draining = ledger.roster.get(&from).is_some_and(|member| member.draining);
+    let (command, kind, text) = match request {
+        WorkerRequest::PullPart { .. } => return Err(invalid("the ledger is sent in parts".into())),
+        WorkerRequest::Credentials => {
+            return Ok(PeerResponse::Credentials(services.storage.images.credentials_for(from)));
+        }
+        WorkerRequest::Drain if is_draining => return Ok(PeerResponse::Done),
+        WorkerRequest::Drain => (
+            Command::Drain { node: from, on: true, leaves: false },
+            "drain",
+            "drains itself in order to leave",
+        ),
+        WorkerRequest::Remove if ledger.removed.contains(&from) => return Ok(PeerResponse::Done),
+        WorkerRequest::Remove if !is_draining => {
+            return Err(Refusal::new("conflict", "its drain was ended", None));
+        }
+        WorkerRequest::Remove => {
+            let proof =
+                services.identity.authority().and_then(|authority| authority.prove_removal(from).ok());
+            (Command::Remove { node: from, proof }, "node_removed", "has left the cell")
+        }
+    };
+    match services.cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
+        Ok(Answer::Done { .. }) => {
+            services.journal.add(of_node(kind, &name, format!("the worker {name} {text}")))
+        }
+        Ok(Answer::Refused(refusal)) => return Err(refusal),
+        Err(error) => return Err(no_quorum(error.to_string())),
+    }
+    Ok(PeerResponse::Done)
+}
+
+/// `covey node promote`, `demote` and `capacity`.
+pub(super) async fn change(
+    services: &Services,
+    stamp: &RequestStamp,
+    node: &str,
+    change: &WorkerChange,
+) -> Result<Value, ForwardError> {
+    let id = find(&services.cell.state(), node)?;
+    let name = services.cell.name(id);
+    let (step, kind, text) = match change {
+        WorkerChange::Promote => (WorkerStep::Promote, "node_promoted", format!("made {name} a full node")),
+        WorkerChange::Demote => {
+            (demotion(services, stamp, id).await?, "node_demoted", format!("made {name} a worker"))
+        }
+        WorkerChange::Capacity(capacity) => (
+            WorkerStep::SetCapacity(capacity.clone()),
+            "capacity_set",
+            format!("changed the capacity of {name}: {}", json!(capacity)),
+        ),
+    };
+    let (_, changed) = propose(services, stamp, Command::Worker(id, step)).await?;
+    if changed {
+        services.journal.by(&stamp.principal, of_node(kind, &name, format!("{} {text}", stamp.principal.0)));
+    }
+    let worker = services.cell.state().roster.get(&id).and_then(|member| member.worker.clone());
+    Ok(json!(RoleChanged {
+        id,
+        name,
+        worker: worker.is_some(),
+        capacity: worker.and_then(|it| it.capacity),
+        changed
+    }))
+}
+
+/// Takes a node's vote, and returns the entry that makes it a worker.
+async fn demotion(
+    services: &Services,
+    stamp: &RequestStamp,
+    node: NodeId,
+) -> Result<WorkerStep, ForwardError> {
+    let cell = &services.cell;
+    if cell.state().is_worker(node) {
+        // It changes nothing, and a repeated request gets its first answer.
+        return Ok(WorkerStep::GiveUpVote);
+    }
+    // What stands in the way is found before the node loses its vote.
+    with_tasks(services, node).await?;
+    if cell.full_nodes_alive().iter().all(|other| *other == node) {
+        let message = format_args!("{} is the only full node that is alive", cell.name(node));
+        return Err(Refusal::new(
+            "conflict",
+            message,
+            Some("first add a node, or run `covey node promote NODE`"),
+        )
+        .into());
+    }
+    // From now on it is not chosen as a voter either.
+    let vote = RequestStamp { id: RequestId(format!("{:.59}-vote", stamp.id.0)), ..stamp.clone() };
+    propose(services, &vote, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
+    let mut role = cell.ledger.role();
+    tokio::select! {
+        done = hand_over(services, node) => done?,
+        // The request is repeated at the next placer.
+        () = async { drop(role.wait_for(|role| !role.is_leader()).await) } => return Err(ForwardError::NotPlacer(None)),
+    }
+    with_tasks(services, node).await
+}
+
+async fn with_tasks(services: &Services, node: NodeId) -> Result<WorkerStep, ForwardError> {
+    gather::catch_up(services).await;
+    let name = services.cell.name(node);
+    match services.placer.read(move |core| core.demotion(node)).await.flatten() {
+        Some(step) => Ok(step?),
+        None if services.cell.peers.is_alive(node) => {
+            Err(ForwardError::Broken(format!("{name} has not reported its tasks yet")))
+        }
+        None => {
+            let hint =
+                format!("start its agent, so that it can delete what it has; or: covey node rm {name}");
+            Err(Refusal::new("conflict", format_args!("{name} is not alive"), Some(&hint)).into())
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! What a worker does for clients. Root on it keeps what concerns this node alone; all others are sent on to a full node.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use agent_core::{doctor::workers::WITHOUT_FULL_NODE, place::PlacerCore};
+use gossip::transport::Stream;
+use placement::ledger::{Ledger, Refusal};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use wire::{
+    Call, ChangeCall, ReadCall,
+    peer_request::PeerRequest,
+    worker::{IS_WORKER, WorkerRequest},
+};
+
+use crate::{
+    peers::AskError,
+    server::{Client, Services, gather, no_quorum, read::Read},
+};
+
+/// For how long a worker that leaves looks for a placer.
+const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The addresses of the full nodes that are alive.
+fn full_nodes(services: &Services) -> Vec<SocketAddr> {
+    services
+        .cell
+        .full_nodes_alive()
+        .into_iter()
+        .filter_map(|node| services.cell.peers.address(node))
+        .collect()
+}
+
+fn refusal(services: &Services) -> Refusal {
+    let name = services.identity.identity().name;
+    let Some(address) = full_nodes(services).into_iter().next() else {
+        let message = format_args!(
+            "{name} is a worker, and no full node is alive: its tasks go on, but nothing can be asked or changed"
+        );
+        return Refusal::new(IS_WORKER, message, Some(WITHOUT_FULL_NODE));
+    };
+    let hint =
+        format!("give the command on a full node, or log in: covey login --node {address} --token TOKEN");
+    Refusal::new(
+        IS_WORKER,
+        format_args!("{name} is a worker: it answers only about itself, and its root is no admin"),
+        Some(&hint),
+    )
+}
+
+/// Answers a client from the network without reading its request. `frame`: how its protocol refuses.
+pub(crate) async fn send_on<T: Serialize>(services: &Services, stream: Stream, frame: fn(Refusal) -> T) {
+    stream.send_on(&frame(refusal(services)), full_nodes(services)).await;
+}
+
+/// Checks whether this node answers the call. A full node answers all.
+///
+/// # Errors
+/// `worker`, with where to go.
+pub(in crate::server) fn admits(services: &Services, client: &Client, call: &Call) -> Result<(), Refusal> {
+    let is_about_itself = matches!(
+        call,
+        Call::Read(ReadCall::Nodes | ReadCall::Tasks { job: None })
+            | Call::Endpoints { job: None, .. }
+            | Call::Doctor
+            | Call::StopHere { .. }
+            | Call::NodePrune { node: None }
+            | Call::Leave { .. }
+    );
+    match !services.cell.peers.is_worker_here() || is_about_itself && client.key.is_none() {
+        true => Ok(()),
+        false => Err(refusal(services)),
+    }
+}
+
+/// Answers `covey nodes` or `covey tasks` with this node alone. The answer is stale while no placer is alive.
+pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<Value, Refusal> {
+    let (cell, part) = (&services.cell, services.cell.state());
+    let roster = part.roster.get(&cell.me()).map(|me| (cell.me(), me.clone())).into_iter().collect();
+    let ledger = Arc::new(Ledger { cell: part.cell.clone(), roster, ..Ledger::default() });
+    let mut seen = gather::view_of(
+        services,
+        ledger.clone(),
+        cell.placer().is_none_or(|node| !cell.peers.is_alive(node)),
+    );
+    seen.placer = None;
+    let core = PlacerCore::from_node_reports(ledger, vec![gather::own(services).await?], seen.now);
+    read.show(read.look(&core), &seen)
+}
+
+/// Has the placer make the two changes of `covey leave`.
+pub(in crate::server) async fn ask_placer(services: &Services, change: &ChangeCall) -> Result<(), Refusal> {
+    let request = if matches!(change, ChangeCall::NodeRemove { .. }) {
+        WorkerRequest::Remove
+    } else {
+        WorkerRequest::Drain
+    };
+    let (request, until) = (PeerRequest::Worker(request), Instant::now() + PLACER_TIMEOUT);
+    loop {
+        let why = match services.cell.placer() {
+            None => "no placer is known".to_owned(),
+            Some(placer) => match services.cell.peers.ask(placer, &request).await {
+                Ok(_) => return Ok(()),
+                Err(AskError::Refused { refusal, .. }) if refusal.code != "no_quorum" => return Err(refusal),
+                Err(error) => error.to_string(),
+            },
+        };
+        if Instant::now() >= until {
+            return Err(no_quorum(why));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,283 @@
+//! Workers, with real agents and containers. In `attack`, root on a worker tries all that its key allows. Needs root.
+
+mod attack;
+mod registry;
+
+use std::{
+    fs,
+    io::{Read as _, Seek as _, SeekFrom},
+    path::Path,
+    process::Command,
+};
+
+use nix::sys::signal::Signal;
+use placement::ledger::level::LEVEL;
+use serde_json::Value;
+
+use self::registry::Registry;
+use crate::{
+    access::{User, cell, done, until},
+    cell::{Node, text},
+};
+
+/// All that the worker must never have begins with this.
+const FOREIGN: &str = "CANARY-foreign";
+const ON_WORKER: &str = "require = ['node.role=worker']";
+const OFF_WORKERS: &str = "require = ['node.role!=worker']";
+
+fn ok(node: &Node<'_>, words: &str) -> String {
+    done(node.command(&words.split(' ').collect::<Vec<_>>()))
+}
+
+/// Null if the command fails, as it does while an agent restarts.
+fn document(node: &Node<'_>, words: &str) -> Value {
+    let output = node.covey(&words.split(' ').chain(["--json"]).collect::<Vec<_>>());
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+#[track_caller]
+fn refused(node: &Node<'_>, words: &str, why: &str) {
+    let said = text(&node.covey(&words.split(' ').collect::<Vec<_>>()));
+    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(said.starts_with("Some(1)") && said.contains(why), "{words}: {said}");
+}
+
+/// The row of `covey nodes`.
+fn row(seen_by: &Node<'_>, name: &str) -> Value {
+    let list = document(seen_by, "nodes");
+    let mut rows = list["items"].as_array().into_iter().flatten().filter(|_| list["stale"] == false);
+    rows.find(|row| row["name"] == name).cloned().unwrap_or_default()
+}
+
+fn join_worker<'a>(dir: &'a Path, name: &'static str, full: &Node<'_>, through: &str) -> Node<'a> {
+    let args = ["--join", through, "--label", "public=true", "--capacity", "cpu=2,memory=1GiB"];
+    let worker =
+        Node::start_version(dir, name, "127.0.0.1:0", &args, &ok(full, "token --role worker"), LEVEL);
+    until("the worker reports", || row(full, name)["capacity"]["cpu_milli"] == 2000);
+    worker
+}
+
+fn set_secret(node: &Node<'_>, dir: &Path, name: &str, value: &str) {
+    fs::write(dir.join("value"), value).unwrap();
+    let mut set = node.command(&["secret", "set", name]);
+    set.stdin(fs::File::open(dir.join("value")).unwrap());
+    done(set);
+}
+
+/// Writes a job whose variable, file, secret, log and volume each have a text that begins with `mark`.
+fn job(node: &Node<'_>, dir: &Path, (name, image, mark): (&str, &str, &str), keys: &str) -> String {
+    set_secret(node, dir, name, &format!("{mark}-secret"));
+    let file = dir.join(format!("{name}.toml"));
+    let task = format!(
+        "image = '{image}'\nsettle = '0s'\ngrace = '0s'\nmemory = '32MiB'\nenv = {{ MARK = '{mark}-env' }}\nsecrets = ['{name}']\n\
+         files = [{{ path = '/etc/mark', content = '{mark}-file' }}]\nvolumes = [{{ name = 'data', path = '/data' }}]\n\
+         command = ['/busybox', 'sh', '-c', 'echo {mark}-volume > /data/mark; echo {mark}-log; exec /busybox sleep 9999']"
+    );
+    fs::write(&file, format!("name = '{name}'\n{keys}\n[task]\n{task}\n")).unwrap();
+    file.display().to_string()
+}
+
+fn run(node: &Node<'_>, file: &str) {
+    ok(node, &format!("run {file} --wait --timeout 60s"));
+}
+
+fn stop_all(node: &Node<'_>, jobs: &[&str]) {
+    jobs.iter().for_each(|job| drop(ok(node, &format!("stop {job}"))));
+    until("all tasks end", || document(node, "tasks")["items"].as_array().is_some_and(Vec::is_empty));
+}
+
+/// The files below a directory that contain the text. Those of containers may vanish meanwhile.
+fn files_with(dir: &Path, mark: &str) -> String {
+    let found = Command::new("grep").args(["-rlsaF", "-D", "skip", mark]).arg(dir).output().unwrap();
+    String::from_utf8(found.stdout).unwrap()
+}
+
+/// Whether the memory that the agent of this data directory has written contains the text.
+fn memory_has(data: &Path, mark: &str) -> bool {
+    let process = Path::new("/proc").join(fs::read_to_string(data.join("lock")).unwrap());
+    let (mut memory, mut dump) =
+        (fs::File::open(process.join("mem")).unwrap(), tempfile::NamedTempFile::new().unwrap());
+    for line in fs::read_to_string(process.join("maps")).unwrap().lines().filter(|line| line.contains(" rw"))
+    {
+        let mut range = line.split([' ', '-']).map(|number| u64::from_str_radix(number, 16).unwrap());
+        let (start, end) = (range.next().unwrap(), range.next().unwrap());
+        memory.seek(SeekFrom::Start(start)).unwrap();
+        // It may have been unmapped since.
+        let _ = std::io::copy(&mut (&mut memory).take(end - start), &mut dump);
+    }
+    !files_with(dump.path(), mark).is_empty()
+}
+
+#[test]
+fn root_on_a_worker_gets_nothing_of_other_tasks() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (mut nodes, addresses) = cell(dir, &["n1", "n2"]);
+    let n1 = &nodes[0];
+    let own_registry = Registry::start(dir, n1, "CANARY-own-password");
+    let other_registry = Registry::start(dir, n1, &format!("{FOREIGN}-password"));
+    run(n1, &job(n1, dir, ("other", &other_registry.image, FOREIGN), OFF_WORKERS));
+    let w1 = join_worker(dir, "w1", n1, &addresses[1]);
+    let seen = row(n1, "w1");
+    assert!(seen["worker"] == true && seen["voter"] == false && seen["labels"]["public"].is_null(), "{seen}");
+    assert!(ok(n1, "nodes").lines().any(|line| line.starts_with("w1") && line.contains(" worker ")));
+
+    // Its own tasks have all that they need.
+    run(n1, &job(n1, dir, ("mine", "file:///bin/busybox", "CANARY-own"), ON_WORKER));
+    run(
+        n1,
+        &job(
+            n1,
+            dir,
+            ("pulled", &own_registry.image, "CANARY-own"),
+            &format!("{ON_WORKER}\nsingleton = 'strict'"),
+        ),
+    );
+    assert!(own_registry.has_sent_layer(), "the worker pulls with the cell's password");
+    until("its log is read", || ok(&nodes[1], "logs mine/0") == "CANARY-own-log");
+    let read = "exec mine/0 -- /busybox cat /etc/mark /run/secrets/mine /data/mark";
+    assert_eq!(ok(n1, read), "CANARY-own-fileCANARY-own-secretCANARY-own-volume");
+    set_secret(n1, dir, "mine", "CANARY-own-second");
+    until("the new value arrives", || {
+        text(&n1.covey(&read.split(' ').collect::<Vec<_>>())).contains("own-second")
+    });
+    let copied = dir.join("copied");
+    ok(n1, &format!("cp mine/0:/data/mark {}", copied.display()));
+    assert_eq!(fs::read_to_string(copied).unwrap(), "CANARY-own-volume\n");
+    until("its events are shown", || ok(n1, "events --job mine --kind started").contains("w1"));
+    until("its volumes count", || row(n1, "w1")["volumes"].as_array().is_some_and(|all| all.len() == 2));
+    refused(n1, "volume backup mine/0", "not copied to or from a worker");
+    ok(
+        n1,
+        &format!(
+            "run {}",
+            job(
+                n1,
+                dir,
+                ("saved", "hello:1", FOREIGN),
+                &format!("{ON_WORKER}\nbackup = {{ schedule = '@yearly' }}")
+            )
+        ),
+    );
+    assert!(ok(n1, "why saved").contains("it needs a full node"));
+    ok(n1, "stop saved");
+
+    // A user who names the worker is served by a full node, and gives the worker nothing.
+    let worker_address = seen["addr"].as_str().unwrap();
+    let token = ok(n1, "token --role user --name ann");
+    let ann = User::login(dir.join("ann"), worker_address, &token);
+    fs::write(dir.join("value"), format!("{FOREIGN}-ann")).unwrap();
+    let mut set = ann.command(&["secret", "set", "pw", "--node", worker_address]);
+    set.stdin(fs::File::open(dir.join("value")).unwrap());
+    done(set);
+    for words in ["jobs", "logs other/0", "stop other", "token", "exec other/0 -- sh", "audit", "events"] {
+        let said = text(&w1.covey(&words.split(' ').collect::<Vec<_>>()));
+        assert!(said.contains("w1 is a worker"), "{words}: {said}");
+    }
+    assert_eq!(document(&w1, "tasks")["items"].as_array().unwrap().len(), 2);
+
+    // The search finds what is there.
+    let (full, data) = (dir.join("n1"), dir.join("w1"));
+    assert!(files_with(&full, FOREIGN).contains("registries.json") && memory_has(&full, FOREIGN));
+    assert!(!files_with(&data, "CANARY-own-env").is_empty() && memory_has(&data, "CANARY-own-password"));
+    for mark in [FOREIGN, token.rsplit('.').next().unwrap()] {
+        assert_eq!(files_with(&data, mark), "");
+        assert!(!memory_has(&data, mark));
+    }
+    assert_eq!(files_with(&data, "CANARY-own-password"), "");
+    assert!(!data.join("authority.json").exists());
+
+    w1.end(Signal::SIGKILL);
+    attack::with_its_key(dir, n1, worker_address, &other_registry.layer);
+
+    let w1 = Node::start_version(dir, "w1", "127.0.0.1:0", &[], "", LEVEL);
+    ok(&w1, "leave --deadline 0s");
+    stop_all(n1, &["other", "mine", "pulled"]);
+    until("the worker's agent ends", || !data.join("identity.json").exists());
+    nodes.drain(..).for_each(|node| node.end(Signal::SIGTERM));
+}
+
+#[test]
+fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (mut nodes, _) = cell(dir, &["n1", "n2"]);
+    let (n1, n2) = (&nodes[0], &nodes[1]);
+    run(n1, &job(n1, dir, ("other", "file:///bin/busybox", FOREIGN), "require = ['node=n2']"));
+    run(n1, &job(n1, dir, ("mine", "file:///bin/busybox", "CANARY-own"), "require = ['node=n1']"));
+    run(
+        n1,
+        &job(
+            n1,
+            dir,
+            ("picky", "file:///bin/busybox", "CANARY-own"),
+            "require = ['node=n1', 'node.role!=worker']",
+        ),
+    );
+    refused(n2, "node demote n1", "root/picky/0, which needs a full node");
+    ok(n1, "stop picky");
+    until("it has ended", || document(n1, "tasks picky")["items"].as_array().is_some_and(Vec::is_empty));
+    let (data, before) = (dir.join("n1"), document(n1, "task mine/0"));
+    assert!(!files_with(&data, FOREIGN).is_empty() && data.join("authority.json").exists());
+
+    assert!(ok(n2, "node demote n1").contains("n1 is a worker now"));
+    until("n1 runs as a worker", || {
+        data.join("worker").exists() && document(n1, "jobs")["error"]["code"] == "worker"
+    });
+    let is_back = || row(n2, "n1")["state"] == "alive" && document(n2, "task mine/0")["state"] == "running";
+    until("n1 reports", is_back);
+    assert!(row(n2, "n1")["voter"] == false && row(n2, "n2")["placer"] == true);
+    assert_eq!(files_with(&data, FOREIGN), "");
+    assert!(!memory_has(&data, FOREIGN) && !data.join("authority.json").exists());
+    refused(n2, "node demote n2", "only full node");
+    refused(n2, "leave", "only full node");
+    ok(n2, "node capacity n1 cpu=1");
+    until("the capacity counts", || row(n2, "n1")["capacity"]["cpu_milli"] == 1000);
+
+    ok(n2, "node promote n1");
+    until("n1 is a full node", || {
+        !data.join("worker").exists() && document(n1, "job other").to_string().contains(FOREIGN)
+    });
+    until("n1 reports", is_back);
+    let after = document(n2, "task mine/0");
+    assert_eq!((&before["pid"], &before["generation"]), (&after["pid"], &after["generation"]));
+    until("it has the authority again", || data.join("authority.json").exists());
+    stop_all(n2, &["mine", "other"]);
+    nodes.drain(..).for_each(|node| node.end(Signal::SIGTERM));
+}
+
+#[test]
+fn a_worker_cannot_recover_its_cell_and_follows_the_node_that_does() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (mut nodes, addresses) = cell(dir, &["n1", "n2"]);
+    let (n2, n1) = (nodes.remove(1), nodes.remove(0));
+    let w1 = join_worker(dir, "w1", &n1, &addresses[0]);
+    run(&n1, &job(&n1, dir, ("mine", "file:///bin/busybox", "CANARY-own"), ON_WORKER));
+    let before = document(&n1, "task mine/0");
+    until("n2 has the authority and the whole ledger", || {
+        let doctor = document(&n1, "doctor");
+        let is_current = |node: &Value| node["name"] == "n2" && node["behind"] == 0;
+        dir.join("n2/authority.json").exists()
+            && doctor["nodes"].as_array().is_some_and(|all| all.iter().any(is_current))
+    });
+    n1.end(Signal::SIGKILL);
+    n2.end(Signal::SIGKILL);
+    until("the worker is alone", || document(&w1, "doctor").to_string().contains("no_full_node"));
+    for words in ["recover --yes --new-authority", "stop mine", "leave"] {
+        refused(&w1, words, "covey snapshot restore");
+    }
+    assert_eq!(document(&w1, "tasks")["items"][0]["pid"], before["pid"]);
+
+    let n2 = Node::start_version(dir, "n2", "127.0.0.1:0", &[], "", LEVEL);
+    ok(&n2, "recover --yes --off n1");
+    until("the worker has returned", || {
+        row(&n2, "w1")["state"] == "alive" && !document(&n2, "doctor").to_string().contains("unheard")
+    });
+    assert_eq!(document(&n2, "task mine/0")["pid"], before["pid"]);
+    stop_all(&n2, &["mine"]);
+    ok(&w1, "leave");
+    assert!(row(&n2, "w1").is_null() && row(&n2, "n2")["placer"] == true);
+    until("the worker's agent ends", || !dir.join("w1/identity.json").exists());
+    n2.end(Signal::SIGTERM);
+}

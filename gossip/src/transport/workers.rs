@@ -1,0 +1,68 @@
+//! What certificates say about workers (PROTOCOL 273). A client sends nothing to a worker: it reads the addresses of full nodes
+//! from it, and goes there.
+
+use std::{net::SocketAddr, time::Duration};
+
+use placement::ids::NodeId;
+use quinn::Connection;
+use serde::{Serialize, de::IgnoredAny};
+use tokio::time::timeout;
+use wire::worker::Passage;
+
+use super::{Stream, StreamKind, Transport, accept};
+use crate::tls::is_of_worker;
+
+/// The most full nodes that a worker names, and that a client tries.
+const MAX_NAMED_NODES: usize = 4;
+const MAX_FRAME_BYTES: usize = 4 << 10;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl StreamKind {
+    /// Whether a worker may open such a stream, and take one. A new kind does not compile until it has a row.
+    pub fn passage(self) -> Passage {
+        match self {
+            StreamKind::PeerRequest | StreamKind::StateSync => Passage::Both,
+            // It cannot speak for a user, or as the placer.
+            StreamKind::Request | StreamKind::Session => Passage::ToWorker,
+            StreamKind::Raft | StreamKind::Join => Passage::Never,
+        }
+    }
+}
+
+impl Transport {
+    /// Whether the last certificate that a node has shown is a worker's.
+    pub fn shows_worker(&self, node: NodeId) -> bool {
+        self.shared.links.shows_worker(node)
+    }
+
+    /// Whether this node had the certificate of a worker at its start.
+    pub fn began_as_worker(&self) -> bool {
+        self.shared.began_as_worker
+    }
+}
+
+impl Stream {
+    /// A worker's answer to a client: a refusal for versions that know no workers, and the addresses of full nodes.
+    pub async fn send_on(mut self, refusal: &impl Serialize, mut nodes: Vec<SocketAddr>) {
+        nodes.truncate(MAX_NAMED_NODES);
+        if self.write(refusal).await.is_ok() && self.write(&nodes).await.is_ok() {
+            let _ = timeout(ANSWER_TIMEOUT, self.finish()).await;
+        }
+    }
+}
+
+/// Whether the other side has the certificate of a worker.
+pub(super) fn leads_to_worker(connection: &Connection) -> bool {
+    accept::certificate(connection).is_some_and(|certificate| is_of_worker(&certificate))
+}
+
+/// Reads the answer of [`Stream::send_on`]. The addresses may be false: each certificate is checked again.
+pub(super) async fn named_nodes(mut stream: Stream) -> Vec<SocketAddr> {
+    let read = async {
+        stream.read_at_most::<IgnoredAny>(MAX_FRAME_BYTES).await.ok()?;
+        stream.read_at_most::<Vec<SocketAddr>>(MAX_FRAME_BYTES).await.ok()?
+    };
+    let mut nodes = timeout(ANSWER_TIMEOUT, read).await.ok().flatten().unwrap_or_default();
+    nodes.truncate(MAX_NAMED_NODES);
+    nodes
+}

@@ -1,0 +1,156 @@
+//! Workers (docs/workers.md): their own requests, and the table of what they may ask and be asked (PROTOCOL 270).
+
+use placement::{ledger::CellGeneration, resources::Resources};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    backup::{BackupRequest, Step},
+    image::ImageRequest,
+    monitoring::MonitoringRequest,
+    peer_request::PeerRequest,
+    recovery::{RecoveryRequest, ReportPart},
+    upgrade::UpgradeRequest,
+};
+
+/// The code of a refusal because the sender or the receiver is a worker.
+pub const IS_WORKER: &str = "worker";
+
+/// What an admin changes of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerChange {
+    /// A worker becomes a full node.
+    Promote,
+    /// A full node becomes a worker.
+    Demote,
+    /// A worker counts with at most these amounts. Other resources keep theirs.
+    Capacity(Resources),
+}
+
+/// A request of a worker to a full node. It is always about the sender.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerRequest {
+    /// As `PullLedger`. Answered by the `LedgerPart`s of its part of the ledger, or by no `Entries`.
+    PullPart { after: u64, wait_ms: u64, generation: CellGeneration },
+    /// The cell's credentials for the registries of its tasks' images. Answered by `Credentials`.
+    Credentials,
+    /// To the placer: it wants to leave, so its tasks are to move. Answered by `Done`.
+    Drain,
+    /// To the placer: it is drained, and leaves. Answered by `Done`.
+    Remove,
+}
+
+/// In which direction a message may pass between a worker and a full node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Passage {
+    /// Only between full nodes.
+    Never,
+    FromWorker,
+    ToWorker,
+    /// Also between two workers.
+    Both,
+}
+
+impl Passage {
+    /// Whether the message may pass between two nodes with these roles.
+    pub fn allows(self, (from_worker, to_worker): (bool, bool)) -> bool {
+        match self {
+            Passage::Never => !from_worker && !to_worker,
+            Passage::FromWorker => !to_worker,
+            Passage::ToWorker => !from_worker,
+            Passage::Both => true,
+        }
+    }
+}
+
+impl PeerRequest {
+    /// No arm has a wildcard, so a new request does not compile until it has a row. Who answers a request of a worker must still
+    /// keep to what is entrusted to it, and its answers pass `agent_core::workers`.
+    pub fn passage(&self) -> Passage {
+        use Passage::{Both, FromWorker, Never, ToWorker};
+        match self {
+            PeerRequest::Ping => Both,
+            PeerRequest::Worker(
+                WorkerRequest::PullPart { .. }
+                | WorkerRequest::Credentials
+                | WorkerRequest::Drain
+                | WorkerRequest::Remove,
+            )
+            | PeerRequest::Renew { .. }
+            | PeerRequest::Secret { .. }
+            | PeerRequest::StoreHistory(_)
+            | PeerRequest::StoreDailySums(_) => FromWorker,
+            PeerRequest::Snapshot
+            | PeerRequest::Diagnose
+            | PeerRequest::Runs { .. }
+            | PeerRequest::LastLine { .. }
+            | PeerRequest::Volumes { .. }
+            | PeerRequest::History { .. }
+            | PeerRequest::EndOrphans => ToWorker,
+            // It is asked only for its own history.
+            PeerRequest::ReadHistory { others, copy, query: _ } => {
+                if others.is_empty() && copy.is_none() {
+                    ToWorker
+                } else {
+                    Never
+                }
+            }
+            PeerRequest::ReadPage(request) => {
+                if request.file.is_some() {
+                    ToWorker
+                } else {
+                    Never
+                }
+            }
+            PeerRequest::PullLedger { .. }
+            | PeerRequest::Join(_)
+            | PeerRequest::StoreAuthority(_)
+            | PeerRequest::StoreAudit { .. }
+            | PeerRequest::Audit { .. } => Never,
+            PeerRequest::Recovery(request) => match request {
+                // A worker gets its part instead of the ledger.
+                RecoveryRequest::Standing
+                | RecoveryRequest::Ledger
+                | RecoveryRequest::Report { part: ReportPart::End, .. } => FromWorker,
+                RecoveryRequest::Claim { .. }
+                | RecoveryRequest::Report { part: ReportPart::Held(_) | ReportPart::Succeeded(_), .. } => {
+                    Never
+                }
+            },
+            PeerRequest::Upgrade(request) => match request {
+                // The receiver checks it by the digest in its ledger.
+                UpgradeRequest::Binary { .. } => Both,
+                UpgradeRequest::Switch { .. } | UpgradeRequest::KnownLevel => ToWorker,
+            },
+            PeerRequest::Image(request) => match request {
+                ImageRequest::Have { .. } | ImageRequest::Blob { .. } => FromWorker,
+                ImageRequest::Prune { .. } => ToWorker,
+                ImageRequest::Names { .. }
+                | ImageRequest::Copy { .. }
+                | ImageRequest::Remove { .. }
+                | ImageRequest::Loaded { .. }
+                | ImageRequest::Credentials { .. } => Never,
+            },
+            PeerRequest::Backup(request) => match request {
+                BackupRequest::Step { step: Step::Look, .. } => ToWorker,
+                BackupRequest::Step {
+                    step:
+                        Step::Save
+                        | Step::SaveForMove
+                        | Step::Prepare { .. }
+                        | Step::Discard
+                        | Step::Restore { .. },
+                    ..
+                }
+                | BackupRequest::Store
+                | BackupRequest::Secrets { .. }
+                | BackupRequest::Holders { .. } => Never,
+            },
+            PeerRequest::Monitoring(request) => match request {
+                MonitoringRequest::Metrics { .. } | MonitoringRequest::Figures => ToWorker,
+                MonitoringRequest::TakeAlerts(_) => Never,
+            },
+        }
+    }
+}

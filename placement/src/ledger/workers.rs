@@ -1,0 +1,272 @@
+//! Workers: members that are trusted less (docs/workers.md). The ledger records which tasks are entrusted to each of them. That decides
+//! what a worker may read (`part`), and which of its reports count (PROTOCOL 271).
+
+mod part;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Answer, Ledger, Member, Refusal,
+    apply::{CHANGED, UNCHANGED},
+    roster::no_node,
+};
+use crate::{
+    ids::{Generation, JobKey, NodeId, TaskKey, Version},
+    job::Band,
+    node::{ROLE, WORKER},
+    resources::Resources,
+    task::TaskSpec,
+};
+
+/// The ledger level from which there are workers.
+pub(super) const WORKER_LEVEL: u32 = 8;
+/// A node keeps the logs of so many ended runs.
+const MAX_ENDED: usize = 200;
+/// Beyond so many jobs with volumes on one worker, those that were deleted are forgotten.
+const MAX_JOBS_WITH_VOLUMES: usize = 1_000;
+/// The most resources in the capacity of a worker.
+pub const MAX_WORKER_RESOURCES: usize = 32;
+
+/// What the roster has of a worker. Both values are those of its first report, until an admin changes them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Worker {
+    /// The most that it counts with. None: it has not reported yet.
+    pub capacity: Option<Resources>,
+    /// Its label `arch`.
+    pub arch: Option<String>,
+}
+
+/// What is, or was, entrusted to one worker.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entrusted {
+    pub tasks: BTreeMap<TaskKey, Arc<EntrustedTask>>,
+    /// The tasks that were withdrawn last, each with its newest generation. The worker may still have their logs.
+    pub ended: VecDeque<(TaskKey, Generation)>,
+    /// By job (`OWNER/NAME`) and index: the newest generation that may have used such volumes there.
+    pub volumes: BTreeMap<String, BTreeMap<u32, Generation>>,
+}
+
+/// A task that was offered to a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntrustedTask {
+    pub job: JobKey,
+    /// The highest that it was offered.
+    pub generation: Generation,
+    pub version: Version,
+    /// As in the last offer. A task in an alloc has no limit here.
+    pub band: Band,
+    pub limit: Resources,
+    pub grace_ms: u64,
+    /// The longest lease, of a strict singleton.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
+    /// The names of its owner's secrets that it needs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub secrets: BTreeSet<String>,
+    /// Its images and those of its volumes: each name with the text of a `Pinned`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub images: BTreeSet<(String, String)>,
+    /// The job and the index to which its named volumes belong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<(JobKey, u32)>,
+}
+
+/// A change that concerns one worker.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerStep {
+    /// A voter is about to become a worker, and must not vote any more.
+    GiveUpVote,
+    /// A full node becomes a worker, and keeps what it has.
+    Demote { worker: Worker, entrusted: Entrusted },
+    /// A worker becomes a full node.
+    Promote,
+    /// The placer stores what the worker has reported first.
+    Pin(Worker),
+    /// An admin changes these resources of its capacity.
+    SetCapacity(Resources),
+    /// The placer is about to offer it these tasks, or to update them.
+    Entrust(BTreeMap<TaskKey, EntrustedTask>),
+    /// These tasks are over there, unless a newer generation was entrusted.
+    Withdraw(Vec<(TaskKey, Generation)>),
+}
+
+impl EntrustedTask {
+    /// What an offer of this index needs.
+    pub fn of(index: u32, (generation, version): (Generation, Version), spec: &TaskSpec) -> EntrustedTask {
+        let container = &spec.container;
+        let own = (!spec.digest.is_empty()).then(|| (spec.image.as_str(), spec.pinned().0));
+        let images = own.into_iter().chain(container.images());
+        let has_volumes = container.kept_volumes().next().is_some();
+        EntrustedTask {
+            job: spec.job.clone(),
+            generation,
+            version,
+            band: spec.band,
+            limit: if spec.alloc.is_some() { Resources::default() } else { spec.limit.clone() },
+            grace_ms: spec.grace_ms,
+            lease_ms: spec.lease_ms,
+            secrets: container.files.secret_names().into_iter().map(Into::into).collect(),
+            images: images.map(|(name, pinned)| (name.into(), pinned.into())).collect(),
+            volumes: has_volumes.then(|| container.volume_holder(&spec.job, index)),
+        }
+    }
+
+    /// Whether this record allows all that `other` needs.
+    pub fn covers(&self, other: &EntrustedTask) -> bool {
+        self.generation >= other.generation
+            && self.version >= other.version
+            && self.lease_ms >= other.lease_ms
+            && (self.band, &self.limit) == (other.band, &other.limit)
+            && self.secrets.is_superset(&other.secrets)
+            && self.images.is_superset(&other.images)
+    }
+}
+
+impl Entrusted {
+    /// Whether the worker has, or lately had, a copy of this task and generation.
+    pub fn has_had(&self, key: TaskKey, generation: Generation) -> bool {
+        self.tasks.get(&key).is_some_and(|task| task.generation >= generation)
+            || self.ended.iter().any(|(ended, newest)| *ended == key && *newest >= generation)
+    }
+
+    /// Adds a task or replaces it, unless a newer generation is there.
+    pub fn add(&mut self, key: TaskKey, task: &EntrustedTask) {
+        if self.tasks.get(&key).is_some_and(|known| known.generation > task.generation) {
+            return;
+        }
+        if let Some((job, index)) = &task.volumes {
+            let newest = self.volumes.entry(job.to_string()).or_default().entry(*index).or_default();
+            *newest = task.generation.max(*newest);
+        }
+        self.tasks.insert(key, Arc::new(task.clone()));
+    }
+
+    fn withdraw(&mut self, key: TaskKey, generation: Generation) {
+        if self.tasks.get(&key).is_some_and(|task| task.generation == generation) {
+            self.tasks.remove(&key);
+            self.ended.push_back((key, generation));
+            self.ended.drain(..self.ended.len().saturating_sub(MAX_ENDED));
+        }
+    }
+}
+
+/// The job with this name, `OWNER/NAME`.
+fn job_named(text: &str) -> Option<JobKey> {
+    text.split_once('/').map(|(owner, name)| JobKey { owner: owner.into(), name: name.into() })
+}
+
+impl Member {
+    /// Makes it a worker, or with None a full node. The label says the same to jobs.
+    pub(super) fn set_worker(&mut self, worker: Option<Worker>) {
+        match worker {
+            Some(_) => self.labels.insert(ROLE.into(), WORKER.into()),
+            None => self.labels.remove(ROLE),
+        };
+        self.worker = worker;
+    }
+}
+
+impl Ledger {
+    /// Whether a node is a worker, or was one when it was removed. None: this ledger does not know the node.
+    pub fn knows_worker(&self, node: NodeId) -> Option<bool> {
+        let removed = || self.removed.contains(&node).then(|| self.entrusted.contains_key(&node));
+        self.roster.get(&node).map(|member| member.worker.is_some()).or_else(removed)
+    }
+
+    /// The same; a node that it does not know is none.
+    pub fn is_worker(&self, node: NodeId) -> bool {
+        self.knows_worker(node) == Some(true)
+    }
+
+    /// The members that are no workers.
+    pub fn full_nodes(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
+        self.roster.iter().filter(|(_, member)| member.worker.is_none())
+    }
+
+    /// What is entrusted to a node. Empty for one that is no worker.
+    pub fn entrusted_to(&self, node: NodeId) -> Arc<Entrusted> {
+        self.entrusted.get(&node).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Refusal> {
+        let old = self.roster.get(&node).ok_or_else(|| no_node(node))?.clone();
+        let (mut member, mut entrusted) = (old.clone(), self.entrusted_to(node));
+        match (step, &mut member.worker) {
+            (WorkerStep::GiveUpVote, None) => {
+                self.check_other_full_node(node)?;
+                member.leaving = true;
+            }
+            (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
+                return Err(Refusal::conflict(
+                    format_args!("{} is the placer", old.name),
+                    "repeat the command",
+                ));
+            }
+            (WorkerStep::Demote { worker, entrusted: kept }, None) => {
+                self.check_other_full_node(node)?;
+                member.set_worker(Some(worker.clone()));
+                (member.leaving, entrusted) = (false, Arc::new(kept.clone()));
+            }
+            (WorkerStep::Promote, Some(_)) => member.set_worker(None),
+            // A demotion was interrupted.
+            (WorkerStep::Promote, None) => member.leaving &= member.draining,
+            (WorkerStep::Pin(first), Some(worker)) if worker.capacity.is_none() => *worker = first.clone(),
+            (WorkerStep::SetCapacity(changes), Some(Worker { capacity: Some(capacity), .. })) => {
+                capacity.0.extend(changes.0.clone());
+                if capacity.0.len() > MAX_WORKER_RESOURCES {
+                    return Err(Refusal::invalid(format_args!(
+                        "a worker has at most {MAX_WORKER_RESOURCES} resources"
+                    )));
+                }
+            }
+            (WorkerStep::SetCapacity(_), _) => {
+                let message = format_args!("{} is no worker, or has not reported its capacity yet", old.name);
+                return Err(Refusal::conflict(
+                    message,
+                    "a full node has what its agent says: covey agent --capacity",
+                ));
+            }
+            (WorkerStep::Entrust(tasks), Some(_)) => {
+                let entrusted = Arc::make_mut(&mut entrusted);
+                tasks.iter().for_each(|(key, task)| entrusted.add(*key, task));
+                if entrusted.volumes.len() > MAX_JOBS_WITH_VOLUMES {
+                    entrusted
+                        .volumes
+                        .retain(|job, _| job_named(job).is_some_and(|job| self.jobs.contains_key(&job)));
+                }
+            }
+            (WorkerStep::Withdraw(tasks), Some(_)) => {
+                let entrusted = Arc::make_mut(&mut entrusted);
+                tasks.iter().for_each(|(key, generation)| entrusted.withdraw(*key, *generation));
+            }
+            _ => return Ok(UNCHANGED),
+        }
+        let is_same = member == old && entrusted == self.entrusted_to(node);
+        match member.worker {
+            Some(_) => self.entrusted.insert(node, entrusted),
+            None => self.entrusted.remove(&node),
+        };
+        if member != old {
+            self.roster.insert(node, member);
+        }
+        Ok(if is_same { UNCHANGED } else { CHANGED })
+    }
+
+    fn check_other_full_node(&self, node: NodeId) -> Result<(), Refusal> {
+        if self.full_nodes().any(|(id, member)| *id != node && !member.leaving) {
+            return Ok(());
+        }
+        let hint = "first add a node with `covey token`, or run `covey node promote NODE`";
+        Err(Refusal::conflict("the cell would be left without a full node", hint))
+    }
+}

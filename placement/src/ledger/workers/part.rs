@@ -1,0 +1,145 @@
+//! The part of the ledger that a worker gets (PROTOCOL 272). It names what is included, so a new field of the ledger stays out.
+
+use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+
+use serde_json::Value;
+
+use super::{Entrusted, job_named};
+use crate::{
+    ids::{JobKey, NodeId, Principal},
+    ledger::{
+        AlertSettings, JobRecord, Ledger, Member, PrincipalRecord, Recoveries, Sealed, SecretKey,
+        SecretRecord, Settings, Upgrade,
+        grants::{HOST_NETWORK, HOST_PATH, HOST_WRITE},
+    },
+};
+
+/// The keys of a job's document that its node reads: for the rules about its metrics, and for how long its volumes stay.
+const DOCUMENT_KEYS: [&str; 3] = ["name", "alert", "stack"];
+
+impl Ledger {
+    /// What the worker `node` needs for the tasks that are entrusted to it. Their specifications come with the offers.
+    pub fn part_for(&self, node: NodeId) -> Ledger {
+        let entrusted = self.entrusted_to(node);
+        let running: BTreeSet<&JobKey> = entrusted.tasks.values().map(|task| &task.job).collect();
+        let owners: BTreeSet<&String> = running.iter().map(|job| &job.owner).collect();
+        let with_volumes = entrusted.volumes.keys().filter_map(|job| job_named(job));
+        let jobs = running.iter().map(|job| JobKey::clone(job)).chain(with_volumes);
+        let mut part = Ledger {
+            part_of: Some(node),
+            cell: self.cell.clone(),
+            applied: self.applied,
+            level: self.level,
+            clock_ms: self.clock_ms,
+            activation: self.activation,
+            placer: self.placer,
+            upgrade: self.upgrade.as_deref().map(|upgrade| Arc::new(Upgrade { by: None, ..upgrade.clone() })),
+            roster: self.roster.iter().map(|(id, member)| (*id, public(member, *id == node))).collect(),
+            removed: self.removed.clone(),
+            removals: self.removals.clone(),
+            recoveries: Arc::new(self.last_recovery(node)),
+            settings: Settings { alerts: Arc::new(self.rules_about(&running)), ..Settings::default() },
+            principals: owners.into_iter().filter_map(|owner| self.host_rights(owner)).collect(),
+            jobs: jobs.filter_map(|job| Some((job.clone(), Arc::new(self.outline(&job)?)))).collect(),
+            ..Ledger::default()
+        };
+        for (key, record) in self.secret_versions(&entrusted) {
+            part.secrets.insert(&key, record);
+        }
+        // An empty record says that a removed node was a worker.
+        let removed = self.removed.iter().filter(|id| self.entrusted.contains_key(id));
+        part.entrusted.extend(removed.map(|id| (*id, Arc::default())));
+        part.entrusted.insert(node, entrusted);
+        part
+    }
+
+    /// Whether this is a worker's part that says nothing about the volumes of this job. They are kept then.
+    pub fn is_silent_on_volumes(&self, job: &JobKey) -> bool {
+        self.part_of
+            .is_some_and(|node| !self.entrusted_to(node).volumes.contains_key(&alloc::format!("{job}")))
+    }
+
+    fn outline(&self, job: &JobKey) -> Option<JobRecord> {
+        // A job that a recovery holds keeps its volumes.
+        let is_held = self.recoveries.held.contains_key(&alloc::format!("{job}"));
+        let Some(record) = self.jobs.get(job) else { return is_held.then(JobRecord::default) };
+        let key = |key: &&str| Some((String::from(*key), record.document.get(*key)?.clone()));
+        Some(JobRecord {
+            uid: record.uid,
+            stopped: record.stopped && !is_held,
+            document: Value::Object(DOCUMENT_KEYS.iter().filter_map(key).collect()),
+            ..JobRecord::default()
+        })
+    }
+
+    /// Enough to see that a secret has changed. The value comes from the placer.
+    fn secret_versions(&self, entrusted: &Entrusted) -> Vec<(SecretKey, SecretRecord)> {
+        let keys = entrusted.tasks.values().flat_map(|task| {
+            task.secrets.iter().map(|name| SecretKey { owner: task.job.owner.clone(), name: name.clone() })
+        });
+        let version = |key: SecretKey| {
+            let SecretRecord { version, index, at_ms, bytes, ref sealed, .. } = **self.secrets.get(&key)?;
+            let sealed = Sealed { authority: sealed.authority.clone(), text: String::new() };
+            Some((key, SecretRecord { version, index, at_ms, by: None, bytes, sealed }))
+        };
+        keys.filter_map(version).collect()
+    }
+
+    /// The rights of an owner that the node checks when it starts a task, or forwards a port.
+    fn host_rights(&self, owner: &str) -> Option<(Principal, PrincipalRecord)> {
+        let owner = Principal(owner.into());
+        let record = self.principals.get(&owner)?;
+        let is_needed =
+            |right: &&String| [HOST_PATH, HOST_WRITE, HOST_NETWORK].iter().any(|it| right.starts_with(it));
+        let rights = PrincipalRecord {
+            role: record.role,
+            created_ms: 0,
+            by: None,
+            logins: Vec::new(),
+            // So no key is accepted.
+            restored: true,
+            grants: record.grants.iter().filter(is_needed).cloned().collect(),
+            unknown_fields: Default::default(),
+        };
+        Some((owner, rights))
+    }
+
+    fn rules_about(&self, jobs: &BTreeSet<&JobKey>) -> AlertSettings {
+        let mut part = AlertSettings::default();
+        for job in jobs {
+            let rules =
+                self.settings.alerts.rules.get(&job.owner).into_iter().flat_map(|own| own.values().flatten());
+            for rule in rules.filter(|rule| rule.job.as_ref() == Some(&job.name)) {
+                part.rules
+                    .entry(job.owner.clone())
+                    .or_default()
+                    .insert(rule.name.clone(), Some(rule.clone()));
+            }
+        }
+        part
+    }
+
+    /// The cell generation, and whether the node still has to report to it.
+    fn last_recovery(&self, node: NodeId) -> Recoveries {
+        let mut last = self.recoveries.list.last().cloned();
+        if let Some(last) = &mut last {
+            (last.digests, last.committed) = Default::default();
+        }
+        let unheard = self.recoveries.unheard.get(&node).into_iter().copied().collect();
+        Recoveries { list: Vec::from_iter(last), unheard, ..Recoveries::default() }
+    }
+}
+
+/// What a worker knows of a member. It gets only its own labels and capacity.
+fn public(member: &Member, is_own: bool) -> Member {
+    Member {
+        name: member.name.clone(),
+        admitted: member.admitted,
+        addr: member.addr.clone(),
+        leaving: member.leaving,
+        draining: member.draining && is_own,
+        labels: if is_own { member.labels.clone() } else { Default::default() },
+        worker: member.worker.as_ref().map(|worker| if is_own { worker.clone() } else { Default::default() }),
+        ..Member::default()
+    }
+}
