@@ -39,20 +39,15 @@ pub enum Input {
     /// The time of `wake_at()` has come.
     Wake,
     /// A datagram from the node `from`, which its certificate proves.
-    Datagram {
-        from: NodeId,
-        bytes: Vec<u8>,
-    },
+    Datagram { from: NodeId, bytes: Vec<u8> },
     /// Addresses of present or former members. Announcements are sent to them until one answers. Replaces earlier
     /// addresses.
     Announce(Vec<SocketAddr>),
     /// Another member's `state()`.
     State(Vec<MemberState>),
-    /// As `Datagram` and `State`, from a worker.
-    WorkerDatagram {
-        from: NodeId,
-        bytes: Vec<u8>,
-    },
+    /// As `Datagram`, from a worker.
+    WorkerDatagram { from: NodeId, bytes: Vec<u8> },
+    /// As `State`, from a worker.
     WorkerState(Vec<MemberState>),
     /// There is no node at the address of this duplicate of the own id. This node takes a greater epoch.
     Supersede(Peer),
@@ -212,14 +207,7 @@ impl Membership {
             Input::Wake => {}
             Input::Datagram { from, bytes } => self.datagram((from, false), &bytes, now, &mut out),
             Input::WorkerDatagram { from, bytes } => self.datagram((from, true), &bytes, now, &mut out),
-            Input::WorkerState(seen) => {
-                let (known, new): (Vec<_>, Vec<_>) = seen.into_iter().partition(|one| self.knows(&one.peer));
-                self.probe_hearsay(
-                    new.iter().filter(|one| one.health != Health::Dead).map(|one| one.peer),
-                    &mut out,
-                );
-                self.apply_state(known, now, &mut out);
-            }
+            Input::WorkerState(seen) => self.apply_workers_state(seen, now, &mut out),
             Input::Announce(addrs) => {
                 self.seeds = addrs;
                 self.announce(now, &mut out);
@@ -303,9 +291,7 @@ impl Membership {
             packet.header.dst = self.me();
         }
         if is_worker {
-            let new: Vec<_> =
-                packet.updates.extract_if(.., |one| one.id().id != from && !self.knows(one.id())).collect();
-            self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()), out);
+            self.take_hearsay(from, &mut packet, out);
         }
         // A member that leaves reports its own death.
         let doubted = packet.updates.extract_if(.., |one| one.id().id != from && self.is_doubtful(one, now));

@@ -1,19 +1,41 @@
 //! What a worker says about other members (PROTOCOL 274). A greater epoch replaces a member's address for good, so a new identity
 //! counts only when that member has answered under it.
 
-use foca::{Header, Message};
+use std::time::Duration;
 
-use super::{Membership, Output, packet::Packet, timing};
+use foca::{Header, Message, State};
+use placement::ids::NodeId;
+
+use super::{Health, MemberState, Membership, Output, packet::Packet, timing};
 use crate::peer::Peer;
 
 impl Membership {
+    /// Applies a worker's `state()`.
+    pub(super) fn apply_workers_state(
+        &mut self,
+        seen: Vec<MemberState>,
+        now: Duration,
+        out: &mut Vec<Output>,
+    ) {
+        let (known, new): (Vec<_>, Vec<_>) = seen.into_iter().partition(|one| self.knows(&one.peer));
+        self.probe_hearsay(new.iter().filter(|one| one.health != Health::Dead).map(|one| one.peer), out);
+        self.apply_state(known, now, out);
+    }
+
+    /// Takes out of a packet of the worker `from` what does not count.
+    pub(super) fn take_hearsay(&self, from: NodeId, packet: &mut Packet, out: &mut Vec<Output>) {
+        let new: Vec<_> =
+            packet.updates.extract_if(.., |one| one.id().id != from && !self.knows(one.id())).collect();
+        self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()), out);
+    }
+
     /// Whether a worker's news about `peer` count: it is this node or a live member, exactly as known here.
-    pub(super) fn knows(&self, peer: &Peer) -> bool {
+    fn knows(&self, peer: &Peer) -> bool {
         *peer == self.me() || self.alive.get(&peer.id) == Some(peer)
     }
 
     /// Probes identities that a worker calls alive, if they are newer than the known ones.
-    pub(super) fn probe_hearsay(&self, peers: impl Iterator<Item = Peer>, out: &mut Vec<Output>) {
+    fn probe_hearsay(&self, peers: impl Iterator<Item = Peer>, out: &mut Vec<Output>) {
         let me = self.me();
         let is_news = |peer: &Peer| {
             let mut known = self.foca.iter_membership_state().map(|member| member.id());

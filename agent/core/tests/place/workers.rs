@@ -42,7 +42,8 @@ fn join(name: &str) -> Command {
 impl Cell {
     fn new() -> Cell {
         let (core, ledger, proposed, sent) = Default::default();
-        let worker = NodeModel::new(WORKER, "w", 2, 8);
+        let mut worker = NodeModel::new(WORKER, "w", 2, 8);
+        worker.info.ledger_level = LEVEL;
         let mut cell =
             Cell { core, ledger, worker, number: 0, now_ms: 1_000, proposed, sent, is_closed: false };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });

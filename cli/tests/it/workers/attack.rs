@@ -86,6 +86,16 @@ impl Attacker {
         self.send(StreamKind::PeerRequest, request).pop().unwrap_or_default()
     }
 
+    /// The same until there is an answer: the placer closes the connection when it finds the worker's agent dead.
+    fn insist(&self, request: &Value) -> Value {
+        let mut answer = Value::Null;
+        until(&request.to_string(), || {
+            answer = self.ask(request);
+            !answer.is_null()
+        });
+        answer
+    }
+
     /// Takes the placer's next session, and sends this full report.
     fn report(&mut self, full: &Value) -> Stream {
         let events = &mut self.events;
@@ -142,11 +152,11 @@ pub(super) fn with_its_key(dir: &Path, n1: &Node<'_>, address: &str, layer: &str
         (&before["node"], &before["pid"], &after["state"]),
         (&after["node"], &after["pid"], &json!("running"))
     );
-    assert!(ok(n1, "events --kind worker_refused").contains("w1"));
+    until("the attack is an event", || ok(n1, "events --kind worker_refused").contains("w1"));
     assert_eq!(document(n1, "cell")["voters"], json!(["n1"]));
 
     let renew = json!({"renew": {"public_key": public_key}});
-    let renewed = attacker.ask(&renew);
+    let renewed = attacker.insist(&renew);
     assert!(
         Credentials::new(key, renewed["renewed"]["certificate"].as_str().unwrap(), authority)
             .unwrap()
@@ -173,29 +183,31 @@ fn lies(attacker: &mut Attacker, n1: &Node<'_>, other: &Value) {
         "volumes": {"root/other": {"0": {"generation": newer, "names": ["data"]}}},
     });
     let tasks = [copy("other", &newer), copy("mine", &document(n1, "task mine/0")["generation"])];
-    let mut session =
-        attacker.report(&json!({"node": node, "allocations": {"bands": {}}, "usage": {}, "tasks": tasks}));
-    until("the placer has read the report", || row(n1, "w1")["version"] == "liar");
+    let full = json!({"node": node, "allocations": {"bands": {}}, "usage": {}, "tasks": tasks});
+    let secret = |job: &str, name: &str| json!({"secret": {"task": task_of(n1, job), "name": name, "recipient": RECIPIENT, "have": 0}});
+    let (own, foreign) = (secret("mine", "mine"), [secret("other", "other"), secret("mine", "other")]);
+    // The placer may end the session at any time: the attacker answers no probe and no offer.
+    until("it gets its own secret, and is told to stop the other task", || {
+        let mut session = attacker.report(&full);
+        let stopped = async {
+            while session.read::<Value>().await.ok()??["command"]["stop"]["generation"] != newer {}
+            Some(())
+        };
+        let is_stopped =
+            attacker.runtime.block_on(async { timeout(TIMEOUT, stopped).await }).unwrap().is_some();
+        let answers = foreign.each_ref().map(|request| attacker.ask(request));
+        assert!(answers.iter().all(|answer| answer["secret"].is_null()), "{answers:?}");
+        let answer = attacker.ask(&own);
+        is_stopped
+            && answers.iter().all(|answer| answer["refused"].is_object())
+            && answer["secret"]["sealed"].is_string()
+    });
     let seen = row(n1, "w1");
     assert_eq!(seen["capacity"], json!({"cpu_milli": 2000, "memory_bytes": 1 << 30, "gpu": 0}));
     assert_eq!(seen["labels"].as_object().unwrap().keys().collect::<Vec<_>>(), ["arch", "node.role"]);
     assert!(seen["labels"]["node.role"] == "worker" && seen["volumes"] == json!([]), "{seen}");
     assert_eq!((&seen["tasks"], &seen["limits"]["memory_bytes"]), (&json!(1), &json!(32 << 20)));
     assert_eq!(document(n1, "task other/0")["generation"], other["generation"]);
-
-    let secret = |job: &str, name: &str| {
-        attacker.ask(
-            &json!({"secret": {"task": task_of(n1, job), "name": name, "recipient": RECIPIENT, "have": 0}}),
-        )
-    };
-    assert!(secret("mine", "mine")["secret"]["sealed"].is_string());
-    assert!(
-        secret("other", "other")["refused"].is_object() && secret("mine", "other")["refused"].is_object()
-    );
-    let stopped = async {
-        while session.read::<Value>().await.unwrap().unwrap()["command"]["stop"]["generation"] != newer {}
-    };
-    attacker.runtime.block_on(async { timeout(TIMEOUT, stopped).await }).unwrap();
 }
 
 fn requests(attacker: &Attacker, n1: &Node<'_>, (public_key, layer): (&Value, &str)) {
@@ -213,22 +225,22 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, (public_key, layer): (&Value, &s
         .fold(FORBIDDEN.trim().to_owned(), |text, (name, value)| text.replace(name, &value.to_string()));
     let forbidden: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for request in &forbidden {
-        assert_eq!(attacker.ask(request)["refused"]["code"], "worker", "{request}");
+        assert_eq!(attacker.insist(request)["refused"]["code"], "worker", "{request}");
     }
 
     // What it may ask has nothing of others.
     let part = json!({"worker": {"pull_part": {"after": 0, "wait_ms": 0, "generation": {"number": 1}}}});
     for request in [&part, &json!({"recovery": "ledger"})] {
-        let text = attacker.ask(request)["ledger_part"]["text"].as_str().unwrap().to_owned();
+        let text = attacker.insist(request)["ledger_part"]["text"].as_str().unwrap().to_owned();
         assert!(text.contains("\"mine\""), "{text}");
         assert!(
             ["CANARY", "\"other\"", "\"ann\"", "tokens"].iter().all(|word| !text.contains(word)),
             "{text}"
         );
     }
-    assert!(!attacker.ask(&json!({"worker": "credentials"})).to_string().contains(FOREIGN));
+    assert!(!attacker.insist(&json!({"worker": "credentials"})).to_string().contains(FOREIGN));
     assert_eq!(
-        attacker.ask(&json!({"image": {"have": {"digests": [layer]}}}))["image"]["blobs"]["blobs"],
+        attacker.insist(&json!({"image": {"have": {"digests": [layer]}}}))["image"]["blobs"]["blobs"],
         json!([])
     );
     let hours = json!({"usage": 1.0, "reservation": 1.0, "limit": 1.0});
@@ -236,7 +248,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, (public_key, layer): (&Value, &s
         "file": {"node": "00000000000000aa", "number": 1}, "node": "gone", "time_s": 0, "owner": "ann", "band": "batch",
         "task_seconds": 1, "cpu_core_hours": hours, "memory_gib_hours": hours,
     });
-    assert!(attacker.ask(&json!({"store_daily_sums": [sum]}))["refused"].is_object());
+    assert!(attacker.insist(&json!({"store_daily_sums": [sum]}))["refused"].is_object());
 
     // The error of an unknown kind lists all kinds. A worker writes only to the copy of its own history.
     let all = serde_json::from_value::<PeerRequest>(json!("none")).unwrap_err().to_string();
