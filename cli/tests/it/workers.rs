@@ -108,6 +108,14 @@ fn memory_has(data: &Path, mark: &str) -> bool {
     !files_with(dump.path(), mark).is_empty()
 }
 
+fn backups_are_refused(full: &Node<'_>, dir: &Path) {
+    refused(full, "volume backup mine/0", "not copied to or from a worker");
+    let keys = format!("{ON_WORKER}\nbackup = {{ schedule = '@yearly' }}");
+    ok(full, &format!("run {}", job(full, dir, ("saved", "hello:1", FOREIGN), &keys)));
+    assert!(ok(full, "why saved").contains("it needs a full node"));
+    ok(full, "stop saved");
+}
+
 #[test]
 fn root_on_a_worker_gets_nothing_of_other_tasks() {
     let temp = tempfile::tempdir().unwrap();
@@ -146,21 +154,7 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
     assert_eq!(fs::read_to_string(copied).unwrap(), "CANARY-own-volume\n");
     until("its events are shown", || ok(n1, "events --job mine --kind started").contains("w1"));
     until("its volumes count", || row(n1, "w1")["volumes"].as_array().is_some_and(|all| all.len() == 2));
-    refused(n1, "volume backup mine/0", "not copied to or from a worker");
-    ok(
-        n1,
-        &format!(
-            "run {}",
-            job(
-                n1,
-                dir,
-                ("saved", "hello:1", FOREIGN),
-                &format!("{ON_WORKER}\nbackup = {{ schedule = '@yearly' }}")
-            )
-        ),
-    );
-    assert!(ok(n1, "why saved").contains("it needs a full node"));
-    ok(n1, "stop saved");
+    backups_are_refused(n1, dir);
 
     // A user who names the worker is served by a full node, and gives the worker nothing.
     let worker_address = seen["addr"].as_str().unwrap();
