@@ -162,10 +162,15 @@ pub(crate) async fn issued_by(
     if let Some(made) = by_itself(cell, held, authority, &key) {
         return made;
     }
-    let question =
-        PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
+    from_others(cell, &key, authority).await
+}
+
+/// Asks other nodes for the next certificate.
+pub(crate) async fn from_others(cell: &Cell, key: &Key, authority: &CellId) -> Result<String, CertificateError> {
+    let question = PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
     let voters = cell.ledger.voters();
-    let alive = cell.peers.members();
+    let mut alive = cell.peers.members();
+    alive.retain(|node, _| !cell.peers.is_worker(*node));
     // Known voters are asked first. A copy of the ledger may not contain the voters, so other nodes are asked
     // too.
     let others = cell.placer().into_iter().chain(voters).filter(|node| alive.contains_key(node));
@@ -196,7 +201,7 @@ async fn returned(
         return made;
     }
     let state = cell.state();
-    let known = state.roster.iter().filter(|(node, _)| **node != cell.me());
+    let known = state.full_nodes().filter(|(node, _)| **node != cell.me());
     let known = known.filter_map(|(node, member)| {
         cell.peers.address(*node).or_else(|| member.addr.as_deref()?.parse().ok())
     });

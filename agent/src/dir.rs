@@ -66,10 +66,11 @@ pub enum DirError {
 
 /// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
 /// other files are not used.
-const OF_THE_CELL: [&str; 18] = [
+const OF_THE_CELL: [&str; 19] = [
     HTTP_KEYS,
     "identity.copy",
     IDENTITY,
+    WORKER,
     KNOWN_LEVEL,
     ROTATION_KEYS,
     SURPLUS,
@@ -91,6 +92,9 @@ pub(crate) const IDENTITY: &str = "identity.json";
 
 /// On a voter during a rotation: the keys of both authorities.
 pub(crate) const ROTATION_KEYS: &str = "rotation.json";
+
+/// Marks a directory that has only what a worker may have.
+pub(crate) const WORKER: &str = "worker";
 
 /// The hashes of the keys of the HTTP API.
 pub(crate) const HTTP_KEYS: &str = "http-keys.json";

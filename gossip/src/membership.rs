@@ -7,6 +7,7 @@
 //! that depend on the health of both sides (`verdict`, `suspicion`).
 
 mod effects;
+mod hearsay;
 mod packet;
 mod reunion;
 mod seen;
@@ -44,6 +45,10 @@ pub enum Input {
     Announce(Vec<SocketAddr>),
     /// Another member's `state()`.
     State(Vec<MemberState>),
+    /// As `Datagram`, from a worker.
+    WorkerDatagram { from: NodeId, bytes: Vec<u8> },
+    /// As `State`, from a worker.
+    WorkerState(Vec<MemberState>),
     /// There is no node at the address of this duplicate of the own id. This node takes a greater epoch.
     Supersede(Peer),
     /// This node leaves the cell. The others are told, and nothing more is done.
@@ -196,7 +201,9 @@ impl Membership {
         let now = self.own_time(now);
         match input {
             Input::Wake => {}
-            Input::Datagram { from, bytes } => self.datagram(from, &bytes, now, &mut out),
+            Input::Datagram { from, bytes } => self.datagram((from, false), &bytes, now, &mut out),
+            Input::WorkerDatagram { from, bytes } => self.datagram((from, true), &bytes, now, &mut out),
+            Input::WorkerState(seen) => self.apply_workers_state(seen, now, &mut out),
             Input::Announce(addrs) => {
                 self.seeds = addrs;
                 self.announce(now, &mut out);
@@ -253,7 +260,13 @@ impl Membership {
         own
     }
 
-    fn datagram(&mut self, from: NodeId, bytes: &[u8], now: Duration, out: &mut Vec<Output>) {
+    fn datagram(
+        &mut self,
+        (from, is_worker): (NodeId, bool),
+        bytes: &[u8],
+        now: Duration,
+        out: &mut Vec<Output>,
+    ) {
         let garbled = |why: String| Output::InvalidMessage(InvalidMessage::Datagram(bytes.len(), from, why));
         if bytes.len() > timing::MAX_PACKET {
             return out.push(garbled("it is too long".to_string()));
@@ -272,6 +285,9 @@ impl Membership {
         if packet.header.dst.known_id().is_none() && packet.header.message == Message::Announce {
             // The sender knew only this node's address.
             packet.header.dst = self.me();
+        }
+        if is_worker {
+            self.take_hearsay(from, &mut packet, out);
         }
         // A member that leaves reports its own death.
         let doubted = packet.updates.extract_if(.., |one| one.id().id != from && self.is_doubtful(one, now));

@@ -16,6 +16,7 @@ mod removed;
 mod silence;
 mod sole_member;
 mod stream;
+mod workers;
 
 use std::{
     collections::BTreeMap,
@@ -155,6 +156,7 @@ struct Shared {
     /// Limits the connections of principals.
     open: ConnectionLimit,
     conflicts: Conflicts,
+    began_as_worker: bool,
 }
 
 impl Transport {
@@ -193,6 +195,7 @@ impl Transport {
             revoked,
             open: ConnectionLimit::default(),
             conflicts: Conflicts::default(),
+            began_as_worker: me.is_of_worker(),
         };
         let transport = Transport { shared: Arc::new(shared) };
         tokio::spawn(accept::all(transport.clone(), teller));

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::{DirError, io_error};
 
-pub(super) const DIRECTORY: &str = "quarantine";
+pub(crate) const DIRECTORY: &str = "quarantine";
 
 const REPLACED: &str = "its second copy has replaced it, and nothing is lost; check the disk";
 

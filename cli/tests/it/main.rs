@@ -38,3 +38,4 @@ mod usage;
 #[path = "../verbs/mod.rs"]
 mod verbs;
 mod whatif;
+mod workers;

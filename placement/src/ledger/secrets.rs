@@ -88,6 +88,13 @@ impl Secrets {
         records.for_each(|record| replace_in_secret(record, replace));
     }
 
+    pub(super) fn insert(&mut self, key: &SecretKey, record: SecretRecord) {
+        Arc::make_mut(&mut self.0)
+            .entry(key.owner.clone())
+            .or_default()
+            .insert(key.name.clone(), Arc::new(record));
+    }
+
     fn remove(&mut self, key: &SecretKey) {
         let all = Arc::make_mut(&mut self.0);
         all.get_mut(&key.owner).and_then(|own| own.remove(&key.name));
