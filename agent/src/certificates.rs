@@ -166,8 +166,13 @@ pub(crate) async fn issued_by(
 }
 
 /// Asks other nodes for the next certificate.
-pub(crate) async fn from_others(cell: &Cell, key: &Key, authority: &CellId) -> Result<String, CertificateError> {
-    let question = PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
+pub(crate) async fn from_others(
+    cell: &Cell,
+    key: &Key,
+    authority: &CellId,
+) -> Result<String, CertificateError> {
+    let question =
+        PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
     let voters = cell.ledger.voters();
     let mut alive = cell.peers.members();
     alive.retain(|node, _| !cell.peers.is_worker(*node));

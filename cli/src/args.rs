@@ -227,7 +227,7 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web\n  covey whatif --snapshot cell.json drain n2"
     )]
     Whatif {
-        /// Use a file of `covey snapshot save --with-nodes`, without an agent. Without a command: what would move or wait as it is
+        /// Use a file of `covey snapshot save`, without an agent. Without a command: what would move or wait as it is
         #[arg(long, global = true, value_name = "FILE")]
         snapshot: Option<PathBuf>,
         #[command(subcommand)]

@@ -105,8 +105,7 @@ def kinds():
     assert [job["name"] for job in call("GET", "/jobs", query=shop)["items"]] == ["nightly", "nightly.1"]
     assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]
     call("GET", "/jobs", query={"selector": "=="}, status=400)
-    assert "reports" not in json.loads("".join(part["text"] for _, part in events("/snapshot", "")))
-    assert json.loads("".join(part["text"] for _, part in events("/snapshot", "with_nodes=true")))["reports"]
+    assert json.loads("".join(part["text"] for _, part in events("/snapshot", "")))["reports"]
     assert [part["base64"] for _, part in events("/nodes/{node}/decisions", "")]
 
 

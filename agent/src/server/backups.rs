@@ -39,7 +39,7 @@ use wire::{
 
 use super::{
     Out, Services, Stopped, blocking, change,
-    snapshot::{self, Extras},
+    snapshot::{self, Extra},
 };
 use crate::{api, peers::AskError};
 
@@ -176,7 +176,7 @@ pub(super) async fn answer(
     call: BackupCall,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    if !matches!(call, BackupCall::SaveSnapshot { .. } | BackupCall::SnapshotWithNodes) {
+    if !matches!(call, BackupCall::SaveSnapshot { .. }) {
         // The store may have been set, or the task stopped, through another node just now.
         services.cell.catch_up().await;
     }
@@ -205,11 +205,7 @@ pub(super) async fn answer(
         }
         BackupCall::SaveSnapshot { recipient, key } => {
             let secrets = snapshots::secrets(services, by, recipient, key).await?;
-            return snapshot::save(services, stamp, Extras { secrets: Some(secrets), nodes: false }, out)
-                .await;
-        }
-        BackupCall::SnapshotWithNodes => {
-            return snapshot::save(services, stamp, Extras { secrets: None, nodes: true }, out).await;
+            return snapshot::save(services, stamp, Extra::Secrets(secrets), out).await;
         }
         BackupCall::StoreSnapshot => {
             json!(with_progress(out, snapshots::save(services, Some(by.clone()))).await?)

@@ -110,7 +110,7 @@ pub(super) async fn route(
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,
         Call::EndHttpKeys => out.item(super::http::end_keys(services, client)?).await,
-        Call::Snapshot => snapshot::save(services, &stamp, Default::default(), out).await,
+        Call::Snapshot => snapshot::save(services, &stamp, snapshot::Extra::Machines, out).await,
         Call::UpgradeStatus => {
             let status = json!(upgrade::status(&services.cell.state()));
             out.item(super::freeze::noted(status, out.frozen.as_deref())).await

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use agent_core::{api::Seen, place::PlacerCore};
 use host::clock;
 use placement::{
-    ids::{Principal, RequestId},
+    ids::{NodeId, Principal, RequestId},
     job::Job,
-    ledger::{Item, ROOT, Refusal, RequestStamp},
+    ledger::{ROOT, Refusal, RequestStamp},
     time::Now,
     view::NodeStatus,
     whatif::{self, Scenario},
@@ -34,20 +34,20 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PART_BYTES: usize = 1 << 20;
 
 /// What a file has beside the jobs, settings and rights.
-#[derive(Default)]
-pub(super) struct Extras {
-    pub(super) secrets: Option<SavedSecrets>,
-    /// The members and their reports.
-    pub(super) nodes: bool,
+pub(super) enum Extra {
+    Nothing,
+    Secrets(SavedSecrets),
+    /// What `covey whatif` needs (PROTOCOL 267).
+    Machines,
 }
 
 pub(super) async fn save(
     services: &Services,
     stamp: &RequestStamp,
-    extras: Extras,
+    extra: Extra,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    let (text, _turn) = take(services, &stamp.principal, extras).await?;
+    let (text, _turn) = take(services, &stamp.principal, extra).await?;
     send(&text, out).await
 }
 
@@ -55,33 +55,37 @@ pub(super) async fn save(
 pub(super) async fn take(
     services: &Services,
     by: &Principal,
-    Extras { secrets, nodes }: Extras,
+    extra: Extra,
 ) -> Result<(String, Turn), Refusal> {
     let turn = services.computations.take(by).await?;
     let mut reports = gather::parts_within(services, NODE_TIMEOUT).await?;
     let ledger = gather::newest(services, services.cell.state(), &reports, NODE_TIMEOUT).await;
-    let mut voters = services.cell.ledger.voters();
-    voters.extend(reports.iter().filter(|report| report.voter).map(|report| report.node.id));
+    let has_machines = matches!(extra, Extra::Machines);
+    let secrets = match extra {
+        Extra::Secrets(secrets) => Some(secrets),
+        Extra::Nothing | Extra::Machines => None,
+    };
     let written = spawn_blocking(move || {
         let mut ledger = Arc::unwrap_or_clone(ledger);
         let omitted_secrets =
             ledger.secrets.iter().filter(|(key, _)| secrets.is_none() && !is_own_secret(key)).count();
-        (ledger.tokens, ledger.requests, ledger.secrets, ledger.domains) = Default::default();
-        (ledger.removals, ledger.settings.backups.store) = Default::default();
-        Arc::make_mut(&mut ledger.recoveries).held.retain(|_, held| matches!(held.item, Item::Job(..)));
-        ledger.roster.values_mut().for_each(|member| member.token = None);
+        ledger.settings.backups.store = None;
         ledger.principals.values_mut().for_each(|user| user.logins.clear());
         for receiver in Arc::make_mut(&mut ledger.settings.alerts).receivers.values_mut() {
             receiver.url.text.clear();
         }
-        if !nodes {
-            ledger = ledger.without_members();
-            (voters, reports) = Default::default();
-        }
+        let ids = ledger.roster.keys().filter(|_| has_machines);
+        let numbers: BTreeMap<NodeId, NodeId> = ids.copied().zip((1..).map(NodeId)).collect();
+        let ledger = ledger.without_members(&numbers);
+        reports.retain_mut(|report| {
+            let Some(number) = numbers.get(&report.node.id) else { return false };
+            (report.node.id, report.voter) = (*number, false);
+            (report.node.addr, report.node.findings) = Default::default();
+            true
+        });
         let covey_snapshot = SnapshotHeader { format: FORMAT, version: env!("CARGO_PKG_VERSION").into() };
         let taken_ms = clock::now().wall_ms;
-        let snapshot =
-            CellSnapshot { covey_snapshot, taken_ms, ledger, voters, reports, secrets, omitted_secrets };
+        let snapshot = CellSnapshot { covey_snapshot, taken_ms, ledger, reports, secrets, omitted_secrets };
         let mut text = serde_json::to_string(&snapshot).map_err(|error| invalid(error.to_string()))?;
         text.pop();
         text += &last_field(text.as_bytes());
@@ -120,11 +124,11 @@ pub(super) async fn send(text: &str, out: &mut Out) -> Result<(), Stopped> {
 /// The snapshot has no nodes, the question names what does not exist, or the ledger would refuse the change.
 pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> Result<Value, Refusal> {
     if snapshot.reports.is_empty() {
-        let hint = Some("`covey snapshot save FILE --with-nodes` saves them");
+        let hint = Some("`covey snapshot save FILE` saves them, without --passphrase-file and --key");
         return Err(Refusal::new("invalid", "the snapshot does not describe the nodes", hint));
     }
     let coverage = Coverage { missing: snapshot.missing(), ..Coverage::default() };
-    let CellSnapshot { taken_ms, ledger, voters, reports, .. } = snapshot;
+    let CellSnapshot { taken_ms, ledger, reports, .. } = snapshot;
     let (ledger, now) = (Arc::new(ledger), Now { mono_ms: 0, wall_ms: taken_ms });
     let alive = reports.iter().map(|report| report.node.id).collect();
     let cell = PlacerCore::from_node_reports(ledger.clone(), reports, now).forecast();
@@ -151,6 +155,14 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
     }
     let stamp = RequestStamp { principal: Principal(ROOT.into()), id: RequestId(String::new()), node: None };
     let question = Question { topic: Topic::WhatIf(call.clone()), stamp, images: Some(images) };
-    let seen = Seen { ledger, stale: false, placer: None, voters, alive, addresses: BTreeMap::new(), now };
+    let seen = Seen {
+        ledger,
+        stale: false,
+        placer: None,
+        voters: Default::default(),
+        alive,
+        addresses: BTreeMap::new(),
+        now,
+    };
     Ok(one(coverage, question.whatif(&call, cell, &seen, &|| true)?))
 }

@@ -126,7 +126,9 @@ pub(super) async fn change(
     // The node may have its next certificate already, with the earlier role.
     if !matches!(change, WorkerChange::Capacity(_)) && services.cell.state().running_rotation().is_some() {
         let message = format_args!("the role of {name} cannot change while the cell's authority is rotated");
-        return Err(Refusal::new("conflict", message, Some("wait for its end: covey cell rotate --status")).into());
+        return Err(
+            Refusal::new("conflict", message, Some("wait for its end: covey cell rotate --status")).into()
+        );
     }
     let (step, kind, text) = match change {
         WorkerChange::Promote => (WorkerStep::Promote, "node_promoted", format!("made {name} a full node")),

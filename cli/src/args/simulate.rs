@@ -32,7 +32,7 @@ pub(crate) struct Placement {
     /// File of the tasks (CSV)
     #[arg(long, value_name = "FILE", required_unless_present = "snapshot")]
     pub(crate) tasks: Option<PathBuf>,
-    /// Take nodes and tasks that have no CSV file from this file of `covey snapshot save --with-nodes`; only limits and priorities count
+    /// Take nodes and tasks that have no CSV file from this file of `covey snapshot save`; only limits and priorities count
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<PathBuf>,
     /// covey, first-fit, best-fit or worst-fit

@@ -10,11 +10,11 @@ pub(crate) enum Snapshot {
     /// Write the jobs, settings, quotas, rights and secrets of the cell to a file
     ///
     /// Secrets and the receivers of alerts are left out unless they can be sealed to a passphrase or a key. No member, token,
-    /// login or key of the cell is saved. With --with-nodes the file describes the nodes instead of having secrets.
+    /// login or key of the cell is saved. A FILE without secrets also describes the machines, for `covey whatif --snapshot`.
     /// It contains the environment variables of all jobs, so only admins may save one, and only its owner can read the file.
     #[command(
         after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --passphrase-file password\n  \
-                      covey snapshot save --stored\n  covey snapshot save state.json --with-nodes"
+                      covey snapshot save --stored"
     )]
     Save(Save),
     /// Describe a snapshot, and check that it is unchanged
@@ -60,9 +60,6 @@ pub(crate) struct Save {
     /// Save to the cell's store instead, with the secrets sealed to its password
     #[arg(long, conflicts_with_all = ["file", "passphrase_file", "key"])]
     pub(crate) stored: bool,
-    /// Add the nodes and their tasks, for `covey whatif --snapshot` and `covey simulate placement --snapshot`
-    #[arg(long, conflicts_with_all = ["stored", "passphrase_file", "key"])]
-    pub(crate) with_nodes: bool,
 }
 
 #[derive(Debug, Args)]

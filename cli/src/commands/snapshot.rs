@@ -32,14 +32,13 @@ use crate::{
 
 pub(super) async fn snapshot(args: Snapshot, session: &Session, out: &mut Output) -> Result<(), Failure> {
     match args {
-        Snapshot::Save(Save { file: Some(file), passphrase_file, key, with_nodes, .. }) => {
+        Snapshot::Save(Save { file: Some(file), passphrase_file, key, .. }) => {
             let call = match (passphrase_file, key) {
                 (Some(path), _) => {
                     let (recipient, key) = ::agent::secrets::saved::new_key(&first_line(&path)?)?;
                     Call::Backup(BackupCall::SaveSnapshot { recipient, key: Some(key) })
                 }
                 (_, Some(recipient)) => Call::Backup(BackupCall::SaveSnapshot { recipient, key: None }),
-                (None, None) if with_nodes => Call::Backup(BackupCall::SnapshotWithNodes),
                 (None, None) => Call::Snapshot,
             };
             save(&file, download(call, session).await?, out)

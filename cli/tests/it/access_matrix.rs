@@ -121,7 +121,6 @@ const CALLS: &str = r#"
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"restore": {"on": "none", "replace": false}}}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"move": {"to": "none"}}}}}
 {"backup": "store"}
-{"backup": "snapshot_with_nodes"}
 {"backup": "store_snapshot"}
 {"backup": "list_snapshots"}
 {"backup": {"fetch_snapshot": {}}}

@@ -100,9 +100,10 @@ fn a_snapshot_answers_as_the_cell_did() {
     let [file, saved] =
         ["web.toml", "cell.json"].map(|name| node.dir.path().join(name).display().to_string());
     std::fs::write(&file, job("web", 150)).unwrap();
-    assert_says(&node, &format!("snapshot save {saved}"), "(jobs: 1)");
-    assert_says(&node, &format!("whatif --snapshot {saved}"), "--with-nodes");
-    assert_says(&node, &format!("snapshot save {saved} --with-nodes"), "(nodes: 1, jobs: 1, tasks: 1)");
+    assert_says(&node, &format!("snapshot save {saved}"), "(nodes: 1, jobs: 1, tasks: 1)");
+    let (member, text) =
+        (&node.json(&["nodes", "--json"])["items"][0], std::fs::read_to_string(&saved).unwrap());
+    assert!(["id", "addr"].iter().all(|key| !text.contains(member[key].as_str().unwrap())), "{text}");
     assert_eq!(std::fs::metadata(&saved).unwrap().mode() & 0o777, 0o600);
     let questions = [format!("run {file}"), "add".into(), "more low".into(), "crash os=linux".into()];
     let answers = questions.each_ref().map(|question| says(&node, &format!("whatif {question}")));

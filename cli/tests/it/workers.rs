@@ -228,6 +228,24 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     ok(n2, "node capacity n1 cpu=1");
     until("the capacity counts", || row(n2, "n1")["capacity"]["cpu_milli"] == 1000);
 
+    // A task with an identity could speak for its owner.
+    let agent =
+        job(n2, dir, ("agent", "file:///bin/busybox", FOREIGN), "identity = true\nrequire = ['node=n1']");
+    ok(n2, &format!("run {agent}"));
+    until("it waits for a full node", || {
+        document(n2, "tasks agent").to_string().contains("needs a full node")
+    });
+    ok(n2, "stop agent");
+
+    let rotated = document(n2, "cell rotate --grace 0s");
+    assert_eq!(
+        (&rotated["stage"], &rotated["missed"]),
+        (&"done".into(), &serde_json::json!([])),
+        "{rotated}"
+    );
+    assert!(ok(n2, "exec mine/0 -- /busybox echo here").contains("here"));
+    assert!(!["authority.json", "authority.copy", "rotation.json"].iter().any(|key| data.join(key).exists()));
+
     ok(n2, "node promote n1");
     until("n1 is a full node", || {
         !data.join("worker").exists() && document(n1, "job other").to_string().contains(FOREIGN)

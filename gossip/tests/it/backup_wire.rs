@@ -37,7 +37,6 @@ fn calls() -> Vec<Call> {
     let others = [
         BackupCall::Store,
         BackupCall::SaveSnapshot { recipient: "age1".into(), key: Some("YWdl".into()) },
-        BackupCall::SnapshotWithNodes,
         BackupCall::StoreSnapshot,
         BackupCall::ListSnapshots,
         BackupCall::FetchSnapshot { id: None },

@@ -18,8 +18,6 @@ pub enum BackupCall {
     Volumes { job: JobName, index: u32, verb: VolumeVerb },
     /// As `Call::Snapshot`, with the secrets. `recipient`: a public key of age. `key`: its private key, encrypted with a passphrase.
     SaveSnapshot { recipient: String, key: Option<String> },
-    /// As `Call::Snapshot`, with the members and their reports.
-    SnapshotWithNodes,
     /// Saves a snapshot to the store: a `documents::backup::Backup`.
     StoreSnapshot,
     /// Those in the store, newest first: a `List<documents::backup::Backup>`.

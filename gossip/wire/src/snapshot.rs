@@ -1,5 +1,5 @@
-//! The file of `covey snapshot save`: one JSON document with the jobs, settings and rights of the ledger. With `--with-nodes` it
-//! also has the members and their reports.
+//! The file of `covey snapshot save`: one JSON document with the jobs, settings and rights of the ledger. One that a command
+//! saves without secrets also describes the machines, with numbers in place of their ids.
 //!
 //! Its last field is `sha256`, the checksum of all bytes before that field's comma.
 
@@ -30,10 +30,7 @@ pub struct CellSnapshot {
     pub taken_ms: u64,
     /// Without tokens, logins, remembered requests, and all that is sealed to the authority.
     pub ledger: Ledger,
-    /// Empty without `--with-nodes`, as are the reports and the ledger's roster. A restore uses none of them.
-    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
-    pub voters: std::collections::BTreeSet<placement::ids::NodeId>,
-    /// Of the nodes that answered.
+    /// Of the machines that answered. A restore uses neither these nor the ledger's roster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reports: Vec<NodeSnapshot>,
     /// None: they were left out.

@@ -142,7 +142,7 @@ impl PeerRequest {
                         | Step::SaveForMove
                         | Step::Prepare { .. }
                         | Step::CheckRoom { .. }
-| Step::Discard
+                        | Step::Discard
                         | Step::Restore { .. },
                     ..
                 }

@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 
 pub use self::plan::RestorePlan;
 use super::{
-    Answer, Completion, Expect, Ledger, NewBounds, PrincipalRecord, Quota, Refusal, Role, Settings, Share,
-    Submission, SystemNodes, UnknownFields,
+    Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Refusal,
+    Role, Settings, Share, Submission, SystemNodes, UnknownFields,
     apply::{CHANGED, Context},
 };
 use crate::{
-    ids::{JobKey, Principal},
+    ids::{JobKey, NodeId, Principal},
     job::{Band, name::is_label},
     task::{Cause, Exit},
 };
@@ -82,17 +82,32 @@ pub struct RestoredJob {
 }
 
 impl Ledger {
-    /// What a snapshot keeps: what people have asked for, and nothing about nodes (PROTOCOL 267). Users still have their logins.
-    pub fn without_members(self) -> Ledger {
+    /// What a snapshot keeps: what people have asked for (PROTOCOL 267). Users still have their logins.
+    ///
+    /// The members in `numbers` stay as machines for `covey whatif`, each under its number, with what a plan looks at.
+    pub fn without_members(self, numbers: &BTreeMap<NodeId, NodeId>) -> Ledger {
         let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
-        let Ledger { principals, removed_users, quotas, bounds, .. } = self;
+        let Ledger { principals, removed_users, quotas, bounds, roster, leases, .. } = self;
         for record in jobs.values_mut().map(Arc::make_mut) {
-            record.nodes = SystemNodes::default();
+            let nodes = &mut record.nodes.list;
+            nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
+            if numbers.is_empty() {
+                record.nodes = SystemNodes::default();
+            }
             record.versions.iter_mut().for_each(|version| version.node = None);
         }
+        let machine = |(id, number): (&NodeId, &NodeId)| {
+            Some((*number, Member { token: None, addr: None, ..roster.get(id)?.clone() }))
+        };
+        let lease = |(_, lease): (_, &Lease)| {
+            let holder = Holder { node: *numbers.get(&lease.holder.node)?, ..lease.holder.clone() };
+            Some(Lease { holder, token: lease.token })
+        };
+        let roster = numbers.iter().filter_map(machine).collect();
+        let leases = leases.iter().filter_map(lease).collect::<Vec<_>>().into();
         let cell =
             Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, ..Ledger::default() };
-        Ledger { jobs, principals, removed_users, quotas, bounds, ..cell }
+        Ledger { jobs, principals, removed_users, quotas, bounds, roster, leases, ..cell }
     }
 
     pub(super) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Refusal> {

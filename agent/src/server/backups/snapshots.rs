@@ -118,7 +118,9 @@ async fn write(
             Some(secrets(services, &user, recipient, Some(key)).await?)
         }
     };
-    let (text, turn) = snapshot::take(services, &user, snapshot::Extras { secrets, nodes: false }).await?;
+    let (text, turn) =
+        snapshot::take(services, &user, secrets.map_or(snapshot::Extra::Nothing, snapshot::Extra::Secrets))
+            .await?;
     let (source, stage) = (work.join("source"), work.join("stage"));
     empty_dir(&source.join(DIRECTORY)).await?;
     empty_dir(&stage).await?;

@@ -44,11 +44,8 @@ pub(super) fn reads() -> Vec<Route> {
             |_| Call::Rotation { wait_for: None }),
         route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| ReadCall::Nodes),
         route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| Call::Doctor),
-        route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", (
-            /// With the members and their reports, for `covey whatif`.
-            with_nodes: bool = false,
-        ) -> SnapshotPart,
-            |_| if with_nodes { Call::Backup(wire::backup::BackupCall::SnapshotWithNodes) } else { Call::Snapshot })
+        route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", () -> SnapshotPart,
+            |_| Call::Snapshot)
         .streams()
         .not_for_page(),
         route!(GET "/v1/nodes/{node}/decisions", "Sends the decisions that a node has recorded as the placer, in parts",

@@ -27,7 +27,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
         return Err(Refusal::new(
             "invalid",
             message,
-            Some("save it --with-nodes; or --nodes and --tasks take them from CSV files"),
+            Some("save it without secrets; or --nodes and --tasks take them from CSV files"),
         )
         .into());
     }

@@ -8,7 +8,7 @@ use placement::{
 use serde_json::{Value, json};
 use wire::{
     Call, ChangeCall, JobName,
-    backup::{BackupCall, BackupChange},
+    backup::BackupChange,
     snapshot::{CellSnapshot, SavedSecret},
 };
 
@@ -25,7 +25,7 @@ use crate::{
 pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let snapshot = load(&args.source, session).await?;
     let Opened { secrets, receivers } = open_secrets(&args, &snapshot)?;
-    let present = download(Call::Backup(BackupCall::SnapshotWithNodes), session).await?;
+    let present = download(Call::Snapshot, session).await?;
     let present = snapshot_file::parse(&present, "the present state".as_ref())?;
     let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
     let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();

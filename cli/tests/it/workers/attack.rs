@@ -28,6 +28,8 @@ const FORBIDDEN: &str = r#"
 {"recovery": {"report": {"generation": {"number": 1}, "part": {"succeeded": []}}}}
 "snapshot"
 "diagnose"
+"authorities"
+{"renew_login": {"principal": "root", "public_key": KEY}}
 {"join": {"public_key": KEY, "credentials": "returning"}}
 {"store_authority": {"version": 1, "key": "", "certificate": ""}}
 {"runs": {"task": TASK}}

@@ -293,7 +293,6 @@ impl Asker<'_> {
                 }
             }
             BackupCall::SaveSnapshot { .. } => self.asks(Verb::SnapshotSave).with("with secrets"),
-            BackupCall::SnapshotWithNodes => self.asks(Verb::SnapshotSave).with("--with-nodes"),
             BackupCall::StoreSnapshot => self.asks(Verb::SnapshotSave).with("--stored"),
             BackupCall::ListSnapshots => self.asks(Verb::SnapshotLs),
             BackupCall::FetchSnapshot { id } => self.asks(Verb::SnapshotShow).with("--stored").each("", id),

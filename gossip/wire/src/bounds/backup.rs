@@ -17,7 +17,6 @@ impl BackupCall {
     pub(super) fn check(&self) -> Checked {
         match self {
             BackupCall::Store | BackupCall::StoreSnapshot | BackupCall::ListSnapshots => Ok(()),
-            BackupCall::SnapshotWithNodes => Ok(()),
             BackupCall::SaveSnapshot { recipient, key } => {
                 text("recipient", recipient, MAX_KEY)?;
                 each(key, |key| text("key", key, MAX_KEY))
