@@ -13,6 +13,7 @@ mod drain_status;
 mod freeze;
 mod instruct;
 mod jobs;
+mod last_reports;
 mod leaderless;
 pub mod lease;
 mod link;
@@ -40,7 +41,6 @@ use placement::{
     intent::{Intent, Verdict},
     ledger::{Command, Completion, Ledger},
     plan::{Plan, Planner},
-    task::Report,
     time::Now,
     view::{NodeStatus, NodeView, View},
 };
@@ -164,7 +164,7 @@ struct Active {
     seq: u64,
     links: BTreeMap<NodeId, Link>,
     /// The last report of each wanted or finished task, and its node.
-    last: BTreeMap<TaskKey, (NodeId, Report)>,
+    last: last_reports::LastReports,
     /// Other tasks in `last`. They are dropped with the next ledger.
     last_unwanted: BTreeSet<TaskKey>,
     /// Usage profiles of jobs, merged from the nodes' reports. Not stored, like all of the above.
@@ -288,7 +288,7 @@ impl Active {
             watched: BTreeSet::new(),
             seq: 0,
             links: BTreeMap::new(),
-            last: BTreeMap::new(),
+            last: last_reports::LastReports::default(),
             last_unwanted: BTreeSet::new(),
             profiles: BTreeMap::new(),
             services: services::Sharing::default(),
@@ -356,7 +356,7 @@ impl Active {
         let changed_uids = changed.iter().filter_map(|job| Some(self.ledger.jobs.get(job)?.uid));
         let tasks = changed_uids.map(|uid| TaskKey { uid, index: 0 }..=TaskKey { uid, index: u32::MAX });
         for keys in tasks.chain(std::mem::take(&mut self.last_unwanted).into_iter().map(|key| key..=key)) {
-            self.last.extract_if(keys, |key, _| !counts(key)).for_each(drop);
+            self.last.retain_in(keys, counts);
         }
         self.view.moving.retain(|key, _| intent.verdict(*key) == Verdict::Wanted);
         self.view.destinations.retain(|key, _| self.view.moving.contains_key(key));
@@ -388,7 +388,7 @@ impl Active {
     fn apply_roster(&mut self, ledger: &Ledger, now: Now) {
         for (id, _, member) in ledger.roster.changes_since(&self.ledger.clone().roster) {
             let Some(member) = member else {
-                self.view.nodes.remove(id);
+                self.view.nodes.remove(id).inspect(|node| self.last.save_all(*id, node));
                 self.links.remove(id);
                 self.returns.forget(*id);
                 self.planner.node_changed(*id);

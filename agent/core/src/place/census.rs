@@ -220,7 +220,7 @@ impl<'a> Census<'a> {
 
     /// The node and the report of a task's copy, or of its last one.
     pub(crate) fn last_report(&self, task: &Counted<'a>) -> Option<(NodeId, &'a Report)> {
-        let last = || self.active.last.get(&self.wanted.task(task.index)).map(|(id, report)| (*id, report));
+        let last = || self.active.last.get(self.wanted.task(task.index), &self.active.view);
         task.copy.map(|copy| (copy.id, copy.report)).or_else(last)
     }
 

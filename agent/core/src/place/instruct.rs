@@ -139,8 +139,8 @@ impl Active {
     /// From where a task moves to this node, and why. None if it was nowhere else before.
     fn moved(&mut self, key: TaskKey, to: NodeId) -> Option<String> {
         let planned = self.move_reasons.remove(&key);
-        let (from, report) = self.last.get(&key).filter(|(from, _)| *from != to)?;
-        let Some(node) = self.view.nodes.get(from) else {
+        let (from, report) = self.last.get(key, &self.view).filter(|(from, _)| *from != to)?;
+        let Some(node) = self.view.nodes.get(&from) else {
             return Some(format!("from {from}, which was removed from the cell"));
         };
         let name = &node.name;

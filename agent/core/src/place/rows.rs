@@ -341,7 +341,7 @@ impl Active {
     /// The row of an index without a copy, from its last report and from the job.
     fn row_without(&self, wanted: &DesiredJob, index: u32) -> TaskRow {
         let key = wanted.task(index);
-        let last = self.last.get(&key);
+        let last = self.last.get(key, &self.view);
         let template = wanted.template(index);
         let image = template.map(|t| t.image.clone()).unwrap_or_default();
         let report = last.map(|(_, r)| r);
@@ -349,8 +349,8 @@ impl Active {
             job: wanted.key.clone(),
             key,
             state: State::Pending,
-            node: last.map(|(node, _)| *node),
-            node_name: last.and_then(|(node, _)| self.view.nodes.get(node)).map(|n| n.name.clone()),
+            node: last.map(|(node, _)| node),
+            node_name: last.and_then(|(node, _)| self.view.nodes.get(&node)).map(|n| n.name.clone()),
             generation: report.map(|r| r.generation),
             version: report.map_or(wanted.version(index), |r| r.version),
             reason: report.and_then(|r| r.reason.clone()),

@@ -113,6 +113,7 @@ impl Active {
             return Effect::Nothing;
         };
         self.recording.note_report(id, node, &report);
+        self.last.save_before(id, node, &report);
         let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
@@ -175,14 +176,10 @@ impl Active {
     fn update_last_reports(&mut self, id: NodeId) {
         let Some(node) = self.view.nodes.get(&id) else { return };
         for report in node.tasks.values() {
-            let is_newer = |(at, last): &(NodeId, Report)| {
-                last.generation <= report.generation && (*at != id || last != report)
-            };
-            if self.last.get(&report.key).is_none_or(is_newer) {
-                self.last.insert(report.key, (id, report.clone()));
-                if !matches!(self.intent.verdict(report.key), Verdict::Wanted | Verdict::Finished) {
-                    self.last_unwanted.insert(report.key);
-                }
+            if self.last.note(id, report)
+                && !matches!(self.intent.verdict(report.key), Verdict::Wanted | Verdict::Finished)
+            {
+                self.last_unwanted.insert(report.key);
             }
         }
     }
@@ -209,10 +206,12 @@ impl Active {
                     && self.intent.verdict(report.key) == Verdict::Wanted
                     && self
                         .last
-                        .get(&report.key)
+                        .get(report.key, &self.view)
                         .is_some_and(|(_, last)| last.generation == report.generation)
             };
-            self.view.moving.extend(node.tasks.values().filter(was_stopped).map(|report| (report.key, id)));
+            let stopped: Vec<_> =
+                node.tasks.values().filter(was_stopped).map(|report| (report.key, id)).collect();
+            self.view.moving.extend(stopped);
         }
     }
 }

@@ -109,6 +109,7 @@ impl Active {
         if copy_of(node, holder).is_none_or(|copy| copy.state == State::Starting && copy.pid.is_none()) {
             return;
         }
+        self.last.save(id, node, holder.key);
         node.remove_task(holder.key);
         self.node_changed(id);
         if let Some(session) = self.links.get(&id).and_then(|link| link.session) {

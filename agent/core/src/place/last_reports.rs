@@ -1,0 +1,80 @@
+//! The newest report of each task, for tasks that have no copy later. It is copied only when it leaves its node's view: a copy of each
+//! report would be a third of a placer's memory, and of the time in which a new one reads the reports.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use placement::{
+    ids::{Generation, NodeId, TaskKey},
+    task::Report,
+    view::{NodeView, View},
+};
+use wire::AgentReport;
+
+#[derive(Debug, Default)]
+pub(super) struct LastReports(BTreeMap<TaskKey, Last>);
+
+#[derive(Debug)]
+struct Last {
+    node: NodeId,
+    generation: Generation,
+    /// None: the view of the node has it.
+    report: Option<Box<Report>>,
+}
+
+impl LastReports {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn get<'a>(&'a self, key: TaskKey, view: &'a View) -> Option<(NodeId, &'a Report)> {
+        let Last { node, report, .. } = self.0.get(&key)?;
+        Some((*node, report.as_deref().or_else(|| view.nodes.get(node)?.tasks.get(&key))?))
+    }
+
+    /// Notes a report that is in the view of `node`, unless a newer generation is known. Returns whether the task is new here.
+    pub(super) fn note(&mut self, node: NodeId, report: &Report) -> bool {
+        let (mut is_new, generation) = (false, report.generation);
+        let last = self.0.entry(report.key).or_insert_with(|| {
+            is_new = true;
+            Last { node, generation, report: None }
+        });
+        if last.generation <= generation {
+            *last = Last { node, generation, report: None };
+        }
+        is_new
+    }
+
+    /// Must be called before a task is removed from the view of a node, or replaced by another generation.
+    pub(super) fn save(&mut self, id: NodeId, node: &NodeView, key: TaskKey) {
+        if let Some(last) = self.0.get_mut(&key).filter(|last| last.node == id && last.report.is_none()) {
+            last.report = node.tasks.get(&key).cloned().map(Box::new);
+        }
+    }
+
+    /// The same for all tasks of the node.
+    pub(super) fn save_all(&mut self, id: NodeId, node: &NodeView) {
+        node.tasks.keys().for_each(|key| self.save(id, node, *key));
+    }
+
+    /// Must be called before `report` is applied to `node`.
+    pub(super) fn save_before(&mut self, id: NodeId, node: &NodeView, report: &AgentReport) {
+        let delta = match report {
+            AgentReport::Full { .. } => return self.save_all(id, node),
+            AgentReport::AskLease(_) | AgentReport::Ping => return,
+            AgentReport::Delta(delta)
+            | AgentReport::Accepted { delta, .. }
+            | AgentReport::Refused { delta, .. }
+            | AgentReport::StillReady { delta, .. }
+            | AgentReport::UpdateRefused { delta, .. } => delta,
+        };
+        let replaces =
+            |new: &&Report| node.tasks.get(&new.key).is_some_and(|old| old.generation != new.generation);
+        let replaced = delta.tasks.iter().filter(replaces).map(|new| &new.key);
+        delta.gone.iter().chain(replaced).for_each(|key| self.save(id, node, *key));
+    }
+
+    /// Of these tasks, forgets those that `counts` denies.
+    pub(super) fn retain_in(&mut self, keys: RangeInclusive<TaskKey>, counts: impl Fn(&TaskKey) -> bool) {
+        self.0.extract_if(keys, |key, _| !counts(key)).for_each(drop);
+    }
+}
