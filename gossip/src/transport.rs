@@ -240,11 +240,23 @@ impl Transport {
         self.datagram(to, Bytes::new());
     }
 
+    /// The number of packets that have arrived on the open connection to a member. None: there is none.
+    pub fn received_packets(&self, from: Peer) -> Option<u64> {
+        Some(self.shared.links.get(&from)?.stats().udp_rx.datagrams)
+    }
+
     /// Opens a stream to a member.
     pub async fn open(&self, to: Peer, kind: StreamKind) -> Result<Stream, ConnectError> {
-        let transport = self.clone();
-        let connection = self.shared.runtime.spawn(async move { transport.connection(to).await });
-        let connection = connection.await.map_err(|_| ConnectError::Stopped)??;
+        let open =
+            to.known_id().filter(|node| !self.is_revoked(*node)).and_then(|_| self.shared.links.get(&to));
+        let connection = match open {
+            Some(connection) => connection,
+            None => {
+                let transport = self.clone();
+                let connection = self.shared.runtime.spawn(async move { transport.connection(to).await });
+                connection.await.map_err(|_| ConnectError::Stopped)??
+            }
+        };
         let lost = |source| ConnectError::Lost { to: to.to_string(), source };
         let (send, recv) = connection.open_bi().await.map_err(lost)?;
         Stream::begin(send, recv, kind).await.map_err(|_| ConnectError::Stream { to: to.to_string() })
