@@ -2,10 +2,10 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use host::clock;
@@ -20,7 +20,10 @@ use wire::{
     recovery::{RecoveryRequest, Standing},
 };
 
-use crate::peers::Peers;
+use crate::{
+    peers::Peers,
+    standby::{KeptReports, OwnReport},
+};
 
 /// How long a duplicate node counts as running after it was last seen, in milliseconds. One that is restarted
 /// again and again is seen often.
@@ -47,7 +50,12 @@ pub struct Acting {
 pub struct Cell {
     pub peers: Peers,
     pub ledger: LedgerHandle,
+    /// The standby report of this node, and those of other nodes.
+    pub own_report: OwnReport,
+    pub kept_reports: KeptReports,
     acting: Arc<watch::Sender<Option<Acting>>>,
+    /// The ledger's activation when it was last looked at, and the time at which it was first seen.
+    activation: Arc<Mutex<(Activation, Instant)>>,
     /// Monotonic time in milliseconds until which the last duplicate node counts as running.
     duplicate_until: Arc<AtomicU64>,
     /// Monotonic times in milliseconds until which a newer cell generation may still show itself: after the agent's start,
@@ -60,9 +68,13 @@ impl Cell {
     pub fn new(peers: Peers, ledger: LedgerHandle) -> Cell {
         let acting = Arc::new(watch::Sender::new(None));
         let new_until = Arc::new(AtomicU64::new(clock::now().mono_ms + NEWER_GENERATION_WAIT_MS));
+        let activation = Arc::new(Mutex::new((ledger.state().activation, Instant::now())));
         Cell {
             peers,
             ledger,
+            own_report: OwnReport::default(),
+            kept_reports: KeptReports::default(),
+            activation,
             acting,
             duplicate_until: Arc::default(),
             new_until,
@@ -77,6 +89,16 @@ impl Cell {
     /// The ledger as this node has it: the state of a voter, or a copy.
     pub fn state(&self) -> Arc<Ledger> {
         self.ledger.state()
+    }
+
+    /// The time since the first call that has seen the ledger's present activation, or since the agent's start.
+    pub fn activation_age(&self) -> Duration {
+        let mut seen = self.activation.lock().unwrap_or_else(PoisonError::into_inner);
+        let present = self.state().activation;
+        if seen.0 != present {
+            *seen = (present, Instant::now());
+        }
+        seen.1.elapsed()
     }
 
     /// Waits until this node's ledger has all that the placer's has now, one second at most.

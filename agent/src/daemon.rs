@@ -34,6 +34,8 @@ use crate::{config::Config, memory};
 
 /// For tests of upgrades: the ledger level that this agent knows, instead of that of its version.
 const TEST_LEVEL: &str = "COVEY_TEST_LEDGER_LEVEL";
+/// For tests of the rules for large cells: the number of members from which they apply.
+const TEST_LARGE_CELL: &str = "COVEY_TEST_LARGE_CELL";
 
 /// What an agent reports once it answers requests.
 #[derive(Debug, Clone)]
@@ -73,6 +75,9 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     memory::prepare();
     if let Some(level) = env::var(TEST_LEVEL).ok().and_then(|level| level.parse().ok()) {
         ledger::assume_level(level);
+    }
+    if let Some(members) = env::var(TEST_LARGE_CELL).ok().and_then(|members| members.parse().ok()) {
+        crate::standby::assume_large_from(members);
     }
 
     let agent = assemble(&config, open(&config).await?)?;

@@ -45,6 +45,7 @@ mod scrape;
 pub mod secrets;
 mod server;
 pub mod session;
+pub mod standby;
 pub mod store;
 mod task_dns;
 mod task_metrics;

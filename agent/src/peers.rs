@@ -150,13 +150,29 @@ impl Peers {
         Ok(self.transport.open(peer, lane).await?)
     }
 
-    /// Keeps a connection open to each of these nodes that is alive. Never returns.
-    pub async fn keep_connected(&self, nodes: impl Fn() -> BTreeSet<NodeId>) {
+    /// Keeps a connection open to each of these nodes that is alive, and calls `then` after each check. Never returns. In a large
+    /// cell it sends nothing on a connection on which a packet has arrived since the last check (PROTOCOL 314).
+    pub async fn keep_connected<F: Future<Output = ()>>(
+        &self,
+        nodes: impl Fn() -> BTreeSet<NodeId>,
+        is_large: impl Fn() -> bool,
+        then: impl Fn(BTreeSet<NodeId>) -> F,
+    ) {
+        let mut received = BTreeMap::new();
         loop {
             let alive: Vec<Peer> =
                 nodes().iter().filter_map(|id| self.members.borrow().get(id).copied()).collect();
-            alive.into_iter().for_each(|peer| self.transport.keep_open(peer));
-            sleep(KEEP_OPEN_INTERVAL).await;
+            let before = std::mem::take(&mut received);
+            if is_large() {
+                received.extend(
+                    alive.iter().filter_map(|it| Some((it.id, self.transport.received_packets(*it)?))),
+                );
+            }
+            let is_used =
+                |id| before.get(&id).zip(received.get(&id)).is_some_and(|(before, now)| now > before);
+            alive.iter().filter(|peer| !is_used(peer.id)).for_each(|peer| self.transport.keep_open(*peer));
+            let then = timeout(KEEP_OPEN_INTERVAL, then(alive.iter().map(|peer| peer.id).collect()));
+            let _ = tokio::join!(then, sleep(KEEP_OPEN_INTERVAL));
         }
     }
 
@@ -194,6 +210,12 @@ pub struct Answers {
 }
 
 impl Answers {
+    /// Says that nothing follows the request. That is sent with it, and saves two packets at the end of the answer.
+    pub fn after_whole_request(mut self) -> Answers {
+        let _ = self.stream.outgoing.finish();
+        self
+    }
+
     /// Receives the next part. Not cancel-safe.
     pub async fn next(&mut self) -> Result<PeerResponse, AskError> {
         let node = self.node;

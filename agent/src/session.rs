@@ -1,18 +1,29 @@
 //! Both ends of a session's stream (PROTOCOL 14). They convert frames to events and back, and decide nothing.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
+use agent_core::standby::{Base, shorten};
 use gossip::frame::{self, FrameError};
 use placement::ids::NodeId;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, split},
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-    time::timeout,
+    time::{sleep, timeout},
 };
-use wire::{FromAgent, Hello, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
+use wire::{
+    FromAgent, Hello, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome,
+    standby::{FirstReport, Greeting},
+};
+
+use crate::standby::OwnReport;
 
 /// Interval of heartbeats from a placer that has nothing else to send: idle connections end after 30 s.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// In a large cell, the stream of a session that was replaced is kept for this long (PROTOCOL 315).
+const REPLACED_STREAM_DELAY: Duration = Duration::from_secs(10);
 
 /// A session that could not be opened, or that failed before the end of its stream.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +36,8 @@ pub enum SessionError {
     Closed,
     #[error("the node has promised a newer placer (activation {0})")]
     Promised(u64),
+    #[error("the node's first report does not fit its standby report; the next session gets a full report")]
+    Difference,
 }
 
 /// An event from the agent's end of a session to the node's loop.
@@ -50,13 +63,15 @@ pub enum ToPlacer {
 /// Serves a stream that a placer has opened, until it ends.
 pub async fn agent_end<S: AsyncRead + AsyncWrite>(
     stream: S,
+    own: &OwnReport,
     tell: impl Fn(AgentEnd),
 ) -> Result<(), SessionError> {
     let (mut read, mut write) = split(stream);
-    let hello: Hello = frame::read(&mut read).await?.ok_or(SessionError::Closed)?;
+    let Greeting { hello, mut standby } = frame::read(&mut read).await?.ok_or(SessionError::Closed)?;
     if hello.protocol != PROTOCOL {
         return Err(SessionError::Protocol(hello.protocol));
     }
+    own.greeted_by(hello.placer);
     let (out, mut outbox) = unbounded_channel();
     tell(AgentEnd::Hello { hello, fresh: fresh(), out });
     let Some(ToPlacer::Welcome(welcome)) = outbox.recv().await else {
@@ -76,7 +91,17 @@ pub async fn agent_end<S: AsyncRead + AsyncWrite>(
         } => result,
         result = async {
             while let Some(ToPlacer::Report(report)) = outbox.recv().await {
-                frame::write(&mut write, &*report).await?;
+                match standby.take() {
+                    Some(digest) => {
+                        let first = shorten(own.base().as_deref(), digest, report);
+                        frame::write(&mut write, &first).await?
+                    }
+                    None => frame::write(&mut write, &*report).await?,
+                }
+            }
+            // The node's core has a newer session, and ignores what still arrives on this one.
+            if own.base().is_some() {
+                sleep(REPLACED_STREAM_DELAY).await;
             }
             Ok(())
         } => result,
@@ -93,24 +118,42 @@ pub enum PlacerEnd {
     Closed { node: NodeId, session: SessionId },
 }
 
+/// How a placer opens a session.
+pub struct Opening {
+    pub hello: Hello,
+    /// The node's standby report, if the placer has one.
+    pub standby: Option<Box<Base>>,
+    /// The cell is large: a session with reports needs no heartbeats (PROTOCOL 314).
+    pub is_large: bool,
+}
+
 /// Opens a session with `node` on `stream`, and serves it until it ends.
 pub async fn placer_end<S: AsyncRead + AsyncWrite>(
     stream: S,
     node: NodeId,
-    hello: Hello,
+    Opening { hello, standby, is_large }: Opening,
     tell: impl Fn(PlacerEnd),
 ) -> Result<(), SessionError> {
     let (mut read, mut write) = split(stream);
-    frame::write(&mut write, &hello).await?;
+    frame::write(&mut write, &Greeting { hello, standby: standby.as_deref().map(Base::digest) }).await?;
     let (session, epoch) = match frame::read(&mut read).await?.ok_or(SessionError::Closed)? {
         Welcome::Open { session, epoch } => (session, epoch),
         Welcome::Promised(newer) => return Err(SessionError::Promised(newer.index)),
     };
     let (orders, mut outbox): (_, UnboundedReceiver<ToAgent>) = unbounded_channel();
     tell(PlacerEnd::Opened { node, session, epoch, orders });
+    let has_reported = AtomicBool::new(false);
     let result = tokio::select! {
         result = async {
+            if let Some(base) = standby {
+                let Some(first) = frame::read(&mut read).await? else { return Ok(()) };
+                if let FirstReport::Difference(_) = first {
+                    tracing::debug!("node {node} has sent the difference to its standby report");
+                }
+                tell(PlacerEnd::Report { node, report: base.restore(first).ok_or(SessionError::Difference)? });
+            }
             while let Some(report) = frame::read(&mut read).await? {
+                has_reported.store(is_large, Relaxed);
                 tell(PlacerEnd::Report { node, report: Box::new(report) });
             }
             Ok(())
@@ -120,6 +163,7 @@ pub async fn placer_end<S: AsyncRead + AsyncWrite>(
                 match timeout(HEARTBEAT_INTERVAL, outbox.recv()).await {
                     Ok(Some(order)) => frame::write(&mut write, &order).await?,
                     Ok(None) => return Ok(()),
+                    Err(_) if has_reported.swap(false, Relaxed) => {}
                     Err(_) => frame::write(&mut write, &ToAgent::new(session, PlacerCommand::Heartbeat)).await?,
                 }
             }

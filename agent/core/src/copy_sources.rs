@@ -10,6 +10,9 @@ const MIN_PULL_DELAY: Duration = Duration::from_millis(50);
 const PULL_DELAY_PER_MEMBER: Duration = Duration::from_micros(400);
 /// Less than the time for which a node waits for an answer that is due.
 const MAX_ANSWER_DELAY: Duration = Duration::from_secs(4);
+/// After a change of placer, answers are held back for so long.
+const FAIL_OVER_TIME_PER_MEMBER: Duration = Duration::from_millis(1);
+const MAX_FAIL_OVER_TIME: Duration = Duration::from_secs(10);
 
 /// The pause after a pull that has brought all entries, in a cell of so many members.
 pub fn pull_delay(members: usize) -> Duration {
@@ -21,6 +24,22 @@ pub fn pull_delay(members: usize) -> Duration {
 pub fn answer_delay(members: usize, random: u64) -> Duration {
     let spread = (pull_delay(members) - MIN_PULL_DELAY).min(MAX_ANSWER_DELAY);
     spread * (random % 1024) as u32 / 1024
+}
+
+/// How long a voter of a large cell holds back its answer to a pull after a change of placer, so that the sessions open first
+/// (PROTOCOL 313). `wait`: what the pull allows; `waited`: the time since it has arrived.
+pub fn fail_over_delay(
+    members: usize,
+    since_activation: Duration,
+    (wait, waited): (Duration, Duration),
+    random: u64,
+) -> Duration {
+    let Some(left) =
+        (FAIL_OVER_TIME_PER_MEMBER * members as u32).min(MAX_FAIL_OVER_TIME).checked_sub(since_activation)
+    else {
+        return Duration::ZERO;
+    };
+    (left + answer_delay(members, random)).min((wait + MAX_ANSWER_DELAY).saturating_sub(waited))
 }
 
 /// What a node without a vote knows of the voters. It learns it from the answers to its pulls.
@@ -76,6 +95,14 @@ mod tests {
         assert_eq!(answer_delay(125, 1023), Duration::ZERO);
         assert_eq!([0, 512].map(|random| answer_delay(10_000, random).as_millis()), [0, 1975]);
         assert!(answer_delay(1_000_000, u64::MAX) < MAX_ANSWER_DELAY);
+    }
+
+    #[test]
+    fn after_a_change_of_placer_answers_wait_but_not_longer_than_the_node() {
+        let seconds = Duration::from_secs;
+        let delay =
+            |since, waited| fail_over_delay(10_000, seconds(since), (seconds(10), seconds(waited)), 0);
+        assert_eq!([delay(1, 0), delay(1, 13), delay(1, 15), delay(11, 0)], [9, 1, 0, 0].map(seconds));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //!
 //! A module uses only modules further up in this list: `metrics`, `gate`, `scraped`, `exposition`, `alerts`,
 //! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `node`, `decision`, `place`, `recovery`, `domains`, `doctor`, `upgrade`, `api`, `problems`, `summary`, `replay`.
+//! `services`, `standby`, `node`, `decision`, `place`, `recovery`, `domains`, `doctor`, `upgrade`, `api`, `problems`, `summary`, `replay`.
 
 pub mod alerts;
 pub mod api;
@@ -33,6 +33,7 @@ pub mod replay;
 pub mod scraped;
 pub mod services;
 pub mod slowness;
+pub mod standby;
 pub mod summary;
 pub mod upgrade;
 pub mod usage_summary;

@@ -73,6 +73,11 @@ impl ServiceList {
 
     /// What a node with these digests lacks, in several messages if it is much.
     pub fn missing(&self, digests: &[u32]) -> Vec<ServiceChanges> {
+        self.missing_by(&self.digests(), digests)
+    }
+
+    /// The same for a caller that has this list's `own` digests. To compute them takes a pass over the whole list.
+    pub fn missing_by(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
         let entries_of = |service: &Service| {
             // Two further ports take at most the bytes of an entry.
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
@@ -80,9 +85,7 @@ impl ServiceList {
             1 + aliases + (service.ports.len() + service.published.len()) / 2 + endpoints.sum::<usize>()
         };
         let (mut messages, mut entries): (Vec<ServiceChanges>, _) = (Vec::new(), 0);
-        for (number, _) in
-            (0..PARTS).zip(self.digests()).filter(|(n, own)| digests.get(*n as usize) != Some(own))
-        {
+        for (number, _) in (0..PARTS).zip(own).filter(|(n, own)| digests.get(*n as usize) != Some(*own)) {
             let services =
                 || self.0.iter().filter(|(job, _)| part(job) == number).map(|(_, service)| service);
             // A part is in one message if it fits, so that none of its services is missing in between.

@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use agent_core::standby::MIN_LARGE_CELL_MEMBERS;
 use futures_util::{StreamExt, stream};
 use gossip::{
     peer::Peer,
@@ -75,11 +76,12 @@ async fn run(count: usize, dir: &std::path::Path) {
     )
     .await;
 
-    // Every tenth node runs on a thread of its own, which stops when they lose power.
-    let (most, tenth) = (node::thread(), node::thread());
+    // Every tenth node runs on a thread of its own, which stops when they lose power. One thread for all others would be
+    // busy while the machine is not.
+    let (most, tenth) = ([(); 3].map(|()| node::thread()), node::thread());
     let known = watch::Sender::new(voters.iter().map(|voter| (voter.peer.id, voter.peer)).collect());
     let start = |number: usize| {
-        let thread = if number % 10 == 9 { &tenth } else { &most };
+        let thread = if number % 10 == 9 { &tenth } else { &most[number % most.len()] };
         thread.spawn(node::start(credentials(format!("node{number}")), number as u32, known.subscribe()))
     };
     let nodes: Vec<Peer> = stream::iter(0..count).map(start).buffered(6).map(Result::unwrap).collect().await;
@@ -87,6 +89,10 @@ async fn run(count: usize, dir: &std::path::Path) {
     let tasks = fill(&voters, &nodes).await;
     println!("tasks {tasks}");
 
+    if count >= MIN_LARGE_CELL_MEMBERS {
+        let has_all = |voter: &Voter| voter.is_placer() || voter.cell.kept_reports.count() >= count;
+        until("the voters have the standby reports", async || voters.iter().all(has_all)).await;
+    }
     steady(&voters).await;
     fail_over(&mut voters, &known, count).await;
     tenth.spawn(async { std::thread::sleep(Duration::MAX) });
@@ -184,11 +190,16 @@ async fn fail_over(voters: &mut Vec<Voter>, known: &watch::Sender<Members>, node
         (COUNTS.sessions.load(Relaxed), COUNTS.offers.load(Relaxed), Instant::now());
     let (id, cpu) = (old.peer.id, voters.iter().map(Voter::cpu).collect::<Vec<_>>());
     old.kill();
+    // The nodes hear of its death when the voters do.
+    let (mut members, known) = (voters[0].cell.peers.watch(), known.clone());
+    tokio::spawn(async move {
+        drop(members.wait_for(|alive| !alive.contains_key(&id)).await);
+        known.send_modify(|voters| _ = voters.remove(&id));
+    });
     let show = |name: &str| println!("{name} {}", begun.elapsed().as_secs_f64());
     voter::commit(voters, Command::Scale { job: job(0), count: JOB_TASKS as u32 + 1, expect: Expect::Any })
         .await;
     show("accepted_s");
-    known.send_modify(|voters| _ = voters.remove(&id));
     until("the new placer is active", async || COUNTS.sessions.load(Relaxed) > sessions).await;
     voter::commit(voters, submit(JobKey { name: "new".into(), ..job(0) }, 1)).await;
     until("the new job is placed", async || COUNTS.offers.load(Relaxed) > offers).await;

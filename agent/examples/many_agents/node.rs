@@ -13,8 +13,12 @@ use std::{
 use agent::{
     peers::Peers,
     session::{self, AgentEnd, ToPlacer},
+    standby::OwnReport,
 };
-use agent_core::copy_sources::{CopySources, pull_delay};
+use agent_core::{
+    copy_sources::{CopySources, pull_delay},
+    standby::{MIN_LARGE_CELL_MEMBERS, standby_report},
+};
 use gossip::{
     peer::Peer,
     tls::Credentials,
@@ -73,8 +77,9 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
     let (known, sources) = watch::channel(CopySources::default());
     known.send_modify(|sources| sources.pulled(id, ids, true));
     let phase = Duration::from_millis(id.0 % INTERVAL.as_millis() as u64);
-    let (reporter, connected) = (node.clone(), peers.clone());
-    tokio::spawn(async move { connected.keep_connected(|| sources.borrow().voters().clone()).await });
+    let (reporter, own) = (node.clone(), OwnReport::default());
+    tokio::spawn(keep_connected(peers.clone(), sources, node.clone(), own.clone()));
+    tokio::spawn(disconnect_dead(peers.clone()));
     tokio::spawn(pull(peers, known, node.clone(), phase));
     tokio::spawn(async move {
         sleep(phase).await;
@@ -87,11 +92,36 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
         while let Some(event) = events.recv().await {
             if let Event::Stream { kind: StreamKind::Session, stream, .. } = event {
                 let (node, stream) = (node.clone(), tokio::io::join(stream.incoming, stream.outgoing));
-                tokio::spawn(session::agent_end(stream, move |end| node.handle(end)));
+                let own = own.clone();
+                tokio::spawn(async move { session::agent_end(stream, &own, |end| node.handle(end)).await });
             }
         }
     });
     peer
+}
+
+/// As the thread of membership does.
+async fn disconnect_dead(peers: Peers) {
+    let (mut members, before) = (peers.watch(), peers.members());
+    while members.changed().await.is_ok() {
+        before.keys().filter(|id| !peers.is_alive(**id)).for_each(|id| peers.transport().disconnect(*id));
+    }
+}
+
+/// As `ledger_copy::keep`. The nodes learn that the cell is large when their pulls begin.
+async fn keep_connected(peers: Peers, sources: watch::Receiver<CopySources>, node: Node, own: OwnReport) {
+    let is_large = || PULLS.get().is_some_and(|(_, members)| *members >= MIN_LARGE_CELL_MEMBERS);
+    let leave_report = |mut voters: BTreeSet<NodeId>| {
+        let placer = node.0.lock().unwrap().placer;
+        voters.retain(|voter| is_large() && Some(*voter) != placer);
+        own.refresh(&peers, voters, async {
+            let model = &node.0.lock().unwrap().model;
+            Some(standby_report(model.info.clone(), model.tasks.values().cloned().collect()))
+        })
+    };
+    // Real agents do not check at the same time.
+    sleep(Duration::from_millis(peers.me().0.rotate_left(32) % INTERVAL.as_millis() as u64)).await;
+    peers.keep_connected(|| sources.borrow().voters().clone(), is_large, leave_report).await
 }
 
 async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, phase: Duration) {
@@ -113,7 +143,9 @@ async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, pha
                 generation: Default::default(),
                 changed_ms: None,
             };
-            let answer = timeout(2 * INTERVAL, async { peers.begin(from, &question).await?.next().await });
+            let answer = timeout(2 * INTERVAL, async {
+                peers.begin(from, &question).await?.after_whole_request().next().await
+            });
             let (count, voters) = match answer.await {
                 Ok(Ok(PeerResponse::Entries { entries, voters, .. })) => (entries.len(), voters),
                 _ => Default::default(),
@@ -159,7 +191,8 @@ impl Node {
             AgentEnd::Order(order) if node.session.as_ref().is_some_and(|(id, ..)| *id == order.session) => {
                 node.obey(order.command)
             }
-            _ => {}
+            AgentEnd::Closed(session) => drop(node.session.take_if(|(id, ..)| *id == session)),
+            AgentEnd::Order(_) => {}
         }
     }
 }
@@ -189,6 +222,9 @@ impl NodeState {
     }
 
     fn report_usage(&mut self) {
+        if self.session.is_none() {
+            return;
+        }
         self.model.tasks.values_mut().for_each(|task| task.usage = task.limit.clone());
         let all: Vec<_> = self.model.tasks.keys().copied().collect();
         self.report(AgentReport::Delta(self.model.delta(&all)));

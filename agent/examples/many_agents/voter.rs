@@ -20,6 +20,7 @@ use gossip::{
 use history::History;
 use ledger::LedgerHandle;
 use placement::{
+    ids::NodeId,
     ledger::{Answer, Command, Entry},
     view::View,
 };
@@ -81,8 +82,8 @@ impl Voter {
         });
         runtime.spawn(async move {
             while let Some(event) = arrived.recv().await {
-                if let Event::Stream { kind, stream, .. } = event {
-                    tokio::spawn(answer(kind, stream, served.clone(), own.clone()));
+                if let Event::Stream { from, kind, stream } = event {
+                    tokio::spawn(answer(from, kind, stream, served.clone(), own.clone()));
                 }
             }
         });
@@ -137,21 +138,20 @@ async fn merge(
     }
 }
 
-async fn answer(kind: StreamKind, mut stream: Stream, cell: Cell, own: Node) {
+async fn answer(from: NodeId, kind: StreamKind, mut stream: Stream, cell: Cell, own: Node) {
     match kind {
         StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
         StreamKind::Session => {
-            let _ =
-                session::agent_end(tokio::io::join(stream.incoming, stream.outgoing), |end| own.handle(end))
-                    .await;
+            let stream = tokio::io::join(stream.incoming, stream.outgoing);
+            let _ = session::agent_end(stream, &cell.own_report, |end| own.handle(end)).await;
         }
-        _ => {
-            if let Ok(Some(PeerRequest::PullLedger { after, wait_ms, level, generation, .. })) =
-                stream.read().await
-            {
-                ledger_copy::answer(stream, &cell, (generation, after), wait_ms, level).await;
+        _ => match stream.read().await {
+            Ok(Some(PeerRequest::PullLedger { after, wait_ms, level, generation, .. })) => {
+                ledger_copy::answer(stream, &cell, (generation, after), wait_ms, level).await
             }
-        }
+            Ok(Some(PeerRequest::KeepReport(report))) => cell.kept_reports.keep(from, report, stream).await,
+            _ => {}
+        },
     }
 }
 

@@ -19,6 +19,7 @@ mod runner;
 mod sessions;
 mod simulation;
 mod singletons;
+mod standby;
 mod store;
 mod stream;
 mod updates;
@@ -158,6 +159,8 @@ fn whole_cell() {
             "took_over",
             "successor_failed",
             "singleton_started",
+            "standby_used",
+            "standby_stale",
         ];
         for what in often {
             assert!(
@@ -192,6 +195,7 @@ fn each_rule_that_is_left_out_is_missed() {
             Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
             Rule::NewActivation => &["placers"],
             Rule::Promise => &["promises"],
+            Rule::StandbyDigest => &["standby_reports"],
             Rule::SilentNodes => &["after "],
             Rule::Keep => &["finished", "copies"],
             Rule::DurableWrites => &["flushed"],

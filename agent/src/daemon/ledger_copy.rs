@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{
     cell::copy_source,
-    copy_sources::{CopySources, answer_delay, pull_delay},
+    copy_sources::{CopySources, answer_delay, fail_over_delay, pull_delay},
+    standby::standby_report,
 };
 use gossip::transport::Stream;
 use ledger::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
@@ -15,11 +16,11 @@ use placement::{
 use serde::Deserialize;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use crate::{cell::Cell, peers::AskError, session};
+use crate::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large};
 
 /// Longest time that an answer may wait for new entries.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -39,12 +40,20 @@ enum PullError {
 }
 
 /// Pulls until the ledger is shut down, except while this node is the leader, which has all entries.
-/// Keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135).
-pub(super) async fn keep(cell: Cell, copy: LedgerCopy) {
+/// Keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in a large cell leaves a
+/// standby report with them (310).
+pub(super) async fn keep(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
     let sources = watch::Sender::new(CopySources::default());
+    let voters = || sources.borrow().voters() | &cell.ledger.voters();
+    let leave_report = |mut voters: BTreeSet<NodeId>| {
+        let (is_large, placer) = (is_large(&cell.state()), cell.placer());
+        voters.retain(|voter| is_large && Some(*voter) != placer);
+        let read = node.read(|core| standby_report(core.node_info().clone(), core.reports()));
+        cell.own_report.refresh(&cell.peers, voters, read)
+    };
     tokio::select! {
         () = pull_all(&cell, copy, &sources) => {}
-        () = cell.peers.keep_connected(|| sources.borrow().voters() | &cell.ledger.voters()) => {}
+        () = cell.peers.keep_connected(voters, || is_large(&cell.state()), leave_report) => {}
     }
 }
 
@@ -120,7 +129,8 @@ async fn pull(
             generation,
             changed_ms: Some(clock_ms),
         };
-        match cell.peers.begin(from, &question).await?.next_joined(wait + MAX_WAIT / 2).await? {
+        let mut answers = cell.peers.begin(from, &question).await?.after_whole_request();
+        match answers.next_joined(wait + MAX_WAIT / 2).await? {
             PeerResponse::Entries { first, entries, voters } => {
                 sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
                 Ok(Pulled::Entries(first, entries))
@@ -161,7 +171,7 @@ pub async fn answer(
     wait_ms: u64,
     level: u32,
 ) {
-    let mut applied = cell.ledger.applied_index();
+    let (begun, mut applied) = (Instant::now(), cell.ledger.applied_index());
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
     let is_same = || cell.state().cell_generation() == generation;
     if wait > Duration::ZERO && is_same() && *applied.borrow() <= after {
@@ -171,6 +181,14 @@ pub async fn answer(
             if !delay.is_zero() {
                 sleep(delay).await;
             }
+        }
+    }
+    if wait > Duration::ZERO && is_large(&cell.state()) {
+        let members = cell.state().roster.len();
+        let delay =
+            fail_over_delay(members, cell.activation_age(), (wait, begun.elapsed()), session::fresh());
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
     }
     let sent = match cell.ledger.updates_since(after) {

@@ -30,7 +30,7 @@ use tokio::{
         watch,
     },
     task::AbortHandle,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout_at},
 };
 use wire::{SessionId, ToAgent};
 
@@ -42,6 +42,7 @@ use crate::{
     journal::Journal,
     node_handle::NodeHandle,
     session::PlacerEnd,
+    standby::is_large,
 };
 
 pub struct PlacerLoop {
@@ -92,6 +93,8 @@ const MAX_MESSAGES_PER_PLAN: usize = 4096;
 /// After a plan for new entries or reports, further ones wait for three times its duration, but at most this long. So a stream of
 /// submissions leaves most of the CPU to the ledger, and the first reports of a large cell leave it to the sessions.
 const MAX_PLAN_PAUSE: Duration = Duration::from_millis(100);
+/// In a large cell, messages wait so much longer while sessions wait to be opened: each plan then looks at all jobs (PROTOCOL 313).
+const OPENING_PAUSE: Duration = Duration::from_millis(500);
 /// Reports do not wait after a shorter plan: timers count in milliseconds.
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(3);
 
@@ -156,9 +159,14 @@ impl PlacerLoop {
             };
             let pause =
                 (self.next_messages > now + MIN_REPORT_PAUSE).then(|| sleep_until(self.next_messages));
+            let is_opening_many = self.opening.available_permits() == 0 && is_large(&self.cell.state());
             let received = async {
                 if let Some(pause) = pause {
                     pause.await;
+                }
+                if is_opening_many {
+                    // Its turn comes when no other session waits.
+                    let _ = timeout_at(self.next_messages + OPENING_PAUSE, self.opening.acquire()).await;
                 }
                 self.inbox.recv_many(&mut messages, MAX_MESSAGES_PER_PLAN).await
             };

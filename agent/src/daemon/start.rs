@@ -71,7 +71,7 @@ impl Agent {
         let (met, duplicate) = watch::channel(None);
         supervisor.spawn("membership", member_events::note(news, cell.clone(), journal.clone(), met));
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
-        supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy));
+        supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy, node.clone()));
         start_cell(supervisor, &services);
         let next_binary = start_upgrades(supervisor, &services, dir.path());
         start_recovery(supervisor, &services, dir.path());

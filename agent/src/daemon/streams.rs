@@ -101,7 +101,8 @@ async fn placed(from: NodeId, stream: Stream, services: &Services) {
         }
         other => services.node.session(other),
     };
-    if let Err(error) = session::agent_end(SessionStream::new(stream), tell).await {
+    if let Err(error) = session::agent_end(SessionStream::new(stream), &services.cell.own_report, tell).await
+    {
         tracing::debug!("the session of the placer {from} ended: {error}");
     }
 }
@@ -121,6 +122,12 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
                 return tell(stream, PeerResponse::Refused(refusal)).await;
             }
             ledger_copy::answer(stream, &services.cell, (generation, after), wait_ms, level).await
+        }
+        PeerRequest::KeepReport(report) => {
+            // Else the stream is dropped, and the node sends it again if this one is a voter by then.
+            if services.cell.ledger.voters().contains(&services.cell.me()) {
+                services.cell.kept_reports.keep(from, report, stream).await
+            }
         }
         PeerRequest::Recovery(RecoveryRequest::Ledger) => {
             ledger_copy::answer_whole(stream, &services.cell).await

@@ -7,9 +7,10 @@ use gossip::membership::StateSync;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use wire::{
-    FromAgent, Hello, Reply, Request, ToAgent, Welcome,
+    FromAgent, Reply, Request, ToAgent, Welcome,
     join::{JoinRequest, JoinResponse},
     peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
+    standby::{FirstReport, Greeting},
 };
 
 /// Whether the message is read as a `T` that keeps all that it says.
@@ -33,10 +34,11 @@ fn keeps(new: &Value, old: &Value) -> bool {
 
 #[test]
 fn messages_of_released_versions_are_read() {
-    let kinds: [fn(&Value) -> bool; 12] = [
+    let kinds: [fn(&Value) -> bool; 13] = [
         is::<Request>,
         is::<Reply>,
-        is::<Hello>,
+        is::<Greeting>,
+        is::<FirstReport>,
         is::<Welcome>,
         is::<ToAgent>,
         is::<FromAgent>,

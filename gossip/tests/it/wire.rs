@@ -21,7 +21,9 @@ use serde_json::{Value, json};
 use wire::{
     AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, Request, SessionId,
     ToAgent, UpdateRefusal, Welcome,
+    peer_request::PeerRequest,
     profile::{IndexProfile, JobProfile},
+    standby::{Difference, Figures, FirstReport, Greeting, StandbyReport},
 };
 
 use crate::{
@@ -265,6 +267,26 @@ fn all() -> Vec<String> {
 #[test]
 fn the_wire_is_as_it_was() {
     frozen("wire", &all());
+}
+
+#[test]
+fn standby_reports_are_as_they_were() {
+    let AgentReport::Full { node, allocations, usage, tasks, .. } = reports().remove(0).report else {
+        panic!()
+    };
+    let kept = vec![Some(Figures(vec![10, 1 << 20], Some(Default::default()))), None];
+    let (services, profiles) = (vec![7], vec![profile()]);
+    let keep = PeerRequest::KeepReport(Box::new(StandbyReport { node, tasks: tasks.clone() }));
+    let difference =
+        Difference { session: SESSION, node: None, allocations, usage, kept, tasks, services, profiles };
+    let first = vec![
+        FirstReport::Whole(Box::new(reports().remove(0))),
+        FirstReport::Difference(Box::new(difference)),
+    ];
+    let greeting = |standby| vec![Greeting { hello: hello(), standby }];
+    assert_eq!(lines(greeting(None)), lines(vec![hello()]), "as version 0.1.0 has it");
+    frozen("standby", &[lines(vec![keep]), lines(greeting(Some(u64::MAX))), lines(first)].concat());
+    survives(greeting(Some(u64::MAX)));
 }
 
 /// Adds an unknown field to each message and parses it: the message must be unchanged.

@@ -29,6 +29,7 @@ pub mod service;
 mod session;
 pub mod snapshot;
 pub mod sql;
+pub mod standby;
 pub mod summary;
 pub mod upgrade;
 pub mod usage;

@@ -76,6 +76,8 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         changed_ms: Option<u64>,
     },
+    /// A voter keeps this report of the sender as long as the stream is open (PROTOCOL 310). Not answered.
+    KeepReport(Box<crate::standby::StandbyReport>),
     Recovery(RecoveryRequest),
     /// The node's own state, shown to users while no placer answers. Answered by `Snapshot`.
     Snapshot,

@@ -31,6 +31,9 @@ impl RunningHost {
         let mut agent = self.agent_command(&self.covey())?;
         agent.args(["agent", "--data"]).arg(self.data()).args(["--name", &self.name, "--socket", SOCKET]);
         agent.args(args);
+        // Lines of `NAME=value`, as in the `EnvironmentFile` of a unit.
+        let environment = fs::read_to_string(self.dir.join("agent.env")).unwrap_or_default();
+        agent.envs(environment.lines().filter_map(|line| line.split_once('=')));
         if self.is_vm {
             return self.start_agent_in_guest(&self.covey(), &agent);
         }

@@ -42,6 +42,7 @@ mod remote_access;
 mod secrets;
 mod split;
 mod sql;
+mod standby_reports;
 mod strict;
 mod system_job;
 mod updates;

@@ -18,7 +18,10 @@ use wire::{
 };
 
 use super::{Active, PlacerAction};
-use crate::services::{ServiceList, endpoint, reached};
+use crate::{
+    services::{ServiceList, endpoint, reached},
+    standby::MIN_LARGE_CELL_MEMBERS,
+};
 
 /// Collecting the list reads all tasks, jobs and nodes. After that it pauses for a millisecond for each so many of them.
 const ITEMS_PER_MS: usize = 200;
@@ -27,6 +30,8 @@ const ITEMS_PER_MS: usize = 200;
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     list: ServiceList,
+    /// Of `list`. None: not computed since it has changed.
+    digests: Option<Vec<u32>>,
     /// What this node knew before it became the placer. It counts for nodes that have not reported yet: an endpoint is
     /// removed only when its node says so or is gone.
     earlier: ServiceList,
@@ -39,6 +44,10 @@ pub(super) struct Sharing {
 
 impl Active {
     pub(super) fn set_earlier_services(&mut self, earlier: ServiceList) {
+        if earlier.iter().next().is_some() {
+            // The list that was made without them must not reach a node (PROTOCOL 47).
+            self.services.next_ms = 0;
+        }
         self.services.earlier = earlier;
         self.services.changed = true;
     }
@@ -57,8 +66,13 @@ impl Active {
             changes.lost_nodes = self.newly_gone();
             let items = self.last.len() + self.intent.jobs.len() + self.links.len();
             self.services.next_ms = now.mono_ms + (items / ITEMS_PER_MS) as u64;
-            if !changes.is_empty() {
+            // PROTOCOL 313.
+            let opens_sessions = self.view.gathering && self.links.len() >= MIN_LARGE_CELL_MEMBERS;
+            if opens_sessions || !changes.is_empty() {
                 self.services.next_ms += (self.links.len() as u64 * 3).div_ceil(10);
+            }
+            if !changes.is_empty() {
+                self.services.digests = None;
                 let up_to_date = self.links.iter().filter(|(_, link)| link.has_services);
                 for (id, session) in up_to_date.filter_map(|(id, link)| Some((*id, link.session?))) {
                     actions.push(message(id, session, changes.clone()));
@@ -71,9 +85,9 @@ impl Active {
                 continue;
             };
             link.has_services = true;
-            actions.extend(
-                self.services.list.missing(&digests).into_iter().map(|part| message(*id, session, part)),
-            );
+            let own = self.services.digests.get_or_insert_with(|| self.services.list.digests());
+            let missing = self.services.list.missing_by(own, &digests);
+            actions.extend(missing.into_iter().map(|part| message(*id, session, part)));
         }
     }
 

@@ -2,30 +2,99 @@
 
 use std::sync::Arc;
 
-use agent_core::place::{MAX_OPENING_SESSIONS, PlacerConfig, PlacerCore, PlacerEvent};
+use agent_core::{
+    place::{MAX_OPENING_SESSIONS, PlacerAction, PlacerConfig, PlacerCore, PlacerEvent},
+    services::ServiceList,
+};
 use placement::{
-    ids::{CellId, NodeId},
-    ledger::{Command, Entry, Ledger},
+    ids::{CellId, Generation, JobKey, NodeId, Version},
+    ledger::{Command, Entry, Expect, Ledger},
     time::Now,
     view::NodeStatus,
 };
-use wire::SessionId;
+use serde_json::json;
+use wire::{
+    FromAgent, SessionId,
+    service::{Endpoint, Service},
+};
+
+use crate::models::NodeModel;
+
+/// A cell of so many nodes and the entries of `more`, in which node 1 has just been activated.
+fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {
+    let create = Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 };
+    let admit = (1..=nodes as u64).map(|id| Command::Admit { node: NodeId(id), name: format!("n{id}") });
+    let mut ledger = Ledger::default();
+    for command in
+        [create].into_iter().chain(admit).chain(more).chain([Command::Activate { node: NodeId(1) }])
+    {
+        ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command));
+    }
+    PlacerEvent::Activated { activation: ledger.activation, ledger: Arc::new(ledger) }
+}
+
+/// PROTOCOL 47. The list is made anew only every 0.3 ms for each node, and the first reports arrive sooner.
+#[test]
+fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_reported() {
+    let job = JobKey { owner: "ann".into(), name: "web".into() };
+    let document =
+        json!({"name": "web", "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB", "ports": ["http"]}});
+    let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
+    let submit = Command::Submit {
+        job: job.clone(),
+        document,
+        images,
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    };
+    let (generation, version) = (Generation::default(), Version { cell: 1, number: 1 });
+    let endpoint = Endpoint {
+        node: NodeId(2),
+        generation,
+        version,
+        ports: [("http".into(), 20_000)].into(),
+        since_ms: 0,
+    };
+    let earlier = Service {
+        job,
+        address: None,
+        ports: [("http".into(), None)].into(),
+        endpoints: [(0, endpoint.clone())].into(),
+        starting: false,
+        unready_since_ms: None,
+        stack: None,
+        published: Vec::new(),
+        closed: false,
+        reached: Vec::new(),
+    };
+    let (node, session) = (NodeId(1), SessionId { placer: 1, agent: 1 });
+    let report = NodeModel::new(node, "n1", 1, 1).full();
+    let message = Box::new(FromAgent { session, number: 0, report, profiles: Vec::new() });
+    let events = [
+        activated(1_000, Some(submit)),
+        PlacerEvent::EarlierServices([earlier].into_iter().collect()),
+        PlacerEvent::SessionOpened { node, session },
+        PlacerEvent::Report { node, message },
+    ];
+    let (mut core, mut list) = (PlacerCore::new(PlacerConfig::default()), ServiceList::default());
+    for action in events.into_iter().flat_map(|event| core.handle(Now { mono_ms: 1, wall_ms: 1 }, event)) {
+        if let PlacerAction::Send { message, .. } = action {
+            list.apply(message.services);
+        }
+    }
+    assert_eq!(list.iter().flat_map(|service| service.endpoints.values()).collect::<Vec<_>>(), [&endpoint]);
+}
 
 #[test]
 fn a_node_that_waits_for_its_first_session_is_gone_only_after_the_others_have_had_their_turn() {
     let nodes = (1..=MAX_OPENING_SESSIONS as u64 + 1).map(NodeId);
-    let create = Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 };
-    let admit = nodes.clone().map(|node| Command::Admit { node, name: format!("n{}", node.0) });
-    let mut ledger = Ledger::default();
-    for command in [create].into_iter().chain(admit).chain([Command::Activate { node: NodeId(1) }]) {
-        ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command));
-    }
     let mut core = PlacerCore::new(PlacerConfig::default());
     let mut last_node_after = |ms: u64, events: Vec<PlacerEvent>| {
         core.handle_all(Now { mono_ms: ms, wall_ms: ms }, events);
         core.view().unwrap().1.nodes.values().last().unwrap().status
     };
-    let activated = PlacerEvent::Activated { activation: ledger.activation, ledger: Arc::new(ledger) };
+    let activated = activated(MAX_OPENING_SESSIONS + 1, None);
     last_node_after(1_000, [activated].into_iter().chain(nodes.map(PlacerEvent::MemberAlive)).collect());
     let opened = PlacerEvent::SessionOpened { node: NodeId(1), session: SessionId { placer: 1, agent: 1 } };
     last_node_after(9_000, vec![opened]);

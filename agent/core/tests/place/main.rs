@@ -10,4 +10,5 @@ mod models;
 mod profiles;
 mod recoveries;
 mod script;
+mod standby;
 mod survey;

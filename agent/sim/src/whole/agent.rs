@@ -18,13 +18,14 @@ use placement::{
     node::NodeInfo,
     task::Report,
 };
-use wire::{AgentReport, PlacerCommand, SessionId, ToAgent, Welcome};
+use wire::{AgentReport, PlacerCommand, SessionId, ToAgent, Welcome, standby::Greeting};
 
 use super::{
     machine::NEWER,
     membership::Swim,
     placer::Placer,
     rules::Rule,
+    standby::Standby,
     stream::{Direction, Frame, StreamId},
     world::{World, now_ms},
 };
@@ -49,6 +50,7 @@ pub(super) struct Agent {
     pub(super) known_placer: Option<NodeId>,
     pub(super) swim: Swim,
     pub(super) placer: Placer,
+    pub(super) standby: Standby,
 }
 
 impl World {
@@ -94,6 +96,7 @@ impl World {
             known_placer: None,
             swim: Swim::new(id, epoch),
             placer: Placer::new(id, raft, view, heard),
+            standby: Standby::default(),
         };
         self.agents.insert(id, agent);
         self.log(|_| format!("n{} its agent starts, the {epoch}th time", id.0));
@@ -154,7 +157,8 @@ impl World {
                     self.checks.reported(tasks_of(&report.report));
                     let session = self.agents.get(&id).and_then(|agent| agent.session);
                     if let Some((_, stream)) = session.filter(|(open, _)| *open == report.session) {
-                        self.send(stream, Direction::ToPlacer, Frame::Report(report));
+                        let frame = self.report_frame(id, stream, report);
+                        self.send(stream, Direction::ToPlacer, frame);
                     }
                 }
                 Action::Start(start) => self.start(id, *start),
@@ -243,7 +247,8 @@ impl World {
     /// A frame arrives at the agent's end of a stream.
     pub(super) fn agent_receives(&mut self, id: NodeId, stream: StreamId, frame: Frame) {
         match frame {
-            Frame::Hello(mut hello) => {
+            Frame::Hello(Greeting { mut hello, standby }) => {
+                self.agents.get_mut(&id).unwrap().standby.named = standby.map(|digest| (stream, digest));
                 self.checks.promises.hello(id, hello.activation);
                 self.mislead_node(id, &mut hello);
                 let fresh = random_in(0..u64::MAX);
@@ -271,7 +276,9 @@ impl World {
                 }
                 self.send(stream, Direction::ToPlacer, Frame::End);
             }
-            Frame::Welcome(_) | Frame::Report(_) => unreachable!("only agents say that"),
+            Frame::Welcome(_) | Frame::Report(_) | Frame::FirstReport { .. } => {
+                unreachable!("only agents say that")
+            }
         }
     }
 

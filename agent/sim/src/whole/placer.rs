@@ -168,6 +168,7 @@ impl World {
         }
         self.handle_queued(id);
         self.open_sessions(id);
+        self.leave_standby_report(id);
         // Every fifth tick, which is twice as often as in the real agent.
         if now_ms() % 100 < 20 {
             self.manage_voters(id);

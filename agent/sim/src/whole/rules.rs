@@ -29,6 +29,8 @@ pub(super) enum Rule {
     QuorumCheck,
     /// Disables rules 9 and 11: nodes that have not reported to a new placer count as empty.
     WaitForReports,
+    /// Disables a part of rule 311: a node sends the difference to its own standby report, whichever the placer has.
+    StandbyDigest,
     /// Disables rule 19: the disk confirms writes before they are durable.
     DurableWrites,
     /// Disables a part of rule 53: a cancellation that arrives after the switch ends the successor.
@@ -70,7 +72,7 @@ pub(super) enum Rule {
 }
 
 impl Rule {
-    pub(super) const ALL: [Rule; 32] = [
+    pub(super) const ALL: [Rule; 33] = [
         Rule::Uids,
         Rule::Names,
         Rule::NewActivation,
@@ -84,6 +86,7 @@ impl Rule {
         Rule::Keep,
         Rule::QuorumCheck,
         Rule::WaitForReports,
+        Rule::StandbyDigest,
         Rule::DurableWrites,
         Rule::CancelOnTrial,
         Rule::ReleaseInLedger,

@@ -1,8 +1,8 @@
 //! The placer's sessions: one to each member of the roster, opened again after it has ended.
 
-use agent_core::place::PlacerEvent;
+use agent_core::{place::PlacerEvent, standby::Base};
 use placement::{ids::NodeId, node::Allocations, resources::Resources};
-use wire::{AgentReport, FromAgent, Hello, PROTOCOL, SessionId, Welcome};
+use wire::{AgentReport, FromAgent, Hello, PROTOCOL, SessionId, Welcome, standby::Greeting};
 
 use super::{
     placer::RETRY_INTERVAL_MS,
@@ -21,6 +21,8 @@ pub(super) struct Session {
     pub(super) open: Option<SessionId>,
     /// How many reports have arrived.
     pub(super) reports: u64,
+    /// The node's standby report, until the first report has arrived.
+    pub(super) standby: Option<Base>,
     /// When it was last opened, or when it is to be opened again.
     at_ms: u64,
 }
@@ -43,8 +45,13 @@ impl World {
         let roster: Vec<NodeId> = self.agents[&id].placer.view.ledger().roster.keys().copied().collect();
         for node in roster {
             let links = &mut self.agents.get_mut(&id).unwrap().placer.sessions;
-            let link =
-                links.entry(node).or_insert(Session { stream: None, open: None, reports: 0, at_ms: 0 });
+            let link = links.entry(node).or_insert(Session {
+                stream: None,
+                open: None,
+                reports: 0,
+                standby: None,
+                at_ms: 0,
+            });
             let due = match (link.stream, link.open) {
                 (Some(_), Some(_)) => false,
                 (Some(_), None) => now_ms() >= link.at_ms + CONNECT_TIMEOUT_MS,
@@ -56,8 +63,10 @@ impl World {
                 let hello = Hello { protocol: PROTOCOL.into(), placer: id, activation, nonce: fresh };
                 // The earlier hello may still arrive.
                 before.into_iter().for_each(|stream| self.send(stream, Direction::ToAgent, Frame::End));
-                let stream = self.open(id, node, hello);
-                let link = Session { stream: Some(stream), open: None, reports: 0, at_ms: now_ms() };
+                let standby = self.agents.get_mut(&id).unwrap().standby.kept.remove(&node);
+                let stream =
+                    self.open(id, node, Greeting { hello, standby: standby.as_ref().map(Base::digest) });
+                let link = Session { stream: Some(stream), open: None, reports: 0, standby, at_ms: now_ms() };
                 self.agents.get_mut(&id).unwrap().placer.sessions.insert(node, link);
             }
         }
@@ -87,6 +96,12 @@ impl World {
                 believe(&mut report.report, self.disabled_rule);
                 self.singletons.reported(&mut report.report);
                 self.queue_placer_event(id, PlacerEvent::Report { node: from, message: report })
+            }
+            Frame::FirstReport { sent, whole } => {
+                let base = link.standby.take().expect("the hello has named one");
+                if let Some(report) = self.restore_report(from, base, sent, &whole) {
+                    self.placer_receives(id, from, stream, Frame::Report(report));
+                }
             }
             Frame::End => {
                 let session = link.open;

@@ -7,7 +7,10 @@ use std::{
 };
 
 use placement::ids::NodeId;
-use wire::{FromAgent, Hello, ToAgent, Welcome};
+use wire::{
+    FromAgent, ToAgent, Welcome,
+    standby::{FirstReport, Greeting},
+};
 
 use super::world::{NETWORK, World};
 use crate::{
@@ -20,10 +23,15 @@ pub(super) type StreamId = u64;
 /// A wire message.
 #[derive(Debug, Clone)]
 pub(super) enum Frame {
-    Hello(Hello),
+    Hello(Greeting),
     Welcome(Welcome),
     Command(Box<ToAgent>),
     Report(Box<FromAgent>),
+    /// `whole` is only for the check of what the placer restores.
+    FirstReport {
+        sent: FirstReport,
+        whole: Box<FromAgent>,
+    },
     /// The end of the stream.
     End,
 }
@@ -48,7 +56,7 @@ struct Stream {
 pub(super) struct Streams(BTreeMap<StreamId, Stream>);
 
 impl World {
-    pub(super) fn open(&mut self, placer: NodeId, agent: NodeId, hello: Hello) -> StreamId {
+    pub(super) fn open(&mut self, placer: NodeId, agent: NodeId, hello: Greeting) -> StreamId {
         let id = self.next_number();
         let epoch = |node| self.agents.get(&node).map(|agent| agent.epoch);
         let stream = Stream {

@@ -11,7 +11,8 @@ use super::{PlacerLoop, RETRY_INTERVAL};
 use crate::{
     daemon::session_stream::SessionStream,
     placer_handle::PlacerMsg,
-    session::{self, PlacerEnd},
+    session::{self, Opening, PlacerEnd},
+    standby::{OwnReport, is_large},
 };
 
 /// Pause before the next attempt to connect to a node that is not alive.
@@ -48,19 +49,26 @@ impl PlacerLoop {
                 }
                 let _ = tell.send(PlacerMsg::Session(end));
             };
+            let open = || Opening {
+                hello,
+                standby: cell.kept_reports.take(node),
+                is_large: is_large(&cell.state()),
+            };
             let ended = if node == me {
                 let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
                 tokio::spawn(async move {
-                    if let Err(error) = session::agent_end(theirs, |end| own.session(end)).await {
+                    if let Err(error) =
+                        session::agent_end(theirs, &OwnReport::default(), |end| own.session(end)).await
+                    {
                         tracing::debug!("the session of this node's own placer ended: {error}");
                     }
                 });
-                session::placer_end(ours, node, hello, forward).await.map_err(|e| e.to_string())
+                session::placer_end(ours, node, open(), forward).await.map_err(|e| e.to_string())
             } else {
                 match cell.peers.open(node, StreamKind::Session).await {
                     Ok(stream) => {
                         let stream = SessionStream::new(stream);
-                        session::placer_end(stream, node, hello, forward).await.map_err(|e| e.to_string())
+                        session::placer_end(stream, node, open(), forward).await.map_err(|e| e.to_string())
                     }
                     Err(error) => Err(error.to_string()),
                 }

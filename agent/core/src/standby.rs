@@ -1,0 +1,123 @@
+//! Standby reports (PROTOCOL 310 to 312). In a large cell each node leaves its report with the voters. When one of them becomes the
+//! placer, the node makes its full report as always, and sends only the difference. The placer restores the full report exactly, so no
+//! decision depends on how old a standby report is.
+
+use placement::{ledger::Ledger, node::NodeInfo, task::Report};
+use wire::{
+    AgentReport, FromAgent,
+    standby::{Difference, Figures, FirstReport, StandbyReport},
+};
+
+/// A cell with so many members is large. In a smaller one, all full reports together take a fraction of a second.
+pub const MIN_LARGE_CELL_MEMBERS: usize = 256;
+/// The ledger level from which all nodes know standby reports.
+const MIN_LEVEL: u32 = 8;
+/// A longer report is not kept, in bytes of JSON. It has room for 500 tasks.
+const MAX_REPORT_BYTES: usize = 512 << 10;
+
+/// Whether the cell uses the rules for large cells. `min_members`: `MIN_LARGE_CELL_MEMBERS`, except in tests.
+pub fn is_large(ledger: &Ledger, min_members: usize) -> bool {
+    ledger.roster.len() >= min_members && ledger.level >= MIN_LEVEL
+}
+
+/// A standby report with its digest. The node and each voter compute the digest from what they have.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Base {
+    report: StandbyReport,
+    digest: u64,
+}
+
+/// The standby report of a node with these tasks.
+pub fn standby_report(node: NodeInfo, mut tasks: Vec<Report>) -> StandbyReport {
+    tasks.iter_mut().for_each(|task| drop(take_figures(task)));
+    StandbyReport { node, tasks }
+}
+
+impl Base {
+    /// None: the report is too long.
+    pub fn new(report: StandbyReport) -> Option<Base> {
+        let text = serde_json::to_vec(&report).ok().filter(|text| text.len() <= MAX_REPORT_BYTES)?;
+        // FNV-1a. A node that makes a collision on purpose only falsifies its own report, which it can do anyway.
+        let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+        Some(Base { digest: text.iter().fold(0xcbf2_9ce4_8422_2325, step), report })
+    }
+
+    pub fn report(&self) -> &StandbyReport {
+        &self.report
+    }
+
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// The placer's side: the message that the node has passed to `shorten`. None: the difference does not fit this report.
+    pub fn restore(self, first: FirstReport) -> Option<Box<FromAgent>> {
+        let Difference { session, node, allocations, usage, kept, tasks: changed, services, profiles } =
+            match first {
+                FirstReport::Whole(message) => return Some(message),
+                FirstReport::Difference(difference) => *difference,
+            };
+        let StandbyReport { node: old_node, mut tasks } = self.report;
+        let (mut fits, mut kept) = (kept.len() == tasks.len(), kept.into_iter());
+        tasks.retain_mut(|task| {
+            let Some(figures) = kept.next().flatten() else { return false };
+            fits &= put_figures(task, figures);
+            true
+        });
+        if !changed.is_empty() {
+            tasks.extend(changed);
+            tasks.sort_by_key(|task| task.key);
+        }
+        let report =
+            AgentReport::Full { node: node.unwrap_or(old_node), allocations, usage, tasks, services };
+        fits.then(|| Box::new(FromAgent { session, number: 0, report, profiles }))
+    }
+}
+
+/// The node's side: its first report of a session, for a placer that has the standby report with `digest`. `own`: the last one that
+/// the node has made.
+pub fn shorten(own: Option<&Base>, digest: u64, message: Box<FromAgent>) -> FirstReport {
+    let Some(Base { report: base, .. }) = own.filter(|own| own.digest == digest) else {
+        return FirstReport::Whole(message);
+    };
+    let FromAgent {
+        session,
+        number: 0,
+        report: AgentReport::Full { node, allocations, usage, mut tasks, services },
+        profiles,
+    } = *message
+    else {
+        return FirstReport::Whole(message);
+    };
+    let mut kept = vec![None; base.tasks.len()];
+    tasks.retain_mut(|task| {
+        let Ok(at) = base.tasks.binary_search_by_key(&task.key, |old| old.key) else { return true };
+        let figures = take_figures(task);
+        let has_changed = base.tasks[at] != *task;
+        match has_changed {
+            true => _ = put_figures(task, figures),
+            false => kept[at] = Some(figures),
+        }
+        has_changed
+    });
+    let node = Some(node).filter(|node| *node != base.node);
+    let difference = Difference { session, node, allocations, usage, kept, tasks, services, profiles };
+    FirstReport::Difference(Box::new(difference))
+}
+
+fn amounts(task: &mut Report) -> impl Iterator<Item = &mut u64> {
+    task.usage.0.values_mut().chain(task.reservation.0.values_mut())
+}
+
+/// Leaves the names of the resources, with amounts of zero.
+fn take_figures(task: &mut Report) -> Figures {
+    Figures(amounts(task).map(std::mem::take).collect(), task.pressure.take())
+}
+
+/// Returns whether there is one amount for each resource.
+fn put_figures(task: &mut Report, Figures(new, pressure): Figures) -> bool {
+    let fits = new.len() == task.usage.0.len() + task.reservation.0.len();
+    amounts(task).zip(new).for_each(|(amount, new)| *amount = new);
+    task.pressure = pressure;
+    fits
+}
