@@ -198,6 +198,11 @@ impl Simulation {
     }
 
     pub(super) async fn advance(&mut self, mut millis: u64) {
+        {
+            // They failed while a join or a start was awaited. Their tasks may have passed the watch since.
+            let world = &mut *self.world.lock().unwrap();
+            world.failed_machines.iter().for_each(|id| world.checks.failed_machines.forget(*id));
+        }
         while millis > 0 {
             let step = millis.min(50);
             sleep(Duration::from_millis(step)).await;

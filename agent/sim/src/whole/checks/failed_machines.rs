@@ -20,6 +20,10 @@ impl FailedMachines {
         self.0.remove(&(id, key, generation));
     }
 
+    pub(in super::super) fn forget(&mut self, id: NodeId) {
+        self.0.retain(|(node, ..)| *node != id);
+    }
+
     pub(super) fn starts(&self, id: NodeId, run: RunId) -> CheckResult {
         match self.0.contains(&(id, run.key, run.generation)) {
             true => Err(format!("n{} starts {run} again, which has taken it down", id.0)),
