@@ -79,6 +79,7 @@ impl PeerRequest {
             )
             | PeerRequest::Renew { .. }
             | PeerRequest::Secret { .. }
+            | PeerRequest::KeepReport(_)
             | PeerRequest::StoreHistory(_)
             | PeerRequest::StoreDailySums(_) => FromWorker,
             PeerRequest::Snapshot

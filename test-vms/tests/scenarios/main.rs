@@ -44,6 +44,7 @@ mod rotation;
 mod secrets;
 mod split;
 mod sql;
+mod standby_reports;
 mod strict;
 mod system_job;
 mod updates;

@@ -10,5 +10,6 @@ mod models;
 mod profiles;
 mod recoveries;
 mod script;
+mod standby;
 mod survey;
 mod workers;

@@ -122,7 +122,10 @@ impl Active {
 
     fn is_needless(&self, id: NodeId, key: TaskKey, generation: Generation) -> bool {
         matches!(self.intent.verdict(key), Verdict::Unwanted(_) | Verdict::Finished)
-            || self.last.get(&key).is_some_and(|(node, last)| *node != id && last.generation > generation)
+            || self
+                .last
+                .get(key, &self.view)
+                .is_some_and(|(node, last)| node != id && last.generation > generation)
     }
 }
 
