@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 import tempfile
 
 import jsonschema_rs
@@ -178,6 +179,8 @@ def changes():
     assert call("POST", "/cell/thaw")["changed"]
     rotation = call("POST", "/cell/rotation", {"grace_ms": 3_600_000})["id"]
     assert call("POST", "/cell/rotation/finish")["id"] == call("GET", "/cell/rotation")["id"] == rotation > 0
+    while call("GET", "/cell/rotation")["stage"] != "done":
+        time.sleep(0.05)
     call("POST", "/images/prune", {"unused_ms": 10**9})
     assert call("POST", "/secrets/{owner}/{name}", {"value": "hi"})["changed"]
     assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]

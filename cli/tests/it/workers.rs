@@ -237,7 +237,7 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     });
     ok(n2, "stop agent");
 
-    let rotated = document(n2, "cell rotate --grace 0s");
+    let rotated = document(n2, "cell rotate --grace 1s");
     assert_eq!(
         (&rotated["stage"], &rotated["missed"]),
         (&"done".into(), &serde_json::json!([])),

@@ -24,7 +24,7 @@ use placement::{
     ids::{CellId, Principal, RequestId},
     ledger::Sealed,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{
     Call, ChangeCall, PROTOCOL, Request,
     join::{JoinCredentials, JoinResponse},
@@ -46,14 +46,11 @@ fn steal(dir: &Path) -> IdentityHandle {
     IdentityHandle::new(&copy, Identity::read(&copy).unwrap().unwrap()).unwrap()
 }
 
-/// Whether the stolen key opens the URL of the receiver that the ledger has.
-fn opens_url(node: &Node<'_>, dir: &Path, stolen: &IdentityHandle) -> bool {
-    let file = dir.join("snapshot.json");
-    let _ = fs::remove_file(&file);
-    done(node.command(&["snapshot", "save", file.to_str().unwrap()]));
-    let snapshot: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
-    let text =
-        snapshot["ledger"]["settings"]["alerts"]["receivers"]["hook"]["url"]["text"].as_str().unwrap().into();
+/// Whether the stolen key opens the URL of the receiver, as the ledger's file has it for this authority.
+fn opens_url(dir: &Path, authority: &CellId, stolen: &IdentityHandle) -> bool {
+    let file = String::from_utf8_lossy(&fs::read(dir.join("n1/ledger.redb")).unwrap()).into_owned();
+    let (_, rest) = file.split_once(&format!(r#""authority":"{}","text":""#, authority.0)).unwrap();
+    let text = rest.split('"').next().unwrap().into();
     agent::secrets::open(stolen, &Sealed { authority: stolen.identity().cell, text }).is_ok()
 }
 
@@ -85,7 +82,7 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
     done(node.command(&["alert", "set", dir.join("alerts.toml").to_str().unwrap()]));
     let stolen = steal(dir);
     let (old, key) = (stolen.authority().unwrap(), Key::generate().unwrap());
-    assert!(opens_url(node, dir, &stolen));
+    assert!(opens_url(dir, old.cell(), &stolen));
     let certificate = old.issue(key.public(), "thief", SystemTime::now()).unwrap();
     let forged = Credentials::new(&key.pem(), &certificate, old.certificate()).unwrap();
     let (thief, mut heard) = Transport::bind("127.0.0.1:0".parse().unwrap(), &forged).unwrap();
@@ -103,7 +100,7 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
     // The open connection is closed, and no other one is accepted. So he cannot send a removal or a ledger either.
     assert!(until_refused(&thief, peer).await);
     assert!(rotate_as_admin(&old, at).await.contains("certificate"));
-    assert!(!opens_url(node, dir, &stolen));
+    assert!(!opens_url(dir, &new, &stolen));
     for whom in [
         JoinCredentials::Node { secret: for_node.clone(), name: "thief".into(), cell: None },
         JoinCredentials::Principal { secret: for_admin },

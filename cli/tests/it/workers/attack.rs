@@ -252,10 +252,18 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, (public_key, layer): (&Value, &s
     });
     assert!(attacker.insist(&json!({"store_daily_sums": [sum]}))["refused"].is_object());
 
-    // The error of an unknown kind lists all kinds. A worker writes only to the copy of its own history.
+    // The error of an unknown kind lists all kinds. A worker writes only to the copy of its own history, and its own standby report.
     let all = serde_json::from_value::<PeerRequest>(json!("none")).unwrap_err().to_string();
-    let mut tried =
-        BTreeSet::from(["none", "ping", "renew", "secret", "worker", "store_daily_sums", "store_history"]);
+    let mut tried = BTreeSet::from([
+        "none",
+        "ping",
+        "renew",
+        "secret",
+        "worker",
+        "store_daily_sums",
+        "store_history",
+        "keep_report",
+    ]);
     tried.extend(forbidden.iter().filter_map(|request| {
         request.as_str().or_else(|| Some(request.as_object()?.keys().next()?.as_str()))
     }));
