@@ -21,6 +21,7 @@ use crate::{
     ids::{Generation, JobKey, NodeId},
     intent::{DesiredJob, Verdict},
     job::{Job, Kind},
+    node::{ROLE, WORKER},
     obstacle::{Infeasible, Obstacle, shortage_text},
     resources::Resources,
     task::{Report, State},
@@ -151,6 +152,9 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
             && !alloc.node.is_named(alloc.report)
     };
     match now.cell.newest(now.cell.directory.locations(&set.key), set.task(index)).filter(is_ready) {
+        Some(alloc) if alloc.node.label(ROLE) == Some(WORKER) && !job.allows_workers() => {
+            Err(because(format!("it needs a full node, and its alloc {} is on a worker", name())))
+        }
         Some(alloc) if alloc.is_connected() => match now.wanted.missing_variant(index, alloc.node) {
             Some(reason) => Err(Obstacle::on(reason, &alloc.node.name)),
             None => Ok(alloc),

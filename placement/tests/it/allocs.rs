@@ -94,6 +94,16 @@ fn slots(cpu: f64) -> Value {
 }
 
 #[test]
+fn an_alloc_brings_no_task_with_an_identity_to_a_worker() {
+    let mut cell = Cell(three().at_newest_level().forecast());
+    cell.run("slots", slots(2.0));
+    let worker = NodeId(cell.at("slots")[1]);
+    cell.0.view.nodes.get_mut(&worker).unwrap().labels.insert("node.role".into(), "worker".into());
+    cell.run("ctl", json!({"alloc": "slots", "count": 2, "identity": true}));
+    assert_eq!(cell.at("ctl"), cell.at("slots")[..1]);
+}
+
+#[test]
 fn tasks_run_in_the_alloc_of_their_index_and_only_the_alloc_is_charged() {
     let cell = Cell::with_allocs();
     assert_eq!(["slots", "web", "ship"].map(|name| cell.at(name)), [[1, 2]; 3]);
