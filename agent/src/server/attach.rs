@@ -145,7 +145,8 @@ async fn begin(
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Result<(), Stopped> {
-    if !here.over {
+    // A worker knows no rights. The full node that has asked it has checked the versions in its ledger.
+    if !here.over && !services.cell.peers.is_worker_here() {
         // The ledgers that were asked so far may not know the version that runs.
         let copy = here.run.copy();
         let container = services.node.read(move |core| core.container_settings(copy)).await.flatten();

@@ -162,7 +162,7 @@ impl Ledger {
             | Command::Scale { job, .. }
             | Command::Trigger { job, .. }
             | Command::ControlUpdate { job, .. } => touched.push((job, None)),
-            Command::Delete { job } if principal.is_task() => check_not_own(job)?,
+            Command::Delete { job } if principal.is_task() => touched.push((job, None)),
             Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
                 return self.authorize_secret(principal, secret);
             }
@@ -196,11 +196,13 @@ impl Ledger {
         if self.has_all_of(principal, &job.owner) {
             return Ok(());
         }
-        let mut rights = container.identity.clone().unwrap_or_default();
+        let what = format!("the job {job}");
+        self.require(principal, &what, container.identity.clone().unwrap_or_default())?;
         if principal.is_task() {
-            rights.extend(of_container(container));
+            self.require(principal, &what, of_container(container))?;
+            check_no_links(&what, container)?;
         }
-        self.require(principal, &format!("the job {job}"), rights)
+        Ok(())
     }
 
     /// Whether no job of the owner can give the principal more than he has.
@@ -268,6 +270,8 @@ impl Ledger {
             if principal.is_task() {
                 let job = Job::from_document(&document)?;
                 self.require(principal, &what, self.missing_for_job(principal, &key.owner, &job))?;
+                let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
+                templates.try_for_each(|task| check_no_links(&what, &task.container))?;
             }
         }
         Ok(())
@@ -321,15 +325,20 @@ fn check_job_of_task(key: &JobKey, document: &Value) -> Result<(), Refusal> {
         for name in container.files.secret_names() {
             check_not_own(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
         }
-        // The node would follow a link with the rights of the owner.
-        let mut volumes = container.volumes.iter();
-        if let Some(volume) = volumes.find(|it| matches!(it.source, Source::Host(_)) && !it.no_links) {
-            let message = format_args!(
-                "a task may mount paths of the node only without symbolic links, as at {}",
-                volume.path
-            );
-            return Err(Refusal::new("denied", message, Some("add no_links = true to that volume")));
-        }
+        check_no_links(&format!("the job {key}"), container)?;
     }
     Ok(())
+}
+
+/// The node follows a link with the rights of the owner, and the task may have made the link. `what` has this container.
+fn check_no_links(what: &str, container: &Container) -> Result<(), Refusal> {
+    let mut volumes = container.volumes.iter();
+    let Some(volume) = volumes.find(|it| matches!(it.source, Source::Host(_)) && !it.no_links) else {
+        return Ok(());
+    };
+    let message = format_args!(
+        "a task may use paths of the node only without symbolic links, and {what} allows them at {}",
+        volume.path
+    );
+    Err(Refusal::new("denied", message, Some("add no_links = true to that volume")))
 }

@@ -180,6 +180,8 @@ fn nobody_gets_more_through_a_job_that_has_more() {
     let stop = Command::Stop { job: job("ann", "strong"), index: None };
     assert_eq!(may(&world, &user("bob"), &stop), "yes");
     lacks(&world, &task, &stop, "kernel.host_users");
+    // Else its volumes would belong to no job, and the task could delete them.
+    lacks(&world, &task, &Command::Delete { job: job("ann", "strong") }, "kernel.host_users");
     for who in [&task, &user("bob")] {
         lacks(&world, who, &Command::RemoveSecret { secret: job("ann", "script") }, "kernel.host_users");
         assert_eq!(may(&world, who, &Command::RemoveSecret { secret: job("ann", "other") }), "yes");
@@ -203,6 +205,14 @@ fn a_task_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads() {
     assert!(may(&world, &task, &mounts(false)).contains("only without symbolic links"));
     assert_eq!(may(&world, &task, &mounts(true)), "yes");
     assert_eq!(mounts(true).level(), 8);
+
+    // The task could put a link at the path of a job that needs no more rights than it has.
+    world.submit("root", "app", json!({"task.volumes": [{"host": "/srv/a", "path": "/a"}]}));
+    let (app, restart) = (job("root", "app"), Command::Restart { job: job("root", "app"), index: None });
+    assert!(may(&world, &task, &restart).contains("only without symbolic links"));
+    let container = world.ledger.jobs[&app].job().unwrap().task.container;
+    assert!(world.ledger.authorize_entry(&task, &app).is_err());
+    assert!(world.ledger.authorize_container(&task, &app, &container).is_err());
 }
 
 #[test]
