@@ -253,7 +253,10 @@ fn too_many_tasks() -> Refusal {
 }
 
 fn has_majority(seen: &Seen, lost: &BTreeSet<NodeId>) -> bool {
-    2 * seen.voters.difference(lost).filter(|voter| seen.alive.contains(voter)).count() > seen.voters.len()
+    // A snapshot does not say who votes.
+    seen.voters.is_empty()
+        || 2 * seen.voters.difference(lost).filter(|voter| seen.alive.contains(voter)).count()
+            > seen.voters.len()
 }
 
 /// The nodes with these names, or with these labels.
