@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use agent_core::workers::Belief;
@@ -102,10 +102,17 @@ impl Peers {
         self.ledger.get_or_init(|| ledger);
     }
 
-    /// Whether another node is a worker. Of one that the ledger does not know yet, its certificate says it.
+    /// Whether another node is a worker: its certificate or the ledger says so (PROTOCOL 273).
     pub fn is_worker(&self, node: NodeId) -> bool {
-        let known = self.ledger.get().and_then(|view| view.ledger().knows_worker(node));
-        known.unwrap_or_else(|| self.transport.shows_worker(node))
+        // A worker that was off may know none of the present full nodes as such, and gets the ledger only from them.
+        let is_promoted_since = |ledger_ms| {
+            let ledger_time = UNIX_EPOCH + Duration::from_millis(ledger_ms);
+            self.is_worker_here()
+                && self.transport.certificate_issued(node).is_some_and(|at| at > ledger_time)
+        };
+        let ledger = || self.ledger.get().map(|view| view.ledger());
+        self.transport.shows_worker(node)
+            || ledger().is_some_and(|ledger| ledger.is_worker(node) && !is_promoted_since(ledger.clock_ms))
     }
 
     /// Whether this agent runs as a worker. It restarts when its role changes.

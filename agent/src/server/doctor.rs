@@ -88,6 +88,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
         facts.about_workers = vec![core::workers::on_worker(
             &services.identity.identity().name,
             !cell.full_nodes_alive().is_empty(),
+            super::worker::way_back(cell),
         )];
     }
     if is_alone {
@@ -299,6 +300,7 @@ fn nodes(facts: &CellFacts) -> Vec<ExaminedNode> {
             answers: node.is_some(),
             alive: facts.alive.contains(id),
             voter: voting.contains(id),
+            worker: facts.workers.contains(id),
             placer: node.is_some_and(|node| node.is_placer),
             version: node.map(|node| node.version.clone()),
             ledger_level: node.map(|node| node.ledger_level),

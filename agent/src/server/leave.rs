@@ -41,9 +41,7 @@ pub(super) async fn leave(
         && services.identity.identity().removed.is_none()
     {
         let message = format_args!("{name} cannot leave: it is a worker, and no full node is alive");
-        return Err(
-            Refusal::new("no_quorum", message, Some(agent_core::doctor::workers::WITHOUT_FULL_NODE)).into()
-        );
+        return Err(Refusal::new("no_quorum", message, Some(super::worker::way_back(&services.cell))).into());
     }
     if services.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.

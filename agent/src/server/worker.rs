@@ -21,7 +21,7 @@ use wire::{
 };
 
 pub(crate) use self::local::send_on;
-pub(super) use self::local::{admits, ask_placer, read};
+pub(super) use self::local::{admits, ask_placer, read, way_back};
 use super::{
     Services, change::propose, forward::ForwardError, gather, invalid, leave::hand_over, member::find,
     no_quorum,

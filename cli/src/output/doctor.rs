@@ -50,6 +50,7 @@ fn nodes(nodes: &[ExaminedNode]) -> String {
         let role = match (node.placer, node.voter) {
             (true, _) => "placer",
             (false, true) => "voter",
+            (false, false) if node.worker => "worker",
             (false, false) => "-",
         };
         let row = [

@@ -259,6 +259,46 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
 }
 
 #[test]
+fn a_worker_that_was_off_follows_new_roles_and_is_told_how_to_return_after_a_rotation() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (mut nodes, addresses) = cell(dir, &["n1"]);
+    let n1 = nodes.remove(0);
+    let [w1, w2] = ["w1", "w2"].map(|name| join_worker(dir, name, &n1, &addresses[0]));
+    // Each start of an agent takes another port.
+    let address = |seen_by: &Node<'_>| row(seen_by, "w1")["addr"].as_str().unwrap_or("none").to_owned();
+    let start = || Node::start_version(dir, "w2", "127.0.0.1:0", &["--join", &address(&w1)], "", LEVEL);
+    let kill = |w2: Node<'_>, seen_by: &Node<'_>| {
+        let members = || fs::read_to_string(dir.join("w2/members.json")).unwrap_or_default();
+        until("w2 knows w1", || {
+            members().contains(&address(seen_by)) && row(seen_by, "w2")["state"] == "alive"
+        });
+        until("w2 has its part", || {
+            let doctor = document(seen_by, "doctor");
+            doctor["nodes"].as_array().is_some_and(|all| all.iter().all(|node| node["behind"] == 0))
+        });
+        w2.end(Signal::SIGKILL);
+    };
+    kill(w2, &n1);
+    // Certificates count in seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    ok(&n1, "node promote w1");
+    until("w1 is a full node", || dir.join("w1/authority.json").exists());
+    until("n1 is demoted", || document(&w1, "node demote n1")["worker"] == true);
+    until("n1 runs as a worker", || document(&n1, "jobs")["error"]["code"] == "worker");
+    let w2 = start();
+    until("w2 obeys w1", || row(&w1, "w2")["state"] == "alive" && row(&w1, "w2")["capacity"].is_object());
+
+    kill(w2, &w1);
+    assert_eq!(document(&w1, "cell rotate --grace 1s")["missed"][0], "w2");
+    let w2 = start();
+    until("doctor names the way back", || document(&w2, "doctor").to_string().contains("recover trust"));
+    ok(&w2, &format!("recover trust {} --token {}", address(&w1), ok(&w1, "token --role worker")));
+    until("w2 is back", || row(&w1, "w2")["state"] == "alive" && row(&w1, "w2")["worker"] == true);
+    [w2, n1, w1].into_iter().for_each(|node| node.end(Signal::SIGTERM));
+}
+
+#[test]
 fn a_worker_cannot_recover_its_cell_and_follows_the_node_that_does() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();

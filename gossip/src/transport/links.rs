@@ -102,6 +102,11 @@ impl Links {
         table.links.insert(node, Link { connection, dialled, since: Instant::now() });
     }
 
+    /// The last connection to a node, which may be closed.
+    pub(super) fn last(&self, node: NodeId) -> Option<Connection> {
+        self.table().links.get(&node).map(|link| link.connection.clone())
+    }
+
     pub(super) fn shows_worker(&self, node: NodeId) -> bool {
         self.table().workers.contains(&node)
     }

@@ -1,16 +1,20 @@
 //! What certificates say about workers (PROTOCOL 273). A client sends nothing to a worker: it reads the addresses of full nodes
 //! from it, and goes there.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    time::{Duration, SystemTime},
+};
 
 use placement::ids::NodeId;
 use quinn::Connection;
+use rustls::pki_types::CertificateDer;
 use serde::{Serialize, de::IgnoredAny};
 use tokio::time::timeout;
 use wire::worker::Passage;
 
 use super::{Stream, StreamKind, Transport, accept};
-use crate::tls::is_of_worker;
+use crate::tls::{NODE_CERTIFICATE_LIFETIME, is_of_worker, validity};
 
 /// The most full nodes that a worker names, and that a client tries.
 const MAX_NAMED_NODES: usize = 4;
@@ -33,6 +37,14 @@ impl Transport {
     /// Whether the last certificate that a node has shown is a worker's.
     pub fn shows_worker(&self, node: NodeId) -> bool {
         self.shared.links.shows_worker(node)
+    }
+
+    /// When the certificate of a connected node was issued, rounded down to a second.
+    pub fn certificate_issued(&self, node: NodeId) -> Option<SystemTime> {
+        let chain =
+            self.shared.links.last(node)?.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+        let (_, ends) = validity(chain.first()?, chain.last()?).ok()?;
+        ends.checked_sub(NODE_CERTIFICATE_LIFETIME)
     }
 
     /// Whether this node had the certificate of a worker at its start.

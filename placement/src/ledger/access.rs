@@ -220,7 +220,18 @@ impl Ledger {
             let message = format_args!("this machine has joined as the worker `{}`", known.name);
             return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name"));
         }
-        // A member keeps its role, whatever token it shows later.
+        // Else the disk of a full node that has missed a rotation would need only a token that is trusted less.
+        if let Some(known) =
+            self.roster.get(&new.node).filter(|it| role == Role::Worker && it.worker.is_none())
+        {
+            let message = format_args!("the token is for workers, and `{}` is a full node", known.name);
+            return Err(Refusal::new(
+                "denied",
+                message,
+                Some("it needs a token of `covey token`, without --role"),
+            ));
+        }
+        // A worker stays one, whatever token it shows later.
         let is_new_worker = role == Role::Worker && !self.roster.contains_key(&new.node);
         let (admitted, mut changed) = self.add_member(at, new)?;
         if is_new_worker && let Some(member) = self.roster.get_mut(&new.node) {

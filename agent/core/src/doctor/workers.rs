@@ -8,8 +8,8 @@ use super::{Finding, Severity, finding, list};
 pub const WITHOUT_FULL_NODE: &str = "start a full node. If all are lost, a worker cannot recover the cell: it has neither the ledger nor the \
 authority. Start a new cell, run `covey snapshot restore FILE` there, and join this machine to it (docs/workers.md)";
 
-/// What `covey doctor` says on a worker. `has_full_node`: one is alive.
-pub fn on_worker(name: &str, has_full_node: bool) -> Finding {
+/// What `covey doctor` says on a worker. `has_full_node`: one is alive. `hint`: what to do if not.
+pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
     let nodes = vec![name.to_owned()];
     if has_full_node {
         let (text, means) = (format!("{name} is a worker"), "only this node was examined");
@@ -19,13 +19,7 @@ pub fn on_worker(name: &str, has_full_node: bool) -> Finding {
     }
     let means =
         "its tasks go on; but nothing can be changed, placed or recovered, and no secret can be fetched";
-    finding(
-        "no_full_node",
-        nodes,
-        format!("{name} is a worker, and no full node is alive"),
-        means,
-        WITHOUT_FULL_NODE,
-    )
+    finding("no_full_node", nodes, format!("{name} is a worker, and no full node is alive"), means, hint)
 }
 
 /// Tasks that were on workers before their jobs came to need a full node. They stay there until they move.

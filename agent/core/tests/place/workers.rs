@@ -259,9 +259,17 @@ fn the_proxy_and_jobs_that_say_so_stay_off_workers_whatever_labels_those_report(
 #[test]
 fn the_ledger_keeps_a_workers_name_and_role_and_one_full_node() {
     let mut cell = Cell::new();
+    cell.entry(Command::Token {
+        hash: "c".repeat(64),
+        role: Role::Worker,
+        name: None,
+        uses: 1,
+        ttl_ms: 1 << 30,
+    });
     let unlabel = Command::Label { node: WORKER, labels: [("node.role".into(), None)].into() };
     for command in [
         join("db1"),
+        Command::Join { node: FULL, name: "n".into(), token_hash: "c".repeat(64), addr: None },
         unlabel,
         Command::Activate { node: WORKER },
         Command::Worker(FULL, WorkerStep::GiveUpVote),

@@ -33,13 +33,18 @@ fn full_nodes(services: &Services) -> Vec<SocketAddr> {
         .collect()
 }
 
+/// What to do on a worker that sees no full node.
+pub(in crate::server) fn way_back(cell: &crate::cell::Cell) -> &'static str {
+    if cell.is_left_behind() { crate::join::MISSED_HINT } else { WITHOUT_FULL_NODE }
+}
+
 fn refusal(services: &Services) -> Refusal {
     let name = services.identity.identity().name;
     let Some(address) = full_nodes(services).into_iter().next() else {
         let message = format_args!(
             "{name} is a worker, and no full node is alive: its tasks go on, but nothing can be asked or changed"
         );
-        return Refusal::new(IS_WORKER, message, Some(WITHOUT_FULL_NODE));
+        return Refusal::new(IS_WORKER, message, Some(way_back(&services.cell)));
     };
     let hint =
         format!("give the command on a full node, or log in: covey login --node {address} --token TOKEN");

@@ -34,7 +34,7 @@ use wire::{
 use super::{NAMES, START_LONG, authority_of, findings, finish, restart, status, until_switched, user};
 use crate::{
     access::{cell, done, until},
-    cell::{Node, text},
+    cell::text,
 };
 
 /// A copy of what the voter n1 has on its disk.

@@ -58,6 +58,9 @@ pub struct ExaminedNode {
     /// Membership sees it.
     pub alive: bool,
     pub voter: bool,
+    /// Absent: it is a full node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub worker: bool,
     pub placer: bool,
     /// covey's version there.
     pub version: Option<String>,
