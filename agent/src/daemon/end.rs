@@ -60,6 +60,25 @@ pub(super) struct Running {
     pub(super) dev: bool,
 }
 
+impl End {
+    fn record(&self, journal: &Journal) {
+        let text = match self {
+            End::Told => "stopped on request; containers keep running",
+            End::Upgrade(_) => "stopped for an upgrade; containers keep running",
+            End::NewRole(_) => "restarts with its new role; containers keep running",
+            End::Left => "this node has left the cell",
+            End::DuplicateNode(_) => {
+                "another agent with this node's key started earlier; the containers here are ended"
+            }
+            End::Fault(why) => {
+                return journal
+                    .node("agent_failed", format!("the agent ended: {why}; containers keep running"));
+            }
+        };
+        journal.node("agent_stopped", text.into());
+    }
+}
+
 impl Running {
     pub(super) async fn end(self, end: End) -> Result<(), AgentError> {
         let Running {
@@ -75,24 +94,7 @@ impl Running {
             ledger,
             dev,
         } = self;
-        match &end {
-            End::Told => journal.node("agent_stopped", "stopped on request; containers keep running".into()),
-            End::Upgrade(_) => {
-                journal.node("agent_stopped", "stopped for an upgrade; containers keep running".into())
-            }
-            End::NewRole(_) => {
-                journal.node("agent_stopped", "restarts with its new role; containers keep running".into())
-            }
-            End::Left => journal.node("agent_stopped", "this node has left the cell".into()),
-            End::DuplicateNode(_) => {
-                let text =
-                    "another agent with this node's key started earlier; the containers here are ended";
-                journal.node("agent_stopped", text.into());
-            }
-            End::Fault(why) => {
-                journal.node("agent_failed", format!("the agent ended: {why}; containers keep running"));
-            }
-        }
+        end.record(&journal);
         measure::learned::keep_now(&node, &store).await;
         history_file::store_now(&node, &store).await;
         // Each of these parts may be the one that has failed, so they have a timeout.

@@ -134,6 +134,10 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
     if let Err(refusal) = worker::check(services, from, request.passage(), || worker::name_of(&request)) {
         return tell(stream, PeerResponse::Refused(refusal)).await;
     }
+    dispatch(from, request, stream, services).await
+}
+
+async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: &Services) {
     match request {
         PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }) => {
             ledger_copy::answer_part(stream, &services.cell, from, (generation, after), wait_ms).await

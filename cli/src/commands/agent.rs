@@ -28,10 +28,9 @@ pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Fa
         return Err(failure);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map(|runtime| runtime.block_on(daemon::wait(&data, &socket, failure.to_string()))) {
-        Ok(Ok(())) => Ok(()),
-        _ => Err(failure),
-    }
+    let has_waited =
+        runtime.is_ok_and(|it| it.block_on(daemon::wait(&data, &socket, failure.to_string())).is_ok());
+    if has_waited { Ok(()) } else { Err(failure) }
 }
 
 /// `place`: the data directory and the socket, as far as they are known.

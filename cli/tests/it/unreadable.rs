@@ -59,7 +59,12 @@ fn second_copies_replace_damaged_keys_but_not_during_a_trial() {
         if !damage.starts_with("rm") {
             let (damaged, mut on_trial) = (keys(), agent(&dir));
             // SAFETY: alarm is async-signal-safe.
-            unsafe { on_trial.pre_exec(|| Ok(alarm::set(600)).map(drop)) };
+            unsafe {
+                on_trial.pre_exec(|| {
+                    alarm::set(600);
+                    Ok(())
+                })
+            };
             let ended = text(&on_trial.output().unwrap());
             assert!(
                 ended.starts_with("Some(1)") && ended.contains("on trial") && keys() == damaged,
@@ -89,7 +94,12 @@ fn an_agent_that_cannot_go_on_waits_and_tells_each_command_why() {
         good.iter().for_each(|(_, path)| fs::write(path, &poison).unwrap());
         let mut on_trial = agent(&dir);
         // SAFETY: alarm is async-signal-safe.
-        unsafe { on_trial.pre_exec(|| Ok(alarm::set(600)).map(drop)) };
+        unsafe {
+            on_trial.pre_exec(|| {
+                alarm::set(600);
+                Ok(())
+            })
+        };
         assert_eq!(on_trial.output().unwrap().status.code(), Some(1));
 
         node.agent = waiting(&mut agent(&dir));

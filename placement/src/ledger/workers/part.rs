@@ -24,7 +24,7 @@ impl Ledger {
         let running: BTreeSet<&JobKey> = entrusted.tasks.values().map(|task| &task.job).collect();
         let owners: BTreeSet<&String> = running.iter().map(|job| &job.owner).collect();
         let with_volumes = entrusted.volumes.keys().filter_map(|job| job_named(job));
-        let jobs = running.iter().map(|job| JobKey::clone(job)).chain(with_volumes);
+        let jobs = running.iter().copied().cloned().chain(with_volumes);
         let mut part = Ledger {
             part_of: Some(node),
             cell: self.cell.clone(),
