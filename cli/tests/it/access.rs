@@ -25,8 +25,17 @@ pub(crate) fn cell<'a>(dir: &'a Path, names: &[&'static str]) -> (Vec<Node<'a>>,
     let mut nodes = vec![start(names[0], &[], "")];
     let (first, token) = (nodes[0].together(&names[..1]), done(nodes[0].command(&["token"])));
     nodes.extend(names[1..].iter().map(|name| start(name, &["--join", &first], &token)));
-    let addresses = nodes.iter().map(|node| node.together(names)).collect();
+    let addresses: Vec<String> = nodes.iter().map(|node| node.together(names)).collect();
+    for (name, own) in names.iter().zip(&addresses) {
+        addresses.iter().filter(|other| *other != own).for_each(|other| until_stored(dir, name, other));
+    }
     (nodes, addresses)
+}
+
+/// Waits until a node has stored the address of another. An agent that starts again takes a new port, so only it can find the others.
+pub(crate) fn until_stored(dir: &Path, name: &str, address: &str) {
+    let stored = || std::fs::read_to_string(dir.join(name).join("members.json")).unwrap_or_default();
+    until("the address of a member is stored", || stored().contains(address));
 }
 
 /// Runs a command that must succeed. Returns its output.

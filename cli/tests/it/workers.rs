@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use self::registry::Registry;
 use crate::{
-    access::{User, cell, done, until},
+    access::{User, cell, done, until, until_stored},
     cell::{Node, text},
 };
 
@@ -313,6 +313,7 @@ fn a_worker_cannot_recover_its_cell_and_follows_the_node_that_does() {
         dir.join("n2/authority.json").exists()
             && doctor["nodes"].as_array().is_some_and(|all| all.iter().any(is_current))
     });
+    until_stored(dir, "n2", row(&n1, "w1")["addr"].as_str().unwrap());
     n1.end(Signal::SIGKILL);
     n2.end(Signal::SIGKILL);
     until("the worker is alone", || document(&w1, "doctor").to_string().contains("no_full_node"));
