@@ -159,6 +159,8 @@ async fn set_up(
     {
         config_file::restore()?;
         service.start()?;
+        // Else the next command would find neither its socket nor its lock. The first error is the one to show.
+        let _ = wait_until_ready(&mut service, &session, &identity, config.advertise).await;
         say!(
             "covey: the agent does not start with these options, and runs with its earlier configuration again"
         );
