@@ -253,6 +253,8 @@ pub(super) async fn ports(services: &Services, stamp: &RequestStamp, name: &str)
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
 /// or a job uses it.
 pub(super) async fn remove(services: &Services, reference: String) -> Result<Value, Refusal> {
+    // Its job may have been stopped through another node just now.
+    services.cell.catch_up().await;
     let removed = services.storage.images.remove(&reference).await?;
     let RemovedImage { digest, nodes, unanswered } = removed;
     Ok(json!(ImageRemoved { reference, digest, changed: true, nodes, missing: unanswered }))
