@@ -45,6 +45,7 @@ fn the_second_node_recovers_what_the_only_voter_has_lost() {
         cell.start_agent(host).and_then(|()| cell.wait_agent_answers(host)).unwrap();
     };
     let doctor = |host: &str| cell.run_script(host, "covey doctor || true");
+    cell.wait_recoverable("h2");
     restart("h1", format!("cp {data}/ledger.redb {data}/backup"));
     cell.start_on("h2", "late", "");
     restart("h1", format!("mv {data}/backup {data}/ledger.redb; rm {data}/ledger.commits"));

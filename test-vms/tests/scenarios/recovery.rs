@@ -4,6 +4,23 @@ use serde_json::{Value, json};
 
 use crate::fixture::{Cell, names};
 
+impl Cell {
+    /// Waits until `host` could recover the cell as it is now: it has the key of the authority, and all entries of the ledger. Both
+    /// reach a node that does not vote some time after a command has returned.
+    pub(crate) fn wait_recoverable(&self, host: &str) {
+        let script = format!("ls {}/data; covey doctor --json || true", self.dir(host).display());
+        self.wait(&format!("{host} has the authority, and all nodes have all entries"), || {
+            let found = self.run_script(host, &script);
+            let is_complete = found.matches("\"behind\":0").count() == self.hosts().unwrap().len();
+            if is_complete && found.lines().any(|file| file == "authority.json") {
+                Ok(())
+            } else {
+                Err(found)
+            }
+        });
+    }
+}
+
 /// The texts of the findings of one kind.
 fn findings(cell: &Cell, host: &str, kind: &str) -> Vec<String> {
     let output = cell.exec(host, "covey").unwrap().args(["doctor", "--json"]).output().unwrap();
@@ -140,6 +157,7 @@ fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
     let cell = Cell::new("recovery-after", 2);
     cell.covey("h1", &["cell", "set", "recover-after=5s"]).unwrap();
     cell.run("h1", &cell.web_job("web", 2));
+    cell.wait_recoverable("h2");
     cell.crash("h1").unwrap();
     cell.wait_running("h2", "web", 2, &names(&["h2"]));
     assert_eq!(findings(&cell, "h2", "unheard"), ["not heard since the recovery: h1"]);
