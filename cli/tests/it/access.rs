@@ -34,7 +34,7 @@ pub(crate) fn cell<'a>(dir: &'a Path, names: &[&'static str]) -> (Vec<Node<'a>>,
 
 /// Waits until a node has stored the address of another. An agent that starts again takes a new port, so only it can find the others.
 pub(crate) fn until_stored(dir: &Path, name: &str, address: &str) {
-    let stored = || std::fs::read_to_string(dir.join(name).join("members.json")).unwrap_or_default();
+    let stored = || fs::read_to_string(dir.join(name).join("members.json")).unwrap_or_default();
     until("the address of a member is stored", || stored().contains(address));
 }
 
