@@ -153,6 +153,12 @@ fn the_next_placer_finishes_a_rotation_in_each_stage() {
     let lost = status(&nodes[other]);
     assert_eq!(lost["stage"], "prepare");
     nodes.remove(first).end(Signal::SIGKILL);
+    // The key may still be on its way until then.
+    until("another node is the placer", || {
+        let list = nodes[0].json(&["nodes", "--json"]);
+        let is_new = |node: &Value| node["placer"] == true && node["name"] != NAMES[first];
+        list["stale"] == false && list["items"].as_array().is_some_and(|all| all.iter().any(is_new))
+    });
     blocks.iter().for_each(|block| fs::remove_dir(block).unwrap());
     until("another placer goes on", || status(&nodes[0])["stage"] == "switch");
     assert_ne!(status(&nodes[0])["authority"], lost["authority"]);
