@@ -274,7 +274,7 @@ pub(crate) enum Verb {
     Leave(cell::Leave),
     Recover(recover::Recover),
     Upgrade(Upgrade),
-    /// Remove nodes that are gone, and orphaned containers from hosts
+    /// Promote, demote or remove nodes; stop orphaned containers
     #[command(subcommand)]
     Node(cell::Node),
     Cell(cell::Cell),
