@@ -76,7 +76,8 @@ struct DiskEvictor {
     victims: VictimSelector,
     /// Evicted tasks whose bundles are not deleted yet: their files still take up disk.
     evicted: BTreeMap<RunId, Candidate>,
-    collected: Option<Instant>,
+    /// The last collection, and whether the disk was short after it. If not, it may have left files that can be deleted.
+    collected: Option<(Instant, bool)>,
 }
 
 impl DiskEvictor {
@@ -89,8 +90,10 @@ impl DiskEvictor {
             // The logs of these runs can be deleted now.
             self.collected = None;
         }
-        if self.evicted.is_empty() && self.collected.is_none_or(|at| at.elapsed() >= COLLECT_INTERVAL) {
-            self.collected = Some(Instant::now());
+        let is_due = |(at, was_short): (Instant, bool)| {
+            at.elapsed() >= COLLECT_INTERVAL || !was_short && is_disk_short(&bundles)
+        };
+        if self.evicted.is_empty() && self.collected.is_none_or(is_due) {
             let limit = if shortage.urgent { URGENT_COLLECT_TIMEOUT } else { COLLECT_TIMEOUT };
             let (containers, until) = (self.containers.clone(), bundles.clone());
             let history = self.history.clone();
@@ -106,7 +109,9 @@ impl DiskEvictor {
                     .await;
             });
             let _ = tokio::time::timeout(limit, collecting).await;
-            if !is_disk_short(&bundles) {
+            let is_short = is_disk_short(&bundles);
+            self.collected = Some((Instant::now(), is_short));
+            if !is_short {
                 return;
             }
         }

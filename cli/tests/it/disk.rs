@@ -9,7 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::node::{Node, TIMEOUT, get};
+use crate::support::{
+    kill,
+    node::{Node, TIMEOUT, get},
+};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
@@ -61,11 +65,15 @@ impl Disk {
         weighs
     }
 
-    /// Writes a file that does not belong to covey, until only `left` bytes are free.
-    fn fill(&self, name: &str, left: u64) {
+    /// Writes a file that does not belong to covey, until only `left` bytes are free. The agent sees that as one step.
+    fn fill(&self, node: &Node, name: &str, left: u64) {
+        // While the device still writes, deleting takes longer than the agent waits before it evicts.
+        does("sync", &["--file-system", self.at.to_str().unwrap()]);
         let file = self.at.join(name);
         let length = self.has().0 - left;
+        kill(&node.agent, Signal::SIGSTOP);
         does("fallocate", &["-l", &length.to_string(), file.to_str().unwrap()]);
+        kill(&node.agent, Signal::SIGCONT);
     }
 }
 
@@ -130,15 +138,17 @@ fn disk_pressure_removes_unused_files_then_free_then_batch_tasks() {
         );
     };
 
-    // The files of an ended job are deleted before a running task is evicted.
-    disk.fill("first", kept - 20 * MIB);
+    // The files of an ended job are deleted before a running task is evicted; also soon after the disk only seemed to fill up.
+    disk.fill(&node, "most", kept + 100 * MIB);
+    sleep(Duration::from_millis(1500));
+    disk.fill(&node, "first", kept - 20 * MIB);
     waits_for(|| is_left() == 0);
     waits_for(|| disk.has().0 > kept);
     sleep(Duration::from_secs(1));
     [&web, &etl, &idle, &hog].into_iter().for_each(same);
 
     // The free task that uses most disk is enough.
-    disk.fill("second", kept - 20 * MIB);
+    disk.fill(&node, "second", kept - 20 * MIB);
     let began = Instant::now();
     let gone = node.until("hog/0", |task| task["exit"]["cause"] == "reclaimed");
     eprintln!("gone after {:?}: {}", began.elapsed(), gone["reason"]);
@@ -150,7 +160,7 @@ fn disk_pressure_removes_unused_files_then_free_then_batch_tasks() {
     node.until("hog/0", |task| task["state"] == "running");
 
     // Now it is not enough: batch is evicted too. Production never is, even though it uses most.
-    disk.fill("third", kept - 60 * MIB);
+    disk.fill(&node, "third", kept - 60 * MIB);
     for task in ["idle/0", "etl/0"] {
         node.until(task, |task| task["exit"]["cause"] == "reclaimed");
     }
@@ -198,6 +208,7 @@ fn dir_of(node: &Node) -> PathBuf {
     node.dir.path().join("data")
 }
 
+#[track_caller]
 fn waits_for(so: impl Fn() -> bool) {
     let began = Instant::now();
     while !so() {
