@@ -14,7 +14,7 @@ use wire::{
 };
 
 use super::{Index, ask, step, unexpected};
-use crate::server::{Services, member::find, no_quorum};
+use crate::server::{Services, forward::CHANGE_TIMEOUT, member::find, no_quorum};
 
 /// How long the placer may take to learn of a change of volumes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub(super) async fn holders_here(
 ) -> Result<BackupResponse, Refusal> {
     let job = job.to_string();
     let holders = services.placer.read(move |core| {
-        let nodes = core.view()?.1.nodes.iter();
+        let nodes = core.view().filter(|(_, view)| !view.gathering)?.1.nodes.iter();
         let holders = nodes.filter_map(|(node, seen)| {
             Some(Holder {
                 generation: seen.info.as_ref()?.volumes.get(&job)?.get(&index)?.generation,
@@ -64,12 +64,22 @@ fn no_placer() -> Refusal {
     no_quorum("no placer answers, and only it knows which node has the newest volumes".into())
 }
 
-/// The nodes with volumes of the index, also those that are gone; the newest data last.
+/// The nodes with volumes of the index, also those that are gone; the newest data last. Waits for a placer as long as a change does.
 pub(super) async fn holders(services: &Services, (job, index): &Index) -> Result<Vec<Holder>, Refusal> {
-    let request = BackupRequest::Holders { job: job.clone(), index: *index };
-    match ask(services, services.cell.placer().ok_or_else(no_placer)?, request).await? {
-        BackupResponse::Holders(holders) => Ok(holders),
-        _ => Err(unexpected()),
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        let answer = match services.cell.placer() {
+            Some(placer) => {
+                ask(services, placer, BackupRequest::Holders { job: job.clone(), index: *index }).await
+            }
+            None => Err(no_placer()),
+        };
+        match answer {
+            Ok(BackupResponse::Holders(holders)) => return Ok(holders),
+            Ok(_) => return Err(unexpected()),
+            Err(refusal) if Instant::now() >= deadline => return Err(refusal),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
     }
 }
 
