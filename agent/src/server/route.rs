@@ -148,6 +148,9 @@ async fn read(
             let (ledger, owner) = (services.cell.ledger.state(), change::key(stamp, job).owner);
             document = access::redact(&ledger, &stamp.principal, &owner, document);
         }
+        ReadCall::Diff { .. } => {
+            document = super::freeze::noted(document, crate::api::frozen(&services.cell.state()).as_deref());
+        }
         _ => {}
     }
     out.item(removed::noted(&services.identity, document)).await

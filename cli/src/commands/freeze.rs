@@ -16,7 +16,7 @@ pub(super) async fn change(call: ChangeCall, session: &Session, out: &mut Output
 
 /// Whether the verb's own output says that the cell is frozen.
 pub(super) fn is_shown_by(verb: &Verb) -> bool {
-    matches!(verb, Verb::Freeze(_) | Verb::Thaw | Verb::Top(_))
+    matches!(verb, Verb::Freeze(_) | Verb::Thaw | Verb::Top(_) | Verb::Logs(_))
 }
 
 /// If an answer has said that the cell is frozen: prints that below a view of the cell, or else on stderr, since programs may read

@@ -13,6 +13,7 @@ use placement::{job::Kind, ledger::Refusal, task::State};
 use wire::{Call, JobName, ReadCall, documents::job::JobDetails};
 
 pub(super) use self::follower::{Follower, LogOptions};
+use super::freeze;
 use crate::{
     args, document,
     failure::Failure,
@@ -27,15 +28,23 @@ const MAX_FOLLOWED: u32 = 100;
 pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let options =
         LogOptions { follow: args.follow, previous: args.previous, tail: args.tail, since: args.since };
-    let out = RefCell::new(out);
     let Target { job, index } = args.target;
     if let Some(index) = index {
+        if !out.is_json() {
+            // Only for the note: the log may be there although this is refused.
+            match session.ask(Call::Read(ReadCall::Task { job: job.clone(), index })).await {
+                Ok(_) | Err(Failure::Refused(_)) => freeze::note(session, out),
+                Err(why) => return Err(why),
+            }
+        }
+        let out = RefCell::new(out);
         let mut log = Follower::new(TaskName { job, index }, options, false, &out);
         session.follow(&mut log).await?;
         return log.finish();
     }
     let (job, indexes) = with_tasks(job, session).await?;
-    let count = indexes.len() as u32;
+    freeze::note(session, out);
+    let (count, out) = (indexes.len() as u32, RefCell::new(out));
     if args.follow && count > MAX_FOLLOWED {
         let hint = "name one of them: `covey logs -f JOB/INDEX`";
         let message = format!("it has {count} tasks, and at most {MAX_FOLLOWED} can be followed at once");

@@ -21,6 +21,12 @@ fn each_screen_says_that_the_cell_is_frozen_and_commands_work() {
         let text = String::from_utf8(node.covey(&screen.split(' ').collect::<Vec<_>>()).stdout).unwrap();
         assert_eq!(text.matches("note: the cell is frozen by root").count(), 1, "{screen}:\n{text}");
     }
+    let file = node.dir.path().join("web.toml");
+    fs::write(&file, WEB).unwrap();
+    for words in [["diff", file.to_str().unwrap()], ["logs", "web"], ["logs", "web/0"]] {
+        let notes = String::from_utf8(node.covey(&words).stderr).unwrap();
+        assert_eq!(notes.matches("note: the cell is frozen by root").count(), 1, "{words:?}:\n{notes}");
+    }
     assert_eq!(node.json(&["jobs", "--json"])["frozen"]["by"], "root");
     let token = node.covey(&["token"]);
     assert!(!String::from_utf8_lossy(&token.stdout).contains("frozen"), "programs read it");
