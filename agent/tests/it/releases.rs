@@ -5,15 +5,17 @@ use std::{fmt::Debug, fs, path::Path};
 
 use agent::{dir::DataDir, identity::Identity, store::Store};
 use agent_core::record::TaskRecord;
+use history::Directory;
 use ledger::LedgerHandle;
 use oci::bundle::{Announcement, BundleConfig, ExitRecord, State};
 use placement::{
     ids::JobKey,
-    ledger::{Answer, Entry, Ledger},
+    ledger::{Answer, Command, Entry, JobRecord, Ledger},
     task::{Report, TaskSpec},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use wire::history::Query;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_directories_of_released_versions_are_read() {
@@ -22,11 +24,8 @@ async fn data_directories_of_released_versions_are_read() {
     for release in releases {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("data");
-        fs::create_dir(&path).unwrap();
-        for file in fs::read_dir(release.unwrap().path()).unwrap() {
-            let file = file.unwrap();
-            fs::copy(file.path(), path.join(file.file_name())).unwrap();
-        }
+        let mut copy = std::process::Command::new("cp");
+        assert!(copy.arg("-R").arg(release.unwrap().path()).arg(&path).status().unwrap().success());
         let dir = DataDir::open(&path).unwrap();
         let identity = Identity::read(&dir).unwrap().unwrap();
         assert_eq!((identity.name.as_str(), identity.cell_name.as_str()), ("n1", "lab"));
@@ -34,7 +33,10 @@ async fn data_directories_of_released_versions_are_read() {
         let stored = Box::new(|_, result: Result<(), String>| result.unwrap());
         let (_store, state) = Store::open(&path.join("agent.redb"), false, 0, stored).unwrap();
         assert!(state.epoch >= 2 && state.quarantined.is_empty(), "{:?}", state.quarantined);
-        assert!(state.events.iter().any(|event| event.kind == "started"));
+        // 0.1.0 kept its events with its records.
+        let mut history = Directory::open(&path.join("history"), identity.node, "n1", Box::new(|| i64::MAX));
+        let all = history.read(&Query::Events { call: Default::default(), owners: None }, None);
+        assert!(state.events.iter().chain(&all.events).any(|event| event.kind == "started"));
 
         let ledger = LedgerHandle::open(&path.join("ledger.redb"), identity.node).await.unwrap();
         let state = ledger.state();
@@ -44,7 +46,7 @@ async fn data_directories_of_released_versions_are_read() {
         ledger.shutdown().await;
         count += 1;
     }
-    assert!(count >= 1);
+    assert!(count >= 2);
 }
 
 /// Panics unless `new` has every field and value of `old`.
@@ -89,9 +91,27 @@ fn no_field_or_variant_of_a_released_format_is_removed_or_renamed() {
         ("started", "", assert_known::<Announcement>),
         ("state", "", assert_known::<State>),
     ];
+    let since_0_2: [(&str, &str, Check); 15] = [
+        ("backups", "/0", assert_known::<Vec<Command>>),
+        ("bounds", "/0", assert_known::<Entry>),
+        ("bounds", "/1", assert_known::<Ledger>),
+        ("domains", "/entries", assert_known::<Vec<Command>>),
+        ("freeze", "/0", assert_known::<Vec<Command>>),
+        ("leases", "/entry", assert_known::<Command>),
+        ("recovery", "/commands", assert_known::<Vec<Command>>),
+        ("recovery", "/ledger", assert_known::<Ledger>),
+        ("rotation", "/entries", assert_known::<Vec<Entry>>),
+        ("schedule", "/0", assert_known::<Vec<Entry>>),
+        ("secrets", "/entries", assert_known::<Vec<Entry>>),
+        ("secrets", "/spec", assert_known::<TaskSpec>),
+        ("update_entries", "", assert_known::<Vec<Entry>>),
+        ("update_record", "", assert_known::<JobRecord>),
+        ("workers", "", assert_known::<Vec<Command>>),
+    ];
     for release in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats")).unwrap() {
         let release = release.unwrap().path();
-        for (name, part, check) in formats {
+        let newer = since_0_2.into_iter().filter(|_| !release.ends_with("0.1.0"));
+        for (name, part, check) in formats.into_iter().chain(newer) {
             let path = release.join(format!("{name}.json"));
             let file: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
             check(file.pointer(part).unwrap(), &path.display().to_string());

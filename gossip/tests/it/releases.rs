@@ -7,9 +7,12 @@ use gossip::membership::StateSync;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use wire::{
-    FromAgent, Reply, Request, ToAgent, Welcome,
-    join::{JoinRequest, JoinResponse},
+    Call, FromAgent, Reply, Request, ToAgent, Welcome,
+    backup::MissedBackup,
+    join::{JoinCredentials, JoinRequest, JoinResponse},
     peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
+    rotation::RenewedLogin,
+    snapshot::{SavedSecret, SavedSecrets},
     standby::{FirstReport, Greeting},
 };
 
@@ -34,7 +37,7 @@ fn keeps(new: &Value, old: &Value) -> bool {
 
 #[test]
 fn messages_of_released_versions_are_read() {
-    let kinds: [fn(&Value) -> bool; 13] = [
+    let kinds: [fn(&Value) -> bool; 19] = [
         is::<Request>,
         is::<Reply>,
         is::<Greeting>,
@@ -48,6 +51,12 @@ fn messages_of_released_versions_are_read() {
         is::<ForwardedRequest>,
         is::<PeerRequest>,
         is::<PeerResponse>,
+        is::<Call>,
+        is::<JoinCredentials>,
+        is::<RenewedLogin>,
+        is::<MissedBackup>,
+        is::<SavedSecrets>,
+        is::<SavedSecret>,
     ];
     let mut count = 0;
     for release in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases")).unwrap() {
