@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-vm test-previous test-arm demo book picture bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-vm test-previous test-arm demo book picture recording bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -33,6 +33,7 @@ help:
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make picture                    take the picture of the page for the README, in the cell of the demo (11 minutes)' \
+	  'make recording                  record the first minute for the README, on three new hosts' \
 	  'make bench [NAME=] [COUNT=]     run benchmarks, compared with docker, crun and runc; NAME selects some of these:' \
 	  '                                $(BENCHES)' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
@@ -112,6 +113,11 @@ picture: build
 	$(needs) demo
 	$(needs) picture
 	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes $(CACHE)/tools/python/bin/python -B test-vms/page/picture.py docs/page.png
+
+recording: build
+	$(needs) demo
+	$(needs) picture
+	@$(AS_ROOT) env COVEY=$(COVEY) python3 -B test-vms/demo/record.py docs/first-minute.svg
 
 # BINARY=target/dist/covey-amd64 measures the binary of the package. `install` and `package` need the package.
 bench: build $(if $(filter install package,$(or $(NAME),package)),deb)
