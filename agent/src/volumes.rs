@@ -19,7 +19,6 @@ use std::{
     ffi::OsStr,
     fmt::Write as _,
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -146,7 +145,7 @@ impl Volumes {
 
     fn measure(&self) {
         let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
-        let sizes = indexes.map(|(_, dir)| (dir.clone(), disk_usage(&dir))).collect();
+        let sizes = indexes.map(|(_, dir)| (dir.clone(), oci::disk::used(&[&dir]))).collect();
         *self.sizes.lock().unwrap_or_else(PoisonError::into_inner) = sizes;
     }
 }
@@ -183,25 +182,6 @@ fn subdirectories(dir: &Path) -> Vec<(String, PathBuf)> {
     let mut named: Vec<_> = named.filter(|(name, _)| !name.starts_with('.')).collect();
     named.sort();
     named
-}
-
-/// The disk usage of a directory, in bytes. Files that disappear meanwhile are not counted.
-fn disk_usage(dir: &Path) -> u64 {
-    let mut sum = 0;
-    let mut dirs = vec![dir.to_path_buf()];
-    let mut seen = BTreeSet::new();
-    while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let Ok(meta) = entry.metadata() else { continue };
-            if meta.nlink() == 1 || meta.is_dir() || seen.insert(meta.ino()) {
-                sum += meta.blocks() * 512;
-            }
-            if meta.is_dir() {
-                dirs.push(entry.path());
-            }
-        }
-    }
-    sum
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {

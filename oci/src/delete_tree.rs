@@ -1,15 +1,28 @@
 //! Deletes directories that a container has written to.
+//!
+//! They may still change: a container that has ended can have passed a descriptor of its files to another one. So nothing below the
+//! top is reached by a path, in which a directory could have become a link. Each call names one entry of an open directory.
 
+use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::path::Path;
 
-/// Delete `dir` and everything in it. A missing directory is no error. No container may still have it mounted: it
-/// could replace a directory by a link meanwhile.
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, renameat};
+use nix::sys::stat::{Mode, mkdirat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+
+const OPEN: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
+/// Directories up to this depth are deleted in place. Enough for what the kernel leaves in overlayfs's `work`.
+const MAX_DEPTH_IN_PLACE: usize = 4;
+
+/// Delete `dir` and everything in it. A missing directory is no error. No container may be able to replace `dir` itself.
 ///
 /// A container can nest directories without limit: a recursive deletion would exhaust the stack or the file
-/// descriptors. So directories below the first few levels are moved up before they are emptied, which keeps paths and
+/// descriptors. So directories below the first few levels are moved up before they are emptied, which keeps the
 /// recursion short.
 pub(crate) fn delete(dir: &Path) -> io::Result<()> {
     match empty(dir) {
@@ -20,84 +33,77 @@ pub(crate) fn delete(dir: &Path) -> io::Result<()> {
 
 /// Delete the content of `dir` in the same way.
 pub(crate) fn empty(dir: &Path) -> io::Result<()> {
-    let mut heap = Heap { path: unused_path(dir), is_there: false, next: 0 };
-    heap.empty(dir, MAX_DEPTH_IN_PLACE)?;
-    if heap.is_there {
-        loop {
-            let mut found = false;
-            for entry in fs::read_dir(&heap.path)? {
-                found = true;
-                let path = entry?.path();
-                heap.empty(&path, MAX_DEPTH_IN_PLACE)?;
-                fs::remove_dir(&path)?;
-            }
-            if !found {
-                break;
-            }
-        }
-        fs::remove_dir(&heap.path)?;
+    let mut top = Dir::open(dir, OPEN, Mode::empty())?;
+    let mut heap = Heap { top: top.as_raw_fd(), dir: None, count: 0 };
+    heap.empty(&mut top, MAX_DEPTH_IN_PLACE)?;
+    let Some((name, dir)) = heap.dir.as_ref().map(|(name, dir)| (name.clone(), dir.as_raw_fd())) else {
+        return Ok(());
+    };
+    let mut deleted = 0;
+    while deleted < heap.count {
+        deleted += 1;
+        heap.delete(dir, &CString::new(deleted.to_string())?, MAX_DEPTH_IN_PLACE)?;
     }
-    Ok(())
+    Ok(unlinkat(Some(heap.top), name.as_c_str(), UnlinkatFlags::RemoveDir)?)
 }
 
-/// A path in `dir` that does not exist. What exists may be a container's link to a directory of the node, or contain one.
-fn unused_path(dir: &Path) -> PathBuf {
-    let (mut path, mut number) = (dir.join(".deleted"), 0_u64);
-    while fs::symlink_metadata(&path).is_ok() {
-        number += 1;
-        path = dir.join(format!(".deleted{number}"));
-    }
-    path
+fn open(parent: RawFd, name: &CStr) -> nix::Result<Dir> {
+    Dir::openat(Some(parent), name, OPEN | OFlag::O_NOFOLLOW, Mode::empty())
 }
 
-/// Directories up to this depth are deleted in place. Enough for what the kernel leaves in overlayfs's `work`.
-const MAX_DEPTH_IN_PLACE: usize = 4;
-/// Per level: non-empty directories that are remembered rather than moved.
-const MAX_PENDING_DIRS: usize = 64;
-
-/// The directory to which deeper, non-empty directories are moved. Most containers need none.
+/// Takes the deeper directories that are not empty. Their names in it count from 1.
 struct Heap {
-    path: PathBuf,
-    is_there: bool,
-    next: u64,
+    top: RawFd,
+    /// Its directory, and the name of that in `top`. Most containers need none.
+    dir: Option<(CString, Dir)>,
+    count: u64,
 }
 
 impl Heap {
     /// Delete the files in `dir`, and directories down to `levels`. Moves deeper directories that are not empty.
-    fn empty(&mut self, dir: &Path, levels: usize) -> io::Result<()> {
-        // Emptied after `dir` is closed, so that only one directory is open at any time.
-        let mut full = Vec::new();
-        for entry in fs::read_dir(dir)? {
+    fn empty(&mut self, dir: &mut Dir, levels: usize) -> io::Result<()> {
+        let parent = dir.as_raw_fd();
+        for entry in dir.iter() {
             let entry = entry?;
-            let path = entry.path();
-            if self.is_there && path == self.path {
+            let name = entry.file_name();
+            let is_heap = parent == self.top && self.dir.as_ref().is_some_and(|(own, _)| **own == *name);
+            if is_heap || matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
-            // The type of the entry itself; links are not followed.
-            if !entry.file_type()?.is_dir() {
-                fs::remove_file(&path)?;
-            } else if fs::remove_dir(&path).is_err() {
-                if levels > 0 && full.len() < MAX_PENDING_DIRS {
-                    full.push(path);
-                } else {
-                    self.take(&path)?;
-                }
+            match unlinkat(Some(parent), name, UnlinkatFlags::NoRemoveDir) {
+                Err(Errno::EISDIR) if unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir).is_ok() => {}
+                Err(Errno::EISDIR) if levels > 0 => self.delete(parent, name, levels - 1)?,
+                Err(Errno::EISDIR) => self.take(parent, name)?,
+                other => other?,
             }
-        }
-        for path in full {
-            self.empty(&path, levels - 1)?;
-            fs::remove_dir(&path)?;
         }
         Ok(())
     }
 
-    fn take(&mut self, path: &Path) -> io::Result<()> {
-        if !self.is_there {
-            fs::DirBuilder::new().mode(0o700).create(&self.path)?;
-            self.is_there = true;
+    fn delete(&mut self, parent: RawFd, name: &CStr, levels: usize) -> io::Result<()> {
+        self.empty(&mut open(parent, name)?, levels)?;
+        Ok(unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir)?)
+    }
+
+    fn take(&mut self, parent: RawFd, name: &CStr) -> io::Result<()> {
+        let (_, dir) = match &mut self.dir {
+            Some(made) => made,
+            none => none.insert(new_directory(self.top)?),
+        };
+        self.count += 1;
+        Ok(renameat(Some(parent), name, Some(dir.as_raw_fd()), self.count.to_string().as_str())?)
+    }
+}
+
+/// With a name that is free: a container can create any.
+fn new_directory(parent: RawFd) -> io::Result<(CString, Dir)> {
+    let mut number = 0_u64;
+    loop {
+        let name = CString::new(format!(".deleted{number}"))?;
+        match mkdirat(Some(parent), name.as_c_str(), Mode::S_IRWXU) {
+            Err(Errno::EEXIST) => number += 1,
+            made => return Ok(made.and_then(|()| open(parent, &name)).map(|dir| (name, dir))?),
         }
-        self.next += 1;
-        fs::rename(path, self.path.join(self.next.to_string()))
     }
 }
 
@@ -105,7 +111,6 @@ impl Heap {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::os::fd::AsRawFd as _;
 
     #[test]
     fn depth_does_not_matter_and_links_are_not_followed() {
@@ -116,25 +121,47 @@ mod tests {
         let dir = around.path().join("bundle");
         fs::create_dir_all(dir.join("upper/a/b")).unwrap();
         // Left by an interrupted deletion.
-        fs::create_dir_all(dir.join(".deleted/0/full")).unwrap();
+        fs::create_dir_all(dir.join(".deleted0/0/full")).unwrap();
         // In a volume, a container can create these names too.
-        std::os::unix::fs::symlink(&kept, dir.join(".deleted/1")).unwrap();
+        std::os::unix::fs::symlink(&kept, dir.join(".deleted0/1")).unwrap();
         std::os::unix::fs::symlink(&kept, dir.join(".deleted1")).unwrap();
         std::os::unix::fs::symlink(&kept, dir.join("upper/link")).unwrap();
         std::os::unix::fs::symlink("nowhere", dir.join("upper/a/dangling")).unwrap();
         // Deeper than the maximum length of a path, and than the descriptors that recursion would need.
         let mut at = fs::File::open(dir.join("upper")).unwrap();
-        let mode = nix::sys::stat::Mode::from_bits_truncate(0o700);
+        let mode = Mode::from_bits_truncate(0o700);
         for _ in 0..5_000 {
-            nix::sys::stat::mkdirat(Some(at.as_raw_fd()), "d", mode).unwrap();
-            let flags = nix::fcntl::OFlag::O_DIRECTORY | nix::fcntl::OFlag::O_RDONLY;
-            let fd =
-                nix::fcntl::openat(Some(at.as_raw_fd()), "d", flags, nix::sys::stat::Mode::empty()).unwrap();
+            mkdirat(Some(at.as_raw_fd()), "d", mode).unwrap();
+            let flags = OFlag::O_DIRECTORY | OFlag::O_RDONLY;
+            let fd = nix::fcntl::openat(Some(at.as_raw_fd()), "d", flags, Mode::empty()).unwrap();
             // SAFETY: the descriptor is new and has no other owner.
             at = unsafe { std::os::fd::FromRawFd::from_raw_fd(fd) };
         }
         delete(&dir).unwrap();
         assert!(!dir.exists() && kept.join("file").exists());
         delete(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_directory_that_becomes_a_link_meanwhile_leads_nowhere() {
+        const FILES: usize = 500;
+        let around = tempfile::tempdir().unwrap();
+        let (kept, volume) = (around.path().join("kept"), around.path().join("volume"));
+        let inside = ["a", "b"].map(|name| volume.join(name));
+        for dir in inside.iter().chain([&kept]) {
+            fs::create_dir_all(dir).unwrap();
+            (0..FILES).for_each(|name| fs::write(dir.join(name.to_string()), "").unwrap());
+        }
+        let files = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
+        std::thread::scope(|scope| {
+            // It may fail, since its entries change.
+            let deletion = scope.spawn(|| drop(delete(&volume)));
+            while !deletion.is_finished() && inside.iter().all(|dir| files(dir) == FILES) {}
+            for dir in &inside {
+                let _ = fs::rename(dir, dir.with_extension("old"));
+                let _ = std::os::unix::fs::symlink(&kept, dir);
+            }
+        });
+        assert_eq!(files(&kept), FILES);
     }
 }

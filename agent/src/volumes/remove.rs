@@ -9,7 +9,7 @@ use oci::container;
 use placement::ids::JobKey;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{LAST_USE_FILE, Volumes, disk_usage, subdirectories};
+use super::{LAST_USE_FILE, Volumes, subdirectories};
 
 /// The suffix of a volume that is being deleted: `.NAME.gone`.
 pub(super) const DELETED_SUFFIX: &str = ".gone";
@@ -30,7 +30,7 @@ impl Volumes {
     /// The volumes of an index, or only the named one.
     pub fn find(&self, job: &JobKey, index: u32, name: Option<&str>) -> VolumeList {
         let dirs = self.dirs(job, index, name);
-        let bytes = dirs.iter().map(|(_, dir)| disk_usage(dir)).sum();
+        let bytes = dirs.iter().map(|(_, dir)| oci::disk::used(&[dir])).sum();
         VolumeList { names: dirs.into_iter().map(|(name, _)| name).collect(), bytes }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File, FileTimes, Metadata, Permissions};
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::fs::{chown, lchown, symlink};
 use std::path::{Path, PathBuf};
@@ -88,11 +88,14 @@ fn sync_all(dir: &Path) -> io::Result<()> {
 }
 
 /// A path by descriptor number, which no symbolic link can redirect.
-fn of(dir: &OwnedFd) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()))
+fn of(file: &impl AsRawFd) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
 /// Copies from the mounted image, with the host's ids, to a directory with the container's ids.
+///
+/// This is the host's root, and a seed may be a volume that a running container changes. So each entry is opened once, without
+/// following a link, and is then used only by its descriptor.
 struct Copying {
     owner: Owner,
     /// All files get the task's user as their owner, who may change them.
@@ -111,11 +114,15 @@ impl Copying {
     }
 
     fn entry(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let meta = fs::symlink_metadata(from)?;
+        // Not by `File::options`: with musl that drops `O_PATH`, and would open pipes and devices.
+        let fd = nix::fcntl::open(from, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
+        // SAFETY: the descriptor is new and has no other owner.
+        let found = unsafe { File::from_raw_fd(fd) };
+        let meta = found.metadata()?;
         let kind = meta.file_type();
         if kind.is_dir() {
             fs::create_dir(to)?;
-            return self.directory(from, to);
+            return self.directory(&of(&found), to);
         }
         if meta.nlink() > 1
             && let Some(first) = self.links.get(&meta.ino())
@@ -127,7 +134,7 @@ impl Copying {
             let (uid, gid) = self.ids(&meta);
             lchown(to, Some(uid), Some(gid))?;
         } else if kind.is_file() {
-            fs::copy(from, to)?;
+            fs::copy(of(&found), to)?;
             self.settle(&meta, to)?;
         } else if kind.is_fifo() {
             nix::unistd::mkfifo(to, Mode::from_bits_truncate(0o600))?;
@@ -162,5 +169,34 @@ impl Copying {
         let size = self.owner.idmap.map_or(u32::MAX, |map| map.size);
         let in_container = |id: u32| id.checked_sub(base).filter(|id| *id < size).unwrap_or(0);
         (in_container(meta.uid()), in_container(meta.gid()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_directory_of_a_seed_that_becomes_a_link_meanwhile_leads_nowhere() {
+        let around = tempfile::tempdir().unwrap();
+        let [secret, seed, volume] = ["secret", "seed", "volume"].map(|name| around.path().join(name));
+        let names = || (0..500).map(|name| name.to_string());
+        for (dir, content) in [(&secret, "secret"), (&seed.join("d"), "own")] {
+            fs::create_dir_all(dir).unwrap();
+            names().for_each(|name| fs::write(dir.join(name), content).unwrap());
+        }
+        fs::create_dir(&volume).unwrap();
+        let me = fs::metadata(&volume).unwrap();
+        let owner = Owner { idmap: None, uid: me.uid(), gid: me.gid() };
+        let mut copying = Copying { owner, to_user: true, links: HashMap::new() };
+        std::thread::scope(|scope| {
+            let copy = scope.spawn(|| copying.directory(&seed, &volume).unwrap());
+            let has_begun = || fs::read_dir(volume.join("d")).is_ok_and(|mut files| files.next().is_some());
+            while !copy.is_finished() && !has_begun() {}
+            fs::rename(seed.join("d"), around.path().join("old")).unwrap();
+            symlink(&secret, seed.join("d")).unwrap();
+        });
+        names().for_each(|name| assert_eq!(fs::read_to_string(volume.join("d").join(name)).unwrap(), "own"));
     }
 }
