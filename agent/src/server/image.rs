@@ -23,7 +23,7 @@ use placement::{
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
-    sync::mpsc,
+    sync::{OwnedSemaphorePermit, mpsc},
     time::{sleep, timeout},
 };
 use wire::{
@@ -64,7 +64,7 @@ pub(super) async fn load(
     }
     let name = name.as_deref().map(Reference::from_str).transpose().map_err(|e| invalid(e.to_string()))?;
     let what = format!("loading {}", path.display());
-    load_file(services, path, name, what, out).await
+    load_file(services, (path, name), None, what, out).await
 }
 
 /// Receives an archive from the client, and loads it.
@@ -87,20 +87,29 @@ pub(super) async fn upload(
         let written = tokio::task::spawn_blocking(move || archive.write(&chunk).map(|()| archive)).await;
         archive = written.unwrap_or_else(|ended| Err(ended.into())).map_err(failed)?;
     }
-    load_file(services, archive.path().into(), Some(reference), format!("loading {name}"), out).await
+    let what = format!("loading {name}");
+    let mut turn = std::pin::pin!(services.intake.loads.of(&stamp.principal).acquire_owned());
+    let turn = loop {
+        match timeout(MAX_PROGRESS_INTERVAL, &mut turn).await {
+            Ok(turn) => break turn.ok(),
+            Err(_) => out.send(&Reply::Progress { what: what.clone(), done: 0, total: 0 }).await?,
+        }
+    };
+    load_file(services, (archive.path().into(), Some(reference)), turn, what, out).await
 }
 
-/// `what`: for the progress.
+/// `turn`: held by the work, which goes on if the client disconnects. `what`: for the progress.
 async fn load_file(
     services: &Services,
-    path: PathBuf,
-    name: Option<Reference>,
+    (path, name): (PathBuf, Option<Reference>),
+    turn: Option<OwnedSemaphorePermit>,
     what: String,
     out: &mut Out,
 ) -> Result<(), Stopped> {
     let store = services.storage.images.store().clone();
     let (tell, mut told) = mpsc::channel(1);
     let work = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
         oci::layout::load(&store, &path, name.as_ref(), &mut |done, total| {

@@ -46,6 +46,8 @@ pub(crate) struct Intake {
     open: PerPrincipal<MAX_OPEN_REQUESTS>,
     open_of_tasks: PerPrincipal<MAX_OPEN_TASK_REQUESTS>,
     lists: PerPrincipal<MAX_OPEN_LISTS>,
+    /// Loading an archive that a user has sent takes a thread, and far more memory than its request.
+    pub(super) loads: PerPrincipal<1>,
     patience: Duration,
 }
 
@@ -60,6 +62,7 @@ impl Default for Intake {
             open: PerPrincipal::default(),
             open_of_tasks: PerPrincipal::default(),
             lists: PerPrincipal::default(),
+            loads: PerPrincipal::default(),
             patience: REQUEST_TIMEOUT,
         }
     }

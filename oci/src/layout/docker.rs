@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::files::Files;
 use super::{Error, Found, check};
-use crate::content::documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MANIFEST, Manifest};
+use crate::content::documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MANIFEST, MAX_LAYERS, Manifest};
 use crate::digest::{Digest, Hasher};
 use crate::processor::ARCHITECTURE;
 use crate::reference::Reference;
@@ -45,6 +45,11 @@ fn image(files: &Files, entry: Entry, name: Option<&Reference>) -> Result<Found,
     }
     let config_bytes = files.read(&entry.config, "manifest.json")?;
     let config: ImageConfig = files.parse(&entry.config, &config_bytes)?;
+    // Before any is read: the list can name one large file a million times.
+    if entry.layers.len() > MAX_LAYERS {
+        let (manifest, layers) = (Digest::of(&config_bytes), entry.layers.len());
+        return Err(Error::ManyLayers { path: path(), manifest, layers, limit: MAX_LAYERS });
+    }
     let layers = entry.layers.iter().map(|layer| describe(files, layer)).collect::<Result<Vec<_>, _>>()?;
     // The archive has no manifest with a digest, so an equivalent one is built.
     let manifest = Manifest {

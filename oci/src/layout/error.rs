@@ -42,6 +42,8 @@ pub enum Error {
     LayerCount { path: PathBuf, manifest: Digest, layers: usize, diff_ids: usize },
     #[error("{}: the index {digest} is nested too deeply", path.display())]
     Nesting { path: PathBuf, digest: Digest },
+    #[error("{}: its indexes lead to more than {limit} bytes of documents; real ones lead to a few manifests", path.display())]
+    ManyManifests { path: PathBuf, limit: u64 },
     #[error("{}: {image} is not for this machine ({wanted}); there is {available}", path.display())]
     NoPlatform { path: PathBuf, image: String, wanted: String, available: String },
     #[error("{}: the image has no name{tag}; give it one with --name NAME:TAG", path.display())]

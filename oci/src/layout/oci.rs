@@ -6,7 +6,9 @@ use serde::Deserialize;
 
 use super::files::{Files, blob_name};
 use super::{Error, Found, check, no_platform};
-use crate::content::documents::{Descriptor, ImageConfig, Index, Manifest, is_index, is_manifest};
+use crate::content::documents::{
+    Descriptor, ImageConfig, Index, MAX_DOCUMENT_BYTES, Manifest, is_index, is_manifest,
+};
 use crate::digest::Digest;
 use crate::manifest::Variants;
 use crate::platform::{self, Platform};
@@ -88,10 +90,11 @@ fn read_variants(
     index: Digest,
     descriptors: &[Descriptor],
 ) -> Result<Found, Error> {
-    let mut candidates = Vec::new();
+    let mut gathered = Gathered::default();
     for descriptor in descriptors {
-        gather(files, descriptor, 0, &mut candidates)?;
+        gather(files, descriptor, 0, &mut gathered)?;
     }
+    let candidates = gathered.candidates;
     let Some(own) = platform::best_match(&candidates, ARCHITECTURE) else {
         let available: Vec<_> = candidates.into_iter().map(|(platform, _)| platform).collect();
         return Err(no_platform(files, format!("the image {reference}"), &available));
@@ -113,20 +116,32 @@ fn read_variants(
     Ok(image)
 }
 
+/// The manifests to which an index leads.
+#[derive(Default)]
+struct Gathered {
+    candidates: Vec<(Platform, Descriptor)>,
+    /// Of the documents that were read for them. Indexes can name one document many times, on each level.
+    read_bytes: u64,
+}
+
 fn gather(
     files: &Files,
     descriptor: &Descriptor,
     depth: usize,
-    candidates: &mut Vec<(Platform, Descriptor)>,
+    gathered: &mut Gathered,
 ) -> Result<(), Error> {
     let (path, digest) = (|| files.path.clone(), descriptor.digest);
     if depth > MAX_NESTING {
         return Err(Error::Nesting { path: path(), digest });
     }
+    if gathered.read_bytes > MAX_DOCUMENT_BYTES {
+        return Err(Error::ManyManifests { path: path(), limit: MAX_DOCUMENT_BYTES });
+    }
     if is_index(&descriptor.media_type) {
         let bytes = files.read_blob(&digest, descriptor.size, "the index")?;
+        gathered.read_bytes += descriptor.size;
         let index: Index = files.parse(&blob_name(&digest), &bytes)?;
-        return index.manifests.iter().try_for_each(|inner| gather(files, inner, depth + 1, candidates));
+        return index.manifests.iter().try_for_each(|inner| gather(files, inner, depth + 1, gathered));
     }
     if !is_manifest(&descriptor.media_type) {
         let media_type = descriptor.media_type.clone();
@@ -137,10 +152,11 @@ fn gather(
         None => {
             let (manifest, _) = read_manifest(files, descriptor)?;
             let (config, _) = read_config(files, &manifest)?;
+            gathered.read_bytes += descriptor.size + manifest.config.size;
             Platform { architecture: config.architecture, os: config.os, variant: None }
         }
     };
-    candidates.push((platform, descriptor.clone()));
+    gathered.candidates.push((platform, descriptor.clone()));
     Ok(())
 }
 

@@ -178,6 +178,26 @@ fn the_variant_for_other_nodes_is_kept_with_the_name() {
 }
 
 #[test]
+fn a_small_archive_cannot_multiply_the_work() {
+    let (world, mut files) = (World::new(), Files::default());
+    let mut top = sound("x:1").add_to(&mut files);
+    // A million ways to one manifest.
+    for _ in 0..4 {
+        let index = json!({"schemaVersion": 2, "manifests": vec![top; 32]}).to_string();
+        top = files.blob("application/vnd.oci.image.index.v1+json", index.as_bytes());
+    }
+    top["annotations"] = json!({"org.opencontainers.image.ref.name": "x:1"});
+    files.index(&[top]);
+    assert!(matches!(world.load(&files), Err(layout::Error::ManyManifests { .. })));
+
+    // The layer is missing, so any attempt to read it gives another error.
+    let list = json!([{"Config": "config", "RepoTags": ["x:1"], "Layers": vec!["layer"; 10_000]}]);
+    let archive =
+        Tar::default().file("manifest.json", list.to_string()).file("config", sound("x:1").config_json());
+    assert!(matches!(world.load_bytes(&archive.bytes()), Err(layout::Error::ManyLayers { .. })));
+}
+
+#[test]
 fn archives_of_docker_save() {
     let image = sound("unused");
     let config = image.config_json();
