@@ -3,9 +3,11 @@
 //! The kernel must not kill for this limit, since it would choose the victim by size. On v1, where the limit is hard,
 //! its OOM killer is disabled for these cgroups: a task that needs more memory waits until the agent has evicted one.
 //! On v2 `memory.high` slows such a task down. A task's own limit works as usual, and kills.
+//!
+//! Their number of processes has a fixed limit.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::apply::write;
 use super::{Band, Error, PREEMPTIBLE, Tree, UNIFIED, read_number};
@@ -28,6 +30,21 @@ pub struct PreemptibleLimit {
 }
 
 impl Tree {
+    /// Leave half of the kernel's processes to production and to the node, and a quarter to batch. A job chooses its own limit, and
+    /// any user may run as many free tasks as fit. A node that cannot fork could not even stop them.
+    pub(super) fn limit_preemptible_processes(&self) -> Result<(), Error> {
+        let limits =
+            ["pid_max", "threads-max"].map(|name| read_number(&Path::new("/proc/sys/kernel").join(name)));
+        let tree = self.hierarchy_tree("pids").or_else(|| self.hierarchy_tree(UNIFIED));
+        let (Some(all), Some(tree)) =
+            (limits.into_iter().flatten().min(), tree.filter(|_| self.enforces("pids")))
+        else {
+            return Ok(());
+        };
+        write(&tree.join(PREEMPTIBLE).join("pids.max"), &(all / 2).to_string())?;
+        write(&Band::Free.dir(&tree).join("pids.max"), &(all / 4).to_string())
+    }
+
     /// The limit of batch and free; `None` without a memory controller.
     pub fn preemptible_limit(&self) -> Result<Option<PreemptibleLimit>, Error> {
         let (tree, file, usage) = match (self.hierarchy_tree("memory"), self.hierarchy_tree(UNIFIED)) {

@@ -127,6 +127,11 @@ impl Tree {
                 hint: "Use a kernel with CONFIG_CGROUP_BPF or the v1 devices controller".into(),
             });
         }
+        warnings.extend(tree.limit_preemptible_processes().err().map(|error| Warning {
+            problem: error.to_string(),
+            effect: "batch and free tasks can take all processes of the node".into(),
+            hint: "Run the agent as root, with cgroups mounted writable".into(),
+        }));
         for (controller, limit) in REQUIRED_CONTROLLERS {
             if !tree.enforces(controller) {
                 warnings.push(Warning {

@@ -302,3 +302,13 @@ fn memory_is_not_swapped_out() {
     assert!(held >= 40 << 20, "{held} bytes");
     container::remove(&keeper.bundle).unwrap();
 }
+
+#[test]
+fn batch_and_free_tasks_cannot_take_all_processes_of_the_node() {
+    let world = World::new();
+    let number = |path: &Path| read(path).trim().parse::<u64>().unwrap();
+    let of_kernel = |name| number(&Path::new("/proc/sys/kernel").join(name));
+    let all = of_kernel("pid_max").min(of_kernel("threads-max"));
+    let both = &world.tree.placement(Band::Free, "any").trees["pids"];
+    assert_eq!(["pids.max", "free/pids.max"].map(|file| number(&both.join(file))), [all / 2, all / 4]);
+}
