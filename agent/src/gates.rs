@@ -52,7 +52,7 @@ pub(crate) async fn run(tasks: Snapshots, address_of: AddressOf, node: NodeHandl
     }
 }
 
-async fn read(source: GateSource, meter: Option<Meter>, address: IpAddr) -> Measured {
+async fn read(source: GateSource, meter: Option<Meter>, address: Result<IpAddr, String>) -> Measured {
     let GateSource { run, gate, port, from_start } = source;
     let own = gate.clone();
     let meter = match spawn_blocking(move || meter.map_or_else(|| Meter::new(&own, from_start), Ok)).await {
@@ -63,7 +63,8 @@ async fn read(source: GateSource, meter: Option<Meter>, address: IpAddr) -> Meas
     let Some(port) = port else {
         return (run, Some(Err(format!("it has no port {}", gate.port))), Some(meter));
     };
-    let text = match scrape(SocketAddr::from((address, port)), &gate.http, ANSWER_TIMEOUT).await {
+    let answer = async { scrape(SocketAddr::from((address?, port)), &gate.http, ANSWER_TIMEOUT).await };
+    let text = match answer.await {
         Ok(text) => text,
         Err(why) => return (run, Some(Err(why)), Some(meter)),
     };

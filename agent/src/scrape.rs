@@ -17,8 +17,8 @@ use crate::probe::status;
 /// Size limit of an answer, in bytes. A part of one would lack series, and so seem to be without errors.
 const MAX_ANSWER: u64 = 4 << 20;
 
-/// How a task is reached from this host.
-pub(crate) type AddressOf = Box<dyn Fn(RunId) -> IpAddr + Send + Sync>;
+/// How a task is reached from this host, or why it is not.
+pub(crate) type AddressOf = Box<dyn Fn(RunId) -> Result<IpAddr, String> + Send + Sync>;
 
 /// Returns the body of the answer.
 ///

@@ -56,7 +56,7 @@ struct Target {
 
 impl Target {
     async fn get(&self) -> Result<String, String> {
-        let to = SocketAddr::from(((self.address_of)(self.source.run), self.source.port));
+        let to = SocketAddr::from(((self.address_of)(self.source.run)?, self.source.port));
         scrape(to, &self.source.metrics.http, ANSWER_TIMEOUT).await
     }
 }

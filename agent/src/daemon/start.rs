@@ -174,8 +174,7 @@ fn start_upgrades(
 
 /// Starts the parts that read the metrics of tasks, and that evaluate the rules of alerts.
 fn start_monitoring(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
-    let containers = services.containers.clone();
-    let address_of = Box::new(move |run| containers.reach(run).into());
+    let address_of = services.containers.addresses();
     supervisor.spawn("task metrics", services.scraper.clone().run(tasks, address_of, services.cell.clone()));
     supervisor.spawn("alerts", server::alerts::run(services.clone()));
 }
@@ -242,13 +241,9 @@ fn start_evictors(supervisor: &Supervisor, services: &Services, tasks: Snapshots
         "disk evictor",
         eviction::disk::run(containers.clone(), tasks.clone(), node(), services.journal.history().clone()),
     );
-    let shared = containers.clone();
-    let address_of = Box::new(move |run| shared.reach(run).into());
-    let gated = tasks.clone();
+    let (gated, address_of) = (tasks.clone(), containers.addresses());
     let signals = Signals { tree: tree(), tasks, address_of, node: node(), journal: journal() };
     supervisor.spawn("signals", signals.run());
-    let shared = containers.clone();
-    let address_of = Box::new(move |run| shared.reach(run).into());
-    supervisor.spawn("gates", gates::run(gated, address_of, node()));
+    supervisor.spawn("gates", gates::run(gated, containers.addresses(), node()));
     supervisor.spawn("write limits", measure::write_throttle::run(containers.clone(), node()));
 }

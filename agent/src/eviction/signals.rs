@@ -143,7 +143,7 @@ impl Signals {
             }
             signal::SignalSource::Metric { http, metric, .. } => {
                 let port = source.port.ok_or("it has no such port")?;
-                let to = SocketAddr::from(((self.address_of)(source.run), port));
+                let to = SocketAddr::from(((self.address_of)(source.run)?, port));
                 let text = scrape(to, http, ANSWER_TIMEOUT).await?;
                 largest(&text, metric).ok_or_else(|| format!("http://{to}{http} has no metric {metric}"))
             }

@@ -3,11 +3,15 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use agent_core::event::{Fault, RunId, StartRun};
-use oci::network::{Attachment, Error, Namespace, Published, files::NetworkMode};
+use oci::{
+    bundle::Bundle,
+    network::{Attachment, Error, Namespace, Published, files::NetworkMode},
+};
 use placement::job::container::Network;
 use tokio::task::spawn_blocking;
 
 use super::{Containers, prepare::Failure};
+use crate::scrape::AddressOf;
 
 /// The network of a container that does not use the node's network.
 #[derive(Default)]
@@ -91,14 +95,56 @@ impl Containers {
 
     /// The address at which the node's own programs connect to a run. A run with its own address has all its
     /// ports there. Otherwise its allocated ports are at 127.0.0.1; published ports are available there too.
-    pub fn reach(&self, run: RunId) -> Ipv4Addr {
+    /// Only for a run that the node's core has now.
+    pub(super) fn reach(&self, run: RunId) -> Ipv4Addr {
         self.networks.address(&run.to_string()).unwrap_or(Ipv4Addr::LOCALHOST)
+    }
+
+    /// The same for those who wait for a turn, so that the run may have been removed since.
+    pub(crate) fn addresses(self: &Arc<Self>) -> AddressOf {
+        let containers = self.clone();
+        Box::new(move |run| {
+            let name = run.to_string();
+            let own = containers.networks.address(&name);
+            let address = own.or_else(|| on_loopback(&Bundle::at(containers.bundles.join(name))));
+            address.map(Into::into).ok_or_else(|| "its run has ended".into())
+        })
     }
 
     /// Creates network namespaces in advance, so that the next start is faster.
     pub(super) fn wire_ahead(&self) {
         if let Err(error) = self.spares.refill() {
             tracing::debug!("no network namespace was made ahead: {error}");
+        }
+    }
+}
+
+/// 127.0.0.1, only for a run that is known to be without a private network. The job of any other chooses the numbers of its ports,
+/// and there they would be those of the node's own services.
+fn on_loopback(bundle: &Bundle) -> Option<Ipv4Addr> {
+    bundle.config().ok()?.network.is_none().then_some(Ipv4Addr::LOCALHOST)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_private_run_that_is_being_removed_is_not_sought_on_the_nodes_loopback() {
+        let dir = tempfile::tempdir().unwrap();
+        let bundle = Bundle::at(dir.path());
+        assert_eq!(on_loopback(&bundle), None);
+        let mut config: Value =
+            serde_json::from_str(include_str!("../../../oci/tests/golden/bundle.json")).unwrap();
+        let private = json!({"address": "10.0.0.2", "prefix": 24, "ports": []});
+        for (network, address) in [(private, None), (Value::Null, Some(Ipv4Addr::LOCALHOST))] {
+            config["network"] = network;
+            std::fs::write(dir.path().join("bundle.json"), config.to_string()).unwrap();
+            assert!(bundle.config().is_ok());
+            assert_eq!(on_loopback(&bundle), address);
         }
     }
 }
