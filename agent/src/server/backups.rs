@@ -26,10 +26,7 @@ use placement::{
     ledger::{Refusal, RequestStamp},
 };
 use serde_json::json;
-use tokio::{
-    sync::{Semaphore, watch},
-    time::timeout,
-};
+use tokio::{sync::watch, time::timeout};
 use wire::{
     Reply,
     backup::{BackupCall, BackupRequest, BackupResponse, VolumeVerb},
@@ -46,37 +43,22 @@ use crate::{api, peers::AskError};
 /// Work that takes long says so often that it goes on, and counts as lost after so long without a word.
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Processes of each kind that run at a time.
-const MAX_PROCESSES: usize = 2;
 
 /// A job and one of its indexes.
 type Index = (JobKey, u32);
 
 /// What this node's backups share.
+#[derive(Default)]
 pub(crate) struct State {
     /// For work that outlives its request. Set when what an earlier agent has left is removed.
     services: watch::Sender<Weak<Services>>,
     /// What is being worked on: repositories, and moves.
     busy: Arc<Mutex<BTreeSet<String>>>,
     /// Neither lists nor scheduled backups wait for the copies that users ask for.
-    lists: Semaphore,
-    commands: Semaphore,
-    scheduled: Semaphore,
+    lists: process::Turns,
+    commands: process::Turns,
+    scheduled: process::Turns,
     pub(super) statuses: schedule::Statuses,
-}
-
-impl Default for State {
-    fn default() -> State {
-        let [lists, commands, scheduled] = [MAX_PROCESSES; 3].map(Semaphore::new);
-        State {
-            services: Default::default(),
-            busy: Arc::default(),
-            lists,
-            commands,
-            scheduled,
-            statuses: Default::default(),
-        }
-    }
 }
 
 /// While it exists, nothing else works on that thing.

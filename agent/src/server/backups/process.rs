@@ -17,17 +17,20 @@ use oci::{
     bundle::Bundle,
     cgroup::{Band, Placement, Tree, UNIFIED},
 };
-use placement::ledger::Refusal;
+use placement::{ids::Principal, ledger::Refusal};
 use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStdin, Command},
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
 
 use super::{Cancel, blocking, failed};
-use crate::{runner::Containers, server::Services};
+use crate::{
+    runner::Containers,
+    server::{Services, request_limits::PerPrincipal},
+};
 
 /// The names of the processes' cgroups begin with it.
 const CGROUP_PREFIX: &str = "backup-";
@@ -41,6 +44,31 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSE_MARGIN: Duration = Duration::from_secs(2);
 const MAX_MESSAGE_BYTES: u64 = 4 << 20;
 
+/// Processes of one kind that run at a time, and those of them for one owner.
+const MAX_PROCESSES: usize = 3;
+const MAX_OWNER_PROCESSES: usize = 2;
+
+/// Limits the processes of one kind. An owner can make his take hours, so others do not wait behind them.
+pub(super) struct Turns {
+    all: Arc<Semaphore>,
+    each: PerPrincipal<MAX_OWNER_PROCESSES>,
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns { all: Arc::new(Semaphore::new(MAX_PROCESSES)), each: PerPrincipal::default() }
+    }
+}
+
+impl Turns {
+    /// `repository`: `volumes/OWNER/…`, or that of the cell.
+    async fn take(&self, repository: &str) -> Option<[OwnedSemaphorePermit; 2]> {
+        let owner = Principal(repository.split('/').nth(1).unwrap_or_default().into());
+        let own = self.each.of(&owner).acquire_owned().await.ok()?;
+        Some([own, self.all.clone().acquire_owned().await.ok()?])
+    }
+}
+
 /// A process with the tasks that it may have frozen.
 struct Process {
     containers: Arc<Containers>,
@@ -48,14 +76,14 @@ struct Process {
     frozen: Vec<(RunId, Placement)>,
 }
 
-/// Carries out a request, when `turns` has a permit. Only for detached work.
+/// Carries out a request, when it is its turn. Only for detached work.
 pub(super) async fn run(
     services: &Services,
-    turns: &Semaphore,
+    turns: &Turns,
     request: &Request,
     cancel: &Cancel,
 ) -> Result<Outcome, Refusal> {
-    let _turn = cancel.or(turns.acquire()).await?;
+    let _turn = cancel.or(turns.take(&request.repository)).await?;
     // Not the path of the binary: an upgrade may have replaced that.
     let mut command = Command::new("/proc/self/exe");
     command.arg0(&services.containers.exe).arg(SUBCOMMAND).current_dir("/").process_group(0);
@@ -212,5 +240,23 @@ pub(super) fn end_leftovers(tree: &Tree) {
     }
     for (_, name) in &left {
         let _ = tree.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn the_copies_of_one_owner_leave_a_turn_to_others() {
+        let turns = Turns::default();
+        let take = |repository: &str| turns.take(repository).now_or_never().flatten();
+        let his: Vec<_> = (0..10).filter_map(|job| take(&format!("volumes/ann/j{job}/0"))).collect();
+        assert_eq!(his.len(), MAX_OWNER_PROCESSES);
+        assert!(take("cell").is_some());
+        let other = take("volumes/bob/db/0");
+        assert!(other.is_some() && take("volumes/eve/db/0").is_none());
     }
 }
