@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use host::clock;
-use oci::{binary, content, digest::Digest, processor::ARCHITECTURE, reference::Reference};
+use oci::{
+    binary, content, digest::Digest, manifest::Variants, processor::ARCHITECTURE, reference::Reference,
+};
 use placement::{image::Pinned, ledger::Refusal};
 use tokio::{
     sync::mpsc,
@@ -16,7 +18,7 @@ use super::{
     FetchPhase, Fetched, Images,
     names::{RUN_NAME_MS, name_of_user},
     registry::Resolved,
-    variants::{own_manifest, pin_index, variants_of},
+    variants::{own_manifest, pin_index},
 };
 
 /// The prefix of an image that is made from a file.
@@ -59,12 +61,7 @@ impl Images {
         self.0.registries.clear_failures();
         let from = self.registry_name(&reference);
         let _ = progress_sender.try_send((format!("asking {from} for {wanted}"), 0, 0));
-        let refused = |error: super::registry::RegistryError| Refusal::new(error.code(), error, None);
-        let (digest, variants) =
-            match self.0.registries.resolve(&reference, &[ARCHITECTURE]).await.map_err(refused)? {
-                Resolved::Manifest(digest) => (digest, None),
-                Resolved::Index(index) => (own_manifest(text, Pinned(&pin_index(&index)))?, Some(index)),
-            };
+        let (digest, variants) = self.ask_registry(text, &reference).await?;
         let mut phase = self.fetch(text, digest);
         let fetched = loop {
             let now = phase.borrow_and_update().clone();
@@ -115,15 +112,32 @@ impl Images {
         Ok(PulledImage { name, digest, fetched })
     }
 
-    /// Names an image that a run has fetched from a registry.
+    /// What a name means at its registry: this node's manifest, and the index that has it.
+    async fn ask_registry(
+        &self,
+        text: &str,
+        reference: &Reference,
+    ) -> Result<(Digest, Option<Variants>), Refusal> {
+        let refused = |error: super::registry::RegistryError| Refusal::new(error.code(), error, None);
+        match self.0.registries.resolve(reference, &[ARCHITECTURE]).await.map_err(refused)? {
+            Resolved::Manifest(digest) => Ok((digest, None)),
+            Resolved::Index(index) => Ok((own_manifest(text, Pinned(&pin_index(&index)))?, Some(index))),
+        }
+    }
+
+    /// Names an image that a run has fetched from a registry, if the name means that image there. The name then counts for all
+    /// users, and in a job it may stand for an image that its owner has sent.
     pub async fn name_pulled_image(&self, name: &str, image: Pinned<'_>, fetched: &Fetched) {
         let Some(reference) =
             self.0.registries.reference(name).filter(|r| fetched.from_registry && r.digest().is_none())
         else {
             return;
         };
-        let Ok(digest) = own_manifest(name, image) else { return };
-        let (store, variants) = (self.0.store.clone(), variants_of(image));
+        let Ok((digest, variants)) = self.ask_registry(name, &reference).await else { return };
+        if own_manifest(name, image).ok() != Some(digest) {
+            return;
+        }
+        let store = self.0.store.clone();
         let named =
             spawn_blocking(move || store.set_name_at(&reference, &digest, variants, RUN_NAME_MS)).await;
         match named {

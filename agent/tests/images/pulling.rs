@@ -240,3 +240,15 @@ async fn a_name_that_a_user_pulls_counts_for_him_alone() {
     let newer = load(&nodes[1], &name, 3, &[100_000]);
     assert_eq!(nodes[0].images.resolve_for(&name, Some("ann")).await.unwrap(), newer.to_string());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_gives_a_name_only_to_the_image_that_has_it_at_the_registry() {
+    let (_fake, name, real, nodes) = one_image(&["h1"]).await;
+    let (images, his) = (&nodes[0].images, load(&nodes[0], "his:1", 2, &[1_000]));
+    let pulled = images.pull_image(&name, Some("ann"), mpsc::channel(1).0).await.unwrap();
+    for (image, is_named) in [(his, false), (real, true)] {
+        images.name_pulled_image(&name, Pinned(&image.to_string()), &pulled.fetched).await;
+        assert_eq!(nodes[0].names().iter().any(|known| known.starts_with(&name)), is_named);
+        assert_eq!(images.resolve(&name).await.unwrap(), real.to_string());
+    }
+}
