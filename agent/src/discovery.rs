@@ -264,7 +264,11 @@ impl Discovery {
             for range in ranges {
                 let network = ServiceNetwork { range, node, resolver: Some(resolver.clone()) };
                 match containers.networks.enable_services(&network) {
-                    Ok(()) => return Ok(range),
+                    Ok(()) => {
+                        // Before the addresses lead anywhere. `follow_closed_ports` repeats it, and reports a failure.
+                        let _ = containers.firewall.close(&containers.networks, &[]);
+                        return Ok(range);
+                    }
                     Err(error @ network::Error::ServiceOverlap { .. }) => refused = refused.or(Some(error)),
                     Err(error) => return Err(error.to_string()),
                 }

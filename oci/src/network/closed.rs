@@ -156,7 +156,8 @@ impl Networks {
     /// Change what is closed, in one step. `decide` gets the ports that are closed now, also by an earlier agent, and the
     /// [redirects](Networks::redirects); no other change happens between that and the result. Open connections stay.
     ///
-    /// A node that has never closed a port, or that trusts everybody, needs no packet rules for this.
+    /// Service addresses are closed too, also on a node without ports: they lead to the tasks of other nodes. A node that has neither,
+    /// or that trusts everybody, needs no packet rules for this.
     pub fn close_ports(
         &self,
         decide: impl FnOnce(BTreeSet<u16>, &BTreeMap<u16, SocketAddrV4>) -> ClosedPorts,
@@ -173,7 +174,8 @@ impl Networks {
         let wanted = decide(closed, &state.redirects);
         // It stays when its last port is given back: creating it costs a start more than adding an element.
         let exists = table.as_ref().is_ok_and(|table| table.exists());
-        if self.trusts_everybody() || wanted.ports.is_empty() && !exists {
+        let services = state.services.as_ref().map(|services| services.range);
+        if self.trusts_everybody() || wanted.ports.is_empty() && services.is_none() && !exists {
             // What an earlier agent has left. One without permission for packet rules has left nothing.
             if let (true, Ok(table)) = (is_first, table) {
                 let _ = table.update(Layout::default(), &Change::default());
@@ -190,7 +192,6 @@ impl Networks {
         for (set, keys) in [(Set::Closed, ports), (Set::Nodes4, nodes(true)), (Set::Nodes6, nodes(false))] {
             change.replace(table.elements(), set, &[], &keys);
         }
-        let services = state.services.as_ref().map(|services| services.range);
         table.update(Layout { is_needed: true, trusted: self.trusted.clone(), services }, &change)
     }
 

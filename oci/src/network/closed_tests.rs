@@ -74,6 +74,24 @@ fn a_closed_port_answers_only_the_cell_and_trusted_networks() {
 }
 
 #[test]
+fn a_node_without_closed_ports_does_not_lead_strangers_to_the_tasks_of_others() {
+    let [here, there, outside]: [Node; 3] = nodes();
+    serve(&there.path, 20001, 'a');
+    close(&there, &[20001], &[&here]);
+    here.enable();
+    let endpoints = vec![SocketAddrV4::new(there.address, 20001)];
+    here.set(&[service(DB, &endpoints)]);
+    // With any published port the node forwards.
+    let published = PublicPort { port: 8080, udp: false, address: None, endpoints: Vec::new() };
+    here.agent(|networks| networks.set_public_ports(&[published])).unwrap();
+    command("ip", "route add 240.3.0.0/16 via 10.77.0.1 dev n0 onlink");
+    assert_eq!(ask(&outside.path, (DB, PORT)), Ok(()));
+
+    close(&here, &[], &[&there]);
+    assert_eq!([&outside, &here].map(|client| ask(&client.path, (DB, PORT))), [REFUSED, Ok(())]);
+}
+
+#[test]
 fn ports_are_closed_for_ipv6_too() {
     let [mut here]: [Node; 1] = nodes();
     command("ip", "link add six type veth peer name far");
