@@ -11,4 +11,5 @@ mod mirrors;
 mod node;
 mod pulling;
 mod real;
+mod third_hosts;
 mod variants;

@@ -10,7 +10,8 @@ use std::{
 use oci::content::ImageBlob;
 use reqwest::{
     Certificate, RequestBuilder, Response, StatusCode, Url,
-    header::{ACCEPT, HeaderMap, RANGE, WWW_AUTHENTICATE},
+    header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE},
+    redirect::Policy,
 };
 use serde::Deserialize;
 use wire::{Secret, image::Login};
@@ -26,6 +27,9 @@ const MAX_DOCUMENT_BYTES: usize = ImageBlob::MAX_MANIFEST_BYTES as usize;
 const MAX_ERROR_BYTES: usize = 16 << 10;
 /// Most repositories whose authorization is cached.
 const MAX_GRANTS: usize = 1000;
+/// Most bytes of a token, which is cached.
+const MAX_TOKEN_BYTES: usize = 32 << 10;
+const MAX_REDIRECTS: usize = 10;
 
 /// Clones share the cached authorizations.
 #[derive(Clone)]
@@ -46,11 +50,11 @@ enum Authorization {
     Token(Secret),
 }
 
-/// The response of a token service.
+/// The response of a token service. It has one of the fields, or both, as that of Docker Hub.
 #[derive(Deserialize)]
 struct Token {
-    #[serde(alias = "access_token")]
-    token: Secret,
+    token: Option<Secret>,
+    access_token: Option<Secret>,
 }
 
 impl Client {
@@ -60,18 +64,23 @@ impl Client {
         roots: &[Certificate],
         response_timeout: Duration,
     ) -> Result<Client, RequestFailure> {
-        let http = reqwest::Client::builder()
-            // With plain HTTP there is nothing to verify, and this machine needs no root certificates.
-            .tls_danger_accept_invalid_certs(endpoint.plain_http)
-            // Otherwise a redirect, or the address of a token service, could lead to the node's loopback or to a cloud's
-            // metadata service, whose token the registry would then get.
-            .https_only(!endpoint.plain_http)
-            .tls_certs_merge(roots.iter().cloned())
-            .connect_timeout(response_timeout / 2)
-            .read_timeout(response_timeout)
-            .user_agent(concat!("covey/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .map_err(RequestFailure::Http)?;
+        let builder = || {
+            reqwest::Client::builder()
+                // Otherwise a redirect, or the address of a token service, could lead to the node's loopback or to a cloud's
+                // metadata service, whose token the registry would then get.
+                .https_only(!endpoint.plain_http)
+                // `send` follows them.
+                .redirect(Policy::none())
+                .connect_timeout(response_timeout / 2)
+                .read_timeout(response_timeout)
+                .user_agent(concat!("covey/", env!("CARGO_PKG_VERSION")))
+        };
+        let http = match builder().tls_certs_merge(roots.iter().cloned()).build() {
+            // For plain HTTP this machine needs no root certificates. But a token service with TLS is always verified.
+            Err(_) if endpoint.plain_http => builder().tls_certs_only(roots.iter().cloned()).build(),
+            built => built,
+        };
+        let http = http.map_err(RequestFailure::Http)?;
         let scheme = if endpoint.plain_http { "http" } else { "https" };
         let root = format!("{scheme}://{}", endpoint.api());
         Ok(Client { http, root, login, response_timeout, granted: Arc::default() })
@@ -128,7 +137,9 @@ impl Client {
         };
         let known = locked(&self.granted).get(scope).cloned();
         let answer = send(known.as_ref()).await?;
-        if answer.status() != StatusCode::UNAUTHORIZED {
+        // Only the registry may name a token service, which gets the password. A host to which it redirects may not.
+        let is_of_registry = Url::parse(url).is_ok_and(|asked| asked.origin() == answer.url().origin());
+        if answer.status() != StatusCode::UNAUTHORIZED || !is_of_registry {
             return check_status(answer).await;
         }
         let Some(granted) = self.authorize(answer.headers(), scope).await? else {
@@ -145,11 +156,25 @@ impl Client {
         check_status(answer).await
     }
 
+    /// Follows redirects. After one to another host, no request has the authorization. reqwest would send it again with
+    /// a second redirect, within that host.
     async fn send(&self, request: RequestBuilder) -> Result<Response, RequestFailure> {
-        request.send().await.map_err(|error| match error.is_timeout() && !error.is_connect() {
+        let failed = |error: reqwest::Error| match error.is_timeout() && !error.is_connect() {
             true => RequestFailure::Timeout(self.response_timeout),
             false => RequestFailure::Http(error),
-        })
+        };
+        let mut request = request.build().map_err(failed)?;
+        for _ in 0..=MAX_REDIRECTS {
+            let next = request.try_clone();
+            let answer = self.http.execute(request).await.map_err(failed)?;
+            let Some((mut next, to)) = next.zip(redirect_of(&answer)) else { return Ok(answer) };
+            if to.origin() != next.url().origin() {
+                next.headers_mut().remove(AUTHORIZATION);
+            }
+            *next.url_mut() = to;
+            request = next;
+        }
+        Err(RequestFailure::InvalidResponse(format!("it redirects more than {MAX_REDIRECTS} times")))
     }
 
     /// Gets the authorization that a 401 response asks for. `None` if this client has no credentials for it.
@@ -178,11 +203,22 @@ impl Client {
             return Err(RequestFailure::Denied);
         }
         let text = read_body(check_status(answer).await?, MAX_DOCUMENT_BYTES).await?;
-        let token = serde_json::from_slice(&text);
-        let Token { token } =
-            token.map_err(|_| RequestFailure::InvalidResponse("its token cannot be decoded".into()))?;
-        Ok(Some(Authorization::Token(token)))
+        let token = serde_json::from_slice::<Token>(&text).ok();
+        match token.and_then(|it| it.token.filter(|token| !token.0.is_empty()).or(it.access_token)) {
+            Some(token) if token.0.len() <= MAX_TOKEN_BYTES => Ok(Some(Authorization::Token(token))),
+            Some(_) => Err(RequestFailure::InvalidResponse(format!(
+                "its token has more than {} KiB",
+                MAX_TOKEN_BYTES >> 10
+            ))),
+            None => Err(RequestFailure::InvalidResponse("its token cannot be decoded".into())),
+        }
     }
+}
+
+/// Where a response redirects to.
+fn redirect_of(answer: &Response) -> Option<Url> {
+    let location = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection())?;
+    answer.url().join(&String::from_utf8_lossy(location.as_bytes())).ok()
 }
 
 fn pull_scope(repository: &str) -> String {
