@@ -232,6 +232,14 @@ impl LedgerHandle {
         self.role.borrow().is_leader().then(|| self.quorum_clock.age_ms())
     }
 
+    /// Whether this node leads, a majority has answered within a second, and it has applied all entries of earlier leaders.
+    pub fn is_up_to_date(&self) -> bool {
+        let Some(metrics) = self.core.borrow().as_ref().map(Raft::metrics) else { return false };
+        let metrics = metrics.borrow();
+        metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term)
+            && self.millis_since_quorum_ack().is_some_and(|millis| millis < 1_000)
+    }
+
     /// The voters, as applied on this node. During a change: the old and the new ones.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.view.members().voter_ids().collect()

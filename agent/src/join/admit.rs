@@ -180,6 +180,15 @@ pub fn renew(
 }
 
 async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refusal> {
+    // A refused entry is written by all voters too. So a stranger must not get as far as that.
+    if let Command::Join { token_hash, .. } | Command::Login { token_hash, .. } = &command
+        && ledger.is_up_to_date()
+        && !ledger.state().tokens.contains_key(token_hash)
+    {
+        let options = if matches!(command, Command::Login { .. }) { " --role user --name NAME" } else { "" };
+        let hint = format!("`covey token{options}` on a member prints a new one");
+        return Err(Refusal::new("denied", "the cell does not know this token", Some(&hint)));
+    }
     let entry = Entry::new(None, clock::now().wall_ms, command);
     match timeout(COMMIT_TIMEOUT, ledger.propose(&entry)).await {
         Err(_) => Err(later("no majority of its voters answers")),

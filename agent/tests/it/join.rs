@@ -148,7 +148,12 @@ async fn whoever_may_not_in_is_told_why_and_leaves_no_trace() {
     };
     let says = |text: String, words: &[&str]| assert!(words.iter().all(|w| text.contains(w)), "{text}");
     let unknown = Token::new(good.cell.clone(), [1; 16]);
+    let applied = founder.ledger.state().applied;
     says(refused(&unknown, "n2", None).await, &["does not know this token", "`covey token`"]);
+    let login = JoinCredentials::Principal { secret: unknown.secret().into() };
+    let answer = request_join(founder.addr, &good.cell, &Key::generate().unwrap(), login).await.unwrap();
+    says(format!("{answer:?}"), &["does not know this token", "--role user"]);
+    assert_eq!(founder.ledger.state().applied, applied, "a stranger has written to the ledger");
     says(refused(&good, "n1", None).await, &["name `n1` belongs to", "--name"]);
     says(refused(&good, "n2", Some("lab")).await, &["the cell `home`, not `lab`", "--cell"]);
     says(refused(&good, "9x", None).await, &["cannot be a node's name"]);
