@@ -70,6 +70,9 @@ const INITIAL_RTT: Duration = Duration::from_millis(20);
 const MAX_WAITING_DATAGRAMS: usize = 256;
 /// Maximum number of concurrent streams that the other side may open.
 const MAX_STREAMS: u32 = 256;
+/// Unread bytes of a connection: of a client with a certificate, and of one that has shown none (yet).
+const CLIENT_WINDOW_BYTES: u32 = 8 << 20;
+const STRANGER_WINDOW_BYTES: u32 = 32 << 10;
 /// For packets that wait to be read. A new placer gets the full reports of hundreds of nodes at once.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
@@ -374,7 +377,10 @@ impl ConnectionIdGenerator for RandomIds {
 
 fn server(me: &Credentials) -> Result<ServerConfig, BindError> {
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(me.server_config()?)?));
-    config.transport_config(Arc::new(settings()));
+    let mut settings = settings();
+    // A window can only grow, and it is announced before the client is known.
+    settings.receive_window(VarInt::from_u32(STRANGER_WINDOW_BYTES));
+    config.transport_config(Arc::new(settings));
     Ok(config)
 }
 
@@ -394,7 +400,7 @@ fn settings() -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
         .stream_receive_window(VarInt::from_u32(1 << 20))
-        .receive_window(VarInt::from_u32(8 << 20))
+        .receive_window(VarInt::from_u32(CLIENT_WINDOW_BYTES))
         .send_window(8 << 20)
         .datagram_receive_buffer_size(Some(256 << 10))
         .datagram_send_buffer_size(256 << 10);

@@ -1,7 +1,7 @@
 //! Handles incoming connections, streams and datagrams.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -11,11 +11,11 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{
-    CloseCode, Event, Refused, Stream, StreamKind, Transport,
+    CLIENT_WINDOW_BYTES, CloseCode, Event, Refused, Stream, StreamKind, Transport,
     attempt_limit::AttemptLimit,
     authorities::{self, Login},
     binding, connection_limit, duplicate_node,
-    handshakes::{Admission, Handshakes},
+    handshakes::{Admission, Handshakes, Permit},
     removed,
 };
 use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, Verify, key_of, validity};
@@ -27,15 +27,22 @@ const MAX_REQUESTS: u32 = 64;
 const MEMBER_WINDOW_BYTES: u32 = 1 << 30;
 /// For a handshake, and for the first byte of a new stream.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For all that a client without a certificate does.
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(40);
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Serves the endpoint until it is closed. Drops `_events` then, which the receiver notices.
 pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
     let begun = Instant::now();
-    let handshakes = Handshakes::default();
-    let limit = Arc::new(std::sync::Mutex::new(AttemptLimit::default()));
+    let handshakes = Arc::new(Mutex::new(Handshakes::default()));
+    let limit = Arc::new(Mutex::new(AttemptLimit::default()));
     while let Some(incoming) = transport.shared.endpoint.accept().await {
         let from = incoming.remote_address().ip().to_canonical();
-        let permit = match handshakes.admit(from, incoming.remote_address_validated()) {
+        let admission = lock(&handshakes).admit(from, incoming.remote_address_validated(), begun.elapsed());
+        let permit = match admission {
             Admission::Begin(permit) => permit,
             Admission::Retry => {
                 let _ = incoming.retry();
@@ -46,15 +53,15 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                 continue;
             }
         };
-        let (transport, limit) = (transport.clone(), Arc::clone(&limit));
+        let (transport, limit, handshakes) = (transport.clone(), Arc::clone(&limit), Arc::clone(&handshakes));
         tokio::spawn(async move {
             let from = incoming.remote_address();
-            let attempt = || {
-                let mut limit = limit.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                limit.attempt(from.ip().to_canonical(), begun.elapsed())
+            let attempt = || lock(&limit).attempt(from.ip().to_canonical(), begun.elapsed());
+            let shaken = tokio::select! {
+                biased;
+                shaken = handshake(&transport, incoming, attempt) => shaken,
+                _ = permit => Err(Refused::Crowded),
             };
-            let shaken = handshake(&transport, incoming, attempt).await;
-            drop(permit);
             match shaken {
                 Ok((connection, Some((_, CertificateIdentity::Node(subject)))))
                     if transport.is_revoked(subject.node) =>
@@ -76,7 +83,10 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                 Ok((connection, Some((issuer, CertificateIdentity::Principal(who))))) => {
                     principal(transport, who, issuer, connection).await
                 }
-                Ok((connection, None)) => stranger(&transport, connection).await,
+                Ok((connection, None)) => {
+                    let permit = lock(&handshakes).admit_stranger(from.ip().to_canonical(), begun.elapsed());
+                    stranger(&transport, connection, permit).await
+                }
                 Err(why) => transport.send_event(Event::Refused { from, why }).await,
             }
         });
@@ -189,6 +199,7 @@ async fn principal(transport: Transport, who: Principal, issuer: CellId, connect
         return transport.send_event(Event::Refused { from, why: Refused::TooManyConnections(who.0) }).await;
     };
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_REQUESTS));
+    connection.set_receive_window(VarInt::from_u32(CLIENT_WINDOW_BYTES));
     let key = certificate(&connection).and_then(|certificate| key_of(&certificate));
     let hash = key.as_ref().map(Verify::hash).unwrap_or_default();
     let mut login = Login { transport: &transport, connection: &connection, who: who.clone(), key, issuer };
@@ -199,6 +210,7 @@ async fn principal(transport: Transport, who: Principal, issuer: CellId, connect
             biased;
             () = login.follow() => authorities::turn_away(&connection),
             () = requests(&transport, (who, hash), &connection) => {}
+            () = drop_datagrams(&connection) => {}
         }
     };
     if timeout(time_left(&connection).unwrap_or_default(), serve).await.is_err() {
@@ -234,8 +246,28 @@ async fn requests(transport: &Transport, (who, key): (Principal, String), connec
     }
 }
 
-/// Accepts a single stream, which must be a join request.
-async fn stranger(transport: &Transport, connection: Connection) {
+/// Only members send datagrams. Each that is not read would keep its whole packet in memory. Returns when the connection has ended.
+async fn drop_datagrams(connection: &Connection) {
+    while connection.read_datagram().await.is_ok() {}
+}
+
+/// Serves a client without a certificate until it has its answer, or until another one needs its place.
+async fn stranger(transport: &Transport, connection: Connection, permit: Option<Permit>) {
+    let close = |code: CloseCode, why: &str| connection.close(VarInt::from_u32(code as u32), why.as_bytes());
+    let give_way = || close(CloseCode::RateLimited, "too many clients join at once: try again");
+    let Some(permit) = permit else { return give_way() };
+    let serve = async {
+        let _ = timeout(STRANGER_TIMEOUT, join_request(transport, &connection)).await;
+        close(CloseCode::Done, "");
+    };
+    tokio::select! {
+        _ = async { tokio::join!(serve, drop_datagrams(&connection)) } => {}
+        _ = permit => give_way(),
+    }
+}
+
+/// Accepts a single stream, which must be a join request. Returns when the client has received the answer, or wants none.
+async fn join_request(transport: &Transport, connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
     let from = connection.remote_address();
     let opened = match timeout(HANDSHAKE_TIMEOUT, connection.accept_bi()).await {
@@ -243,8 +275,13 @@ async fn stranger(transport: &Transport, connection: Connection) {
         Ok(Err(_)) => return,
         Err(_) => Err(Refused::Silent),
     };
-    let event = match (opened, binding(&connection)) {
-        (Ok((StreamKind::Join, stream)), Some(binding)) => Event::Joining { from, stream, binding },
+    let event = match (opened, binding(connection)) {
+        (Ok((StreamKind::Join, stream)), Some(binding)) => {
+            let answered = stream.outgoing.stopped();
+            transport.send_event(Event::Joining { from, stream, binding }).await;
+            let _ = answered.await;
+            return;
+        }
         (Ok((kind, stream)), _) => {
             stream.refuse();
             connection.close(

@@ -22,6 +22,8 @@ pub enum Refused {
     RateLimited(Duration),
     #[error("`{0}`, or all users together, have too many connections")]
     TooManyConnections(String),
+    #[error("too many clients connect at once, and another has got its place")]
+    Crowded,
     #[error("it opened a stream of an unknown kind ({0})")]
     StreamKind(u8),
     #[error("it opened a stream and sent nothing")]

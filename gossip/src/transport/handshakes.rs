@@ -1,13 +1,18 @@
-//! How many handshakes go on at once, so that strangers cannot keep members and users from connecting.
+//! How many handshakes and join requests go on at once, so that strangers cannot keep members and users from connecting.
 //!
 //! The first packet of a connection may have a forged sender. QUIC's Retry asks the client to show that the address is his (RFC 9000,
 //! section 8.1.2). It costs a round trip, so it is only asked for while several handshakes are open.
+//!
+//! When all places are taken, a new client gets that of one who is slow, or who has many. Pure: `now` is the time since any fixed moment.
 
 use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    cmp::Reverse,
+    collections::BTreeMap,
+    net::{IpAddr, Ipv6Addr},
+    time::Duration,
 };
+
+use tokio::sync::oneshot;
 
 /// Maximum number of concurrent handshakes.
 const MAX_HANDSHAKES: usize = 64;
@@ -15,10 +20,17 @@ const MAX_HANDSHAKES: usize = 64;
 const MAX_UNVALIDATED: usize = 8;
 /// Maximum number for one address.
 const MAX_PER_ADDRESS: usize = 16;
+/// Maximum number of open connections without a certificate.
+const MAX_STRANGERS: usize = 256;
+/// A client that has had its place for so long gives way to any other. Younger ones do not: in a crowd, nobody would finish.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// The handshakes that go on.
-#[derive(Clone, Default)]
-pub(super) struct Handshakes(Arc<Mutex<HashMap<IpAddr, usize>>>);
+/// The handshakes that go on, and the connections without a certificate.
+#[derive(Default)]
+pub(super) struct Handshakes {
+    open: Places,
+    strangers: Places,
+}
 
 /// What to do with the first packet of a connection.
 pub(super) enum Admission {
@@ -29,37 +41,69 @@ pub(super) enum Admission {
     Ignore,
 }
 
-/// A handshake. It ends when this is dropped.
-pub(super) struct Permit(Handshakes, IpAddr);
+/// A place, which is given back when this is dropped. It completes when another client has got the place.
+pub(super) type Permit = oneshot::Receiver<()>;
 
 impl Handshakes {
-    pub(super) fn admit(&self, from: IpAddr, is_validated: bool) -> Admission {
-        let mut open = self.lock();
-        let all: usize = open.values().sum();
-        if !is_validated && all >= MAX_UNVALIDATED {
+    pub(super) fn admit(&mut self, from: IpAddr, is_validated: bool, now: Duration) -> Admission {
+        let open = self.open.taken();
+        if !is_validated && open.len() >= MAX_UNVALIDATED {
             return Admission::Retry;
         }
-        let own = open.entry(from).or_insert(0);
-        if all >= MAX_HANDSHAKES || *own >= MAX_PER_ADDRESS {
+        if open.iter().filter(|place| place.from == from).count() >= MAX_PER_ADDRESS {
             return Admission::Ignore;
         }
-        *own += 1;
-        drop(open);
-        Admission::Begin(Permit(self.clone(), from))
+        self.open.take(from, MAX_HANDSHAKES, now).map_or(Admission::Ignore, Admission::Begin)
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// For a client that has finished its handshake without a certificate. None: there are too many.
+    pub(super) fn admit_stranger(&mut self, from: IpAddr, now: Duration) -> Option<Permit> {
+        self.strangers.take(from, MAX_STRANGERS, now)
     }
 }
 
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut open = self.0.lock();
-        if let Some(own) = open.get_mut(&self.1) {
-            *own -= 1;
+struct Place {
+    from: IpAddr,
+    since: Duration,
+    holder: oneshot::Sender<()>,
+}
+
+/// Oldest first.
+#[derive(Default)]
+struct Places(Vec<Place>);
+
+impl Places {
+    fn taken(&mut self) -> &[Place] {
+        self.0.retain(|place| !place.holder.is_closed());
+        &self.0
+    }
+
+    fn take(&mut self, from: IpAddr, most: usize, now: Duration) -> Option<Permit> {
+        if self.taken().len() >= most {
+            self.0.remove(self.giving_way(from, now)?);
         }
-        open.retain(|_, own| *own > 0);
+        let (holder, permit) = oneshot::channel();
+        self.0.push(Place { from, since: now, holder });
+        Some(permit)
+    }
+
+    /// The oldest of the network that has most, if it is slow, or if that network keeps as many as the new client's gets.
+    fn giving_way(&self, from: IpAddr, now: Duration) -> Option<usize> {
+        let mut networks = BTreeMap::<IpAddr, (usize, Reverse<usize>)>::new();
+        for (at, place) in self.0.iter().enumerate() {
+            networks.entry(network(place.from)).or_insert((0, Reverse(at))).0 += 1;
+        }
+        let own = networks.get(&network(from)).map_or(0, |(count, _)| *count);
+        let (most, Reverse(oldest)) = networks.into_values().max()?;
+        (most > own + 1 || now >= self.0.get(oldest)?.since + SLOW_AFTER).then_some(oldest)
+    }
+}
+
+/// A client can choose freely among the addresses of an IPv6 /64.
+fn network(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
     }
 }
 
@@ -67,26 +111,60 @@ impl Drop for Permit {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use tokio::sync::oneshot::error::TryRecvError;
+
     use super::*;
+
+    const START: Duration = Duration::ZERO;
 
     fn address(number: u32) -> IpAddr {
         Ipv4Addr::from(number).into()
     }
 
+    fn begun(admission: Admission) -> Option<Permit> {
+        if let Admission::Begin(permit) = admission { Some(permit) } else { None }
+    }
+
+    /// The positions of the permits whose places others have got.
+    fn lost(permits: &mut [Permit]) -> Vec<usize> {
+        (0..permits.len()).filter(|at| permits[*at].try_recv() == Err(TryRecvError::Closed)).collect()
+    }
+
     #[test]
     fn forged_senders_take_few_places_and_one_address_not_all() {
-        let handshakes = Handshakes::default();
-        let begun = |from, is_validated| match handshakes.admit(address(from), is_validated) {
-            Admission::Begin(permit) => Some(permit),
-            Admission::Retry | Admission::Ignore => None,
-        };
-        let forged: Vec<Permit> = (0..1_000).filter_map(|from| begun(from, false)).collect();
+        let mut handshakes = Handshakes::default();
+        let mut begin = |from, is_validated| begun(handshakes.admit(address(from), is_validated, START));
+        let forged: Vec<Permit> = (0..1_000).filter_map(|from| begin(from, false)).collect();
         assert_eq!(forged.len(), MAX_UNVALIDATED);
-        let hostile: Vec<Permit> = (0..1_000).filter_map(|_| begun(5_000, true)).collect();
+        let hostile: Vec<Permit> = (0..1_000).filter_map(|_| begin(5_000, true)).collect();
         assert_eq!(hostile.len(), MAX_PER_ADDRESS);
-        assert!(begun(6_000, true).is_some());
+        assert!(begin(6_000, true).is_some());
         drop((forged, hostile));
-        assert!(begun(7_000, false).is_some());
-        assert!(handshakes.lock().is_empty());
+        assert!(begin(7_000, false).is_some());
+        assert!(handshakes.open.taken().is_empty());
+    }
+
+    #[test]
+    fn some_addresses_or_one_network_of_ipv6_do_not_keep_another_client_out() {
+        let hostile: [fn(u32) -> IpAddr; 2] = [|n| address(n % 4), |n| Ipv6Addr::from_bits(n.into()).into()];
+        for from in hostile {
+            let mut handshakes = Handshakes::default();
+            let mut begin = |from| begun(handshakes.admit(from, true, START));
+            let mut held: Vec<Permit> = (0..1_000).filter_map(|n| begin(from(n))).collect();
+            assert_eq!(held.len(), MAX_HANDSHAKES);
+            let mut user: Vec<Permit> = begin(address(6_000)).into_iter().collect();
+            let _more: Vec<Permit> = (0..1_000).filter_map(|n| begin(from(n))).collect();
+            assert_eq!((user.len(), lost(&mut user), lost(&mut held)), (1, vec![], vec![0]));
+        }
+    }
+
+    #[test]
+    fn in_a_crowd_of_strangers_only_the_slow_give_way() {
+        let mut handshakes = Handshakes::default();
+        let mut begin = |from, now| handshakes.admit_stranger(address(from), now);
+        let mut crowd: Vec<Permit> = (0..1_000).filter_map(|from| begin(from, START)).collect();
+        assert_eq!((crowd.len(), lost(&mut crowd)), (MAX_STRANGERS, vec![]));
+        assert!(begin(6_000, SLOW_AFTER).is_some());
+        assert_eq!(lost(&mut crowd), [0]);
     }
 }

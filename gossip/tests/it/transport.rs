@@ -155,6 +155,19 @@ async fn raw(to: SocketAddr, cell: &Cell, alpn: &[u8]) -> quinn::Connection {
 }
 
 #[tokio::test]
+async fn a_stranger_can_send_little_more_than_a_request_and_is_not_kept_after_its_answer() {
+    let cell = Cell::new("covey");
+    let mut a = Node::new(&cell.node("n1"));
+    let connection = raw(a.peer().addr, &cell, b"covey-join/1").await;
+    let (mut send, _recv) = connection.open_bi().await.unwrap();
+    // It takes as much as the node's window allows.
+    assert_eq!(send.write(&vec![StreamKind::Join as u8; 1 << 20]).await.unwrap(), 32 << 10);
+    let Event::Joining { mut stream, .. } = a.next().await else { panic!("no join") };
+    stream.outgoing.finish().unwrap();
+    assert!(matches!(connection.closed().await, quinn::ConnectionError::ApplicationClosed(_)));
+}
+
+#[tokio::test]
 async fn who_knocks_too_often_is_told_to_wait() {
     let cell = Cell::new("covey");
     let mut a = Node::new(&cell.node("n1"));
