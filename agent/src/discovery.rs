@@ -76,8 +76,8 @@ pub(crate) struct Discovery {
     published: PublishedPorts,
     /// The published ports in the packet rules. None: not known.
     public: Option<Vec<PublicPort>>,
-    /// Changes that are in the packet rules, for [`end_connections`].
-    applied: mpsc::Sender<RouteChanges>,
+    /// Changes that are in the packet rules, and the published ports among them, for [`end_connections`].
+    applied: mpsc::Sender<(RouteChanges, Vec<PublicPort>)>,
     /// The range in use, once packet rules and DNS work.
     range: Option<Subnet>,
     /// The last problem, which was written to the journal.
@@ -224,7 +224,8 @@ impl Discovery {
         let nodes = self.nodes(&services);
         let changes = self.routes.update(services, nodes, clock::now().mono_ms);
         let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
-        let new_ports = (self.public.take().as_ref() != Some(&public)).then(|| public.clone());
+        let before = self.public.take();
+        let new_ports = (before.as_ref() != Some(&public)).then(|| public.clone());
         if first || !changes.is_empty() || new_ports.is_some() {
             let containers = self.containers.clone();
             let written = spawn_blocking(move || {
@@ -234,7 +235,8 @@ impl Discovery {
                     .map(|()| changes)
             });
             let changes = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-            let _ = self.applied.send(changes);
+            let is_new = |port: &&PublicPort| port.udp && !before.iter().flatten().any(|old| old == *port);
+            let _ = self.applied.send((changes, public.iter().filter(is_new).cloned().collect()));
         }
         self.public = Some(public);
         self.range = Some(range);
@@ -332,19 +334,22 @@ fn apply(
 
 /// Ends connections to tasks that have left, and from and to lost nodes. It reads the kernel's records of all connections, which
 /// takes seconds on a busy node. So it has its own thread: a task that is stopped cannot wait that long for new packet rules.
+/// It also leads the UDP clients that wait at published ports to the tasks.
 fn end_connections(
     networks: &Networks,
-    changes: &mpsc::Receiver<RouteChanges>,
+    changes: &mpsc::Receiver<(RouteChanges, Vec<PublicPort>)>,
     ports: &RangeInclusive<u16>,
     journal: &Journal,
 ) {
-    for mut all in changes {
-        for next in changes.try_iter() {
+    for (mut all, mut public) in changes {
+        for (next, more) in changes.try_iter() {
+            public.extend(more);
             all.left.extend(next.left);
             all.lost.extend(next.lost);
             all.lost_clients.extend(next.lost_clients);
         }
         let ended = networks.move_clients(&all.left).and_then(|_| networks.end_connections(&all.lost));
+        let ended = ended.and_then(|_| networks.admit_clients(&public));
         if let Err(error) = ended.and_then(|_| networks.end_clients(&all.lost_clients, ports)) {
             // Names work nevertheless.
             journal.warn(error.to_string());

@@ -10,7 +10,7 @@ use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_SOCK_DIAG};
 use super::conntrack::{self, Connection};
 use super::error::Error;
 use super::netlink::Socket;
-use super::{Networks, namespace, services, sockets};
+use super::{Networks, PublicPort, namespace, services, sockets};
 
 impl Networks {
     /// Let clients of this node move on from endpoints that have stopped or do not answer: UDP clients that go on sending from
@@ -18,6 +18,26 @@ impl Networks {
     /// stay. Returns how many moved. Call it after [`Networks::set_services`].
     pub fn move_clients(&self, endpoints: &[SocketAddrV4]) -> Result<usize, Error> {
         self.forget(endpoints, false).map(|gone| gone.len())
+    }
+
+    /// Let UDP clients reach these public ports, and their endpoints on this node, if they began to send while no rule led
+    /// anywhere. The kernel decides at the first packet, and keeps that for as long as a client goes on sending from the same
+    /// port. Returns how many there were. Call it after [`Networks::set_public_ports`].
+    pub fn admit_clients(&self, ports: &[PublicPort]) -> Result<usize, Error> {
+        let served = ports.iter().filter(|port| port.udp && !port.endpoints.is_empty());
+        let numbers: BTreeSet<u16> = served
+            .flat_map(|port| port.endpoints.iter().map(SocketAddrV4::port).chain([port.port]))
+            .collect();
+        if numbers.is_empty() {
+            return Ok(0);
+        }
+        // Answers from the same port of another machine still need their record.
+        let is_meant =
+            |to: SocketAddrV4| numbers.contains(&to.port()) && UdpSocket::bind((*to.ip(), 0)).is_ok();
+        Socket::open(NETLINK_NETFILTER)
+            .and_then(|mut socket| conntrack::forget_untranslated(&mut socket, is_meant))
+            .map(|gone| gone.len())
+            .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
     }
 
     /// End all connections of this node to endpoints whose node is lost. Programs get an error at once. Connections that

@@ -51,6 +51,31 @@ pub(super) fn forget(
             found.extend(parse(record, endpoints, established));
         })?;
     }
+    delete(socket, found)
+}
+
+/// Remove the records of UDP clients whose packets no rule has translated, if `is_meant` accepts the address to which they send.
+pub(super) fn forget_untranslated(
+    socket: &mut Socket,
+    mut is_meant: impl FnMut(SocketAddrV4) -> bool,
+) -> io::Result<Vec<Connection>> {
+    let untranslated = |record: &[u8]| {
+        let asked = attribute(record, &[ASKED])?;
+        let is_udp = attribute(asked, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8));
+        let connection = Connection { client: end(asked, 1)?, server: end(asked, 2)?, is_open: false };
+        (is_udp && end(attribute(record, &[ANSWERED])?, 1)? == connection.server)
+            .then(|| (asked.to_vec(), connection))
+    };
+    let mut found = Vec::new();
+    socket.ask(message(GET), NLM_F_DUMP, |answer| {
+        let record = untranslated(answer.content.get(4..).unwrap_or_default());
+        found.extend(record.filter(|(_, connection)| is_meant(connection.server)));
+    })?;
+    delete(socket, found)
+}
+
+/// Returns those that were still there.
+fn delete(socket: &mut Socket, found: Vec<(Vec<u8>, Connection)>) -> io::Result<Vec<Connection>> {
     let mut gone = Vec::new();
     for (asked, connection) in found {
         let mut delete = message(DELETE);

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 use super::services_tests::{Node, ask_udp_at, ask_within, nft, nodes, serve};
@@ -56,4 +56,32 @@ fn a_public_port_answers_on_every_node_but_only_at_its_address_and_for_its_proto
     });
     here.agent(|networks| networks.set_public_ports(&[])).unwrap();
     assert_eq!(within(&outside.path, || ask((here.address, 8080), false)), refused);
+}
+
+#[test]
+fn a_udp_client_that_sent_before_the_task_was_ready_reaches_it() {
+    let [node, outside]: [Node; 2] = nodes();
+    let container = node.container("task", 20002);
+    serve(&container.path(), 80, 'a');
+    node.enable();
+    let client = within(&outside.path, || UdpSocket::bind("0.0.0.0:0").unwrap());
+    // The agent holds the port like this.
+    let held = within(&node.path, || UdpSocket::bind("0.0.0.0:5140").unwrap());
+    let receive = |socket: &UdpSocket| {
+        let mut letter = [0];
+        socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        socket.recv(&mut letter).map(|_| char::from(letter[0])).unwrap()
+    };
+    let ask = |receiver: &UdpSocket| {
+        client.send_to(b"?", (node.address, 5140)).unwrap();
+        receive(receiver)
+    };
+    assert_eq!(ask(&held), '?');
+    let endpoints = vec![SocketAddrV4::new(node.address, 20002)];
+    let ports = [PublicPort { port: 5140, udp: true, address: None, endpoints }];
+    node.agent(|networks| networks.set_public_ports(&ports)).unwrap();
+    assert_eq!(ask(&held), '?', "the kernel keeps its first decision");
+    assert_eq!(node.agent(|networks| networks.admit_clients(&ports)).unwrap(), 1);
+    assert_eq!(ask(&client), 'a');
+    assert_eq!(node.agent(|networks| networks.admit_clients(&ports)).unwrap(), 0, "it stays with the task");
 }
