@@ -17,6 +17,8 @@ use crate::{
 /// Of all files that are read for `include`, and of a chain of `extends`.
 const MAX_FILES: usize = 64;
 pub(crate) const MAX_SERVICES: usize = 500;
+/// The variable that has the name of the stack.
+pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 struct Loader<'a> {
     disk: &'a dyn Disk,
@@ -35,16 +37,15 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     let usual = Some(base.join(".env"))
         .filter(|path| input.env_files.is_empty() && disk.is_directory(path) == Some(false));
     // The environment counts most, then the last file.
+    let mut values = BTreeMap::new();
     for path in input.env_files.iter().chain(&usual) {
-        let values = loader.variables.read_file(&read(disk, path, base, None)?, false)?;
-        loader
-            .variables
-            .values
-            .extend(values.into_iter().filter(|(name, _)| !input.variables.contains_key(name)));
+        loader.variables.read_file(&read(disk, path, base, None)?, false, &mut values)?;
     }
-    let name = input.stack.as_ref().unwrap_or(&input.directory);
-    let is_named = loader.variables.values.contains_key("COMPOSE_PROJECT_NAME");
-    loader.variables.values.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_lowercase());
+    values.append(&mut loader.variables.values);
+    values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
+    let (is_named, usual_name) = (values.contains_key(PROJECT_NAME), input.directory.to_lowercase());
+    values.entry(PROJECT_NAME.into()).or_insert_with(|| usual_name.clone());
+    loader.variables.values = values;
     let mut beside = ["yml", "yaml"].into_iter().filter_map(|ending| override_of(first, ending));
     let beside = beside.find(|path| input.files.len() == 1 && disk.is_directory(path) == Some(false));
     let mut all = loader.file(first, base, None)?;
@@ -52,8 +53,9 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
         merge("", &mut all, loader.file(path, base, None)?);
     }
     remove_resets(&mut all);
-    if !is_named && let Some(name) = all.text_of("name")? {
-        loader.variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.into());
+    if !is_named && let Some(name) = all.text_of("name")?.filter(|name| *name != usual_name) {
+        // The files may use the name as a variable, so they are read again with it.
+        return load(&Input { stack: Some(name.into()), ..input.clone() }, disk);
     }
     Ok((all, loader.variables))
 }
@@ -148,7 +150,8 @@ impl Loader<'_> {
         self.included.push(path.clone());
         let (base, outer) = (directory(&path), self.variables.values.clone());
         if self.disk.is_directory(&base.join(".env")) == Some(false) {
-            let own = self.variables.read_file(&read(self.disk, &base.join(".env"), base, None)?, false)?;
+            let mut own = BTreeMap::new();
+            self.variables.read_file(&read(self.disk, &base.join(".env"), base, None)?, false, &mut own)?;
             self.variables.values = own.into_iter().chain(outer.clone()).collect();
         }
         let mut file = self.file(&path, base, Some(&item.at))?;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     Disk, Facts, Input, Job, Stack,
-    load::{MAX_SERVICES, load},
+    load::{MAX_SERVICES, PROJECT_NAME, load},
     message::{Message, Result},
     service::{Project, Service},
     units::label,
@@ -22,8 +22,7 @@ const MAX_NAME: usize = 63;
 /// What is wrong in them, and what covey cannot do; in the order of their lines.
 pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> std::result::Result<Stack, Vec<Message>> {
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
-    let name = input.stack.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME")).map(|name| label(name));
-    let name = name.unwrap_or_default();
+    let name = variables.values.get(PROJECT_NAME).map(|name| label(name)).unwrap_or_default();
     let (notes, secrets) = (Vec::new(), BTreeMap::new());
     let mut project = Project { name, top: &top, disk, facts, variables, notes, secrets, sent_bytes: 0 };
     let active = active_services(input, &mut project).map_err(|error| vec![error])?;
@@ -152,12 +151,12 @@ fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
             }
             let job = to.job.name.clone();
             let service = &mut services[from];
-            // A link does not weaken a condition.
-            if need.condition != "started" || service.job.document["depends_on"][&job].is_null() {
-                service.set(&["depends_on", &job], need.condition, &need.at);
-            }
             if need.condition == "succeeded" {
+                // Not `depends_on`: after a failed migration, the tasks of the old version must still be able to restart.
                 service.push(&["after"], job, &need.at);
+            } else if need.condition != "started" || service.job.document["depends_on"][&job].is_null() {
+                // A link does not weaken a condition.
+                service.set(&["depends_on", &job], need.condition, &need.at);
             }
             service.needs.push(need);
         }

@@ -104,9 +104,14 @@ impl Variables {
     }
 
     /// Reads lines such as `NAME=value`, `export NAME="two\nlines" # comment` and `NAME='$literal'`. `raw`: quotes and dollars
-    /// have no meaning.
-    pub(crate) fn read_file(&mut self, source: &Arc<Source>, raw: bool) -> Result<BTreeMap<String, String>> {
-        let (mut all, mut rest) = (More::new(), source.text.trim_start());
+    /// have no meaning. `all`: the values of earlier files, which a line may use. It gets those of this one. Returns their names.
+    pub(crate) fn read_file(
+        &mut self,
+        source: &Arc<Source>,
+        raw: bool,
+        all: &mut More,
+    ) -> Result<Vec<String>> {
+        let (mut names, mut rest) = (Vec::new(), source.text.trim_start());
         while !rest.is_empty() {
             let (start, line) = (source.text.len() - rest.len(), rest.lines().next().unwrap_or(rest));
             let at = Place { source: source.clone(), span: start..start };
@@ -127,19 +132,22 @@ impl Variables {
                         unquote(&rest[opening..]).ok_or_else(|| at.says("a quote is not closed"))?;
                     end = opening + length;
                     end += rest[end..].find('\n').unwrap_or(rest.len() - end);
-                    Some(if value.starts_with('"') { self.expand(&text, &at, &all, 0)? } else { text })
+                    Some(if value.starts_with('"') { self.expand(&text, &at, all, 0)? } else { text })
                 }
                 Some(value) => {
                     let is_comment =
                         value.starts_with('#') && line[..line.len() - value.len()].ends_with(' ');
                     let value = if is_comment { "" } else { value.split(" #").next().unwrap_or(value) };
-                    Some(self.expand(value.trim_end(), &at, &all, 0)?)
+                    Some(self.expand(value.trim_end(), &at, all, 0)?)
                 }
             };
-            all.extend(value.map(|value| (name.to_owned(), value)));
+            if let Some(value) = value {
+                all.insert(name.to_owned(), value);
+                names.push(name.to_owned());
+            }
             rest = rest[end..].trim_start();
         }
-        Ok(all)
+        Ok(names)
     }
 }
 

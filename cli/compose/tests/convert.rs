@@ -66,6 +66,7 @@ fn keys_become_those_of_a_job() {
     let check = |command| json!({"command": command, "interval": "90s", "timeout": "30s", "start": "0s", "failures": 5});
     let cases = [
         (r#"command: sh -c 'echo $$A "b"'"#, "/task/args", json!(["sh", "-c", "echo $$A \"b\""])),
+        (r##"command: "--pass #x 'a #b' -v""##, "/task/args", json!(["--pass", "#x", "a #b", "-v"])),
         ("ports: [80]", "/public", json!(true)),
         ("platform: linux/arm64/v8", "/require", json!(["arch=arm64"])),
         ("entrypoint: [/e], command: [x]", "/task/command", json!(["/e"])),
@@ -230,6 +231,29 @@ fn variables_come_from_the_environment_and_from_files() {
 }
 
 #[test]
+fn a_file_of_variables_uses_its_own_values_and_then_those_of_earlier_files() {
+    let (first, second) = (("1.env", "HOST=a\nDB=d\n"), ("2.env", "HOST=b\nURL=$HOST/$DB\n"));
+    let of_service = stack(&[("c.yaml", &one("env_file: [1.env, 2.env]")), first, second]);
+    let text = one("environment: [URL]");
+    let named = |input: &mut Input| input.env_files = vec!["1.env".into(), "2.env".into()];
+    let of_command = with(&[("c.yaml", &text), first, second], &Facts::default(), named).unwrap();
+    for stack in [of_service, of_command] {
+        assert_eq!(job(&stack, "shop-a")["task"]["env"]["URL"], "b/d");
+    }
+}
+
+#[test]
+fn the_name_of_the_stack_is_also_that_in_its_variable() {
+    let text = format!("name: own\n{}", one("environment: {N: $COMPOSE_PROJECT_NAME}"));
+    let env = "COMPOSE_PROJECT_NAME=set";
+    for (env, given, wanted) in [("", None, "own"), (env, None, "set"), (env, Some("given"), "given")] {
+        let named = |input: &mut Input| input.stack = given.map(String::from);
+        let stack = with(&[("c.yaml", &text), (".env", env)], &Facts::default(), named).unwrap();
+        assert_eq!(job(&stack, &format!("{wanted}-a"))["task"]["env"]["N"], wanted);
+    }
+}
+
+#[test]
 fn files_are_merged_as_compose_does() {
     let first = "
 name: My_Site
@@ -316,7 +340,8 @@ services:
     let [web, migrate, db] = ["shop-web", "shop-migrate", "shop-my-db"].map(|name| job(&stack, name));
     assert_eq!(
         web["depends_on"],
-        json!({"shop-my-db": "ready", "shop-migrate": "succeeded", "shop-cache": "started"})
+        json!({"shop-my-db": "ready", "shop-cache": "started"}),
+        "a failed migration must not hold restarts"
     );
     assert_eq!(
         (&web["after"], &migrate["kind"], &migrate["retries"]),

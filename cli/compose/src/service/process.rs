@@ -1,5 +1,7 @@
 //! What runs in the container: its command, environment, health check and rights, and whether it is restarted.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
 
 use super::{Project, Service};
@@ -28,10 +30,16 @@ pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a s
     Ok(all)
 }
 
-/// A list, or a text that is split as a shell would.
+/// A list, or a text that is split as a shell would. But `#` begins no comment: a password or a colour may begin with it.
 fn words(node: &Node) -> Result<Vec<String>> {
-    let words = match &node.data {
-        Data::Text(text) => shlex::split(text).ok_or_else(|| node.at.says("a quote is not closed"))?,
+    // Unicode reserves it for such use inside a program.
+    const HASH: &str = "\u{ffff}";
+    let words: Vec<String> = match &node.data {
+        Data::Text(text) => {
+            let words = shlex::split(&text.replace('#', HASH));
+            let words = words.ok_or_else(|| node.at.says("a quote is not closed"))?;
+            words.iter().map(|word| word.replace(HASH, "#")).collect()
+        }
         _ => node.items()?.iter().map(|item| item.text().map(str::to_owned)).collect::<Result<_>>()?,
     };
     Ok(words.iter().map(|word| literal(word)).collect())
@@ -58,17 +66,16 @@ impl Service<'_> {
     }
 
     pub(super) fn environment(&mut self, project: &mut Project<'_>) -> Result {
-        let service = self.node;
+        let (service, mut values) = (self.node, BTreeMap::new());
         for item in service.items_of("env_file")? {
             let path = item.at.resolve(item.get("path").unwrap_or(item).text()?);
             if item.flag_of("required")? == Some(false) && project.disk.is_directory(&path).is_none() {
                 continue;
             }
             let source = load::read(project.disk, &path, &path, Some(&item.at))?;
-            for (name, value) in
-                project.variables.read_file(&source, item.text_of("format")? == Some("raw"))?
-            {
-                self.set(&["task", "env", &name], literal(&value), &item.at);
+            let raw = item.text_of("format")? == Some("raw");
+            for name in project.variables.read_file(&source, raw, &mut values)? {
+                self.set(&["task", "env", &name], literal(&values[&name]), &item.at);
             }
         }
         let Some(node) = service.get("environment") else { return Ok(()) };
