@@ -149,8 +149,7 @@ impl Command {
             Ok(Err(why)) => return (false, format!("`{shown}` was not run: {why}")),
             Err(why) => return (false, format!("`{shown}` was not run: {why}")),
         };
-        let text = String::from_utf8_lossy(&output.text);
-        let line: String = text.lines().next().unwrap_or_default().chars().take(MAX_SHOWN_CHARS).collect();
+        let line = last_line(&String::from_utf8_lossy(&output.text));
         let said = if line.is_empty() { String::new() } else { format!(": {line}") };
         match output.status {
             None => (false, format!("`{shown}` did not end within {timeout_ms} ms{said}")),
@@ -162,6 +161,12 @@ impl Command {
             },
         }
     }
+}
+
+/// The last line with text, shortened. Programs end with their error: curl after its progress, Python after its stack.
+fn last_line(output: &str) -> String {
+    let line = output.trim_end().rsplit(['\n', '\r']).next().unwrap_or_default();
+    line.chars().take(MAX_SHOWN_CHARS).collect()
 }
 
 /// Waits until all these ports accept connections. After [`ALL_PORTS_TIMEOUT`] one is enough, also one for UDP. A program that took
@@ -367,6 +372,12 @@ mod tests {
             let (ok, text) = once(&health, nobody).await;
             assert!(!ok && text.contains(word), "{text}");
         }
+    }
+
+    #[test]
+    fn of_a_commands_output_the_last_line_is_shown() {
+        let curl = "  % Total    % Received\n\r  0  0\rcurl: (22) error: 400\n\n";
+        assert_eq!([curl, ""].map(last_line), ["curl: (22) error: 400", ""]);
     }
 
     #[test]

@@ -241,7 +241,7 @@ impl NodeCore {
         let (ran, counts) = (task.run.is_some(), fault != Fault::External);
         // The check that ended it says more than its exit code.
         let unhealthy = task.record.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Unhealthy);
-        let check = task.record.reason.clone().filter(|_| ran && unhealthy && task.is_on_trial());
+        let check = task.record.reason.clone().filter(|_| ran && unhealthy);
         let why = check.as_deref().unwrap_or(why);
         // What prevented the start may pass, so a successor tries again.
         if (ran || counts) && self.fail_trial(copy, counts, why) || self.makes_way(copy, false) {

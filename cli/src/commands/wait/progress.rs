@@ -203,7 +203,7 @@ fn unready_task(target: &Target, task: &Task) -> UnreadyTask {
     } else if task.healthy == Some(false) {
         details.push_str(", unhealthy");
     } else if running && task.healthy.is_none() {
-        details.push_str(", not checked yet");
+        details.push_str(", no check has passed yet");
     }
     if let Some(reason) = task.reason.as_ref().filter(|reason| !reason.is_empty()) {
         details.push_str(&format!(": {}", printable(reason.trim_start_matches("stopping: "))));
