@@ -90,6 +90,11 @@ fn a_command_runs_and_its_exit_code_is_returned() {
     let input = File::open(cell.file("input", &sent)).unwrap();
     let output = cell.command(&["exec", "web/0", "--", "/busybox", "cat"]).stdin(input).output().unwrap();
     assert!(output.status.success() && output.stdout == sent, "{:?} {}", output.status, output.stdout.len());
+    // A file passes through no terminal.
+    let input = File::open(cell.path("input")).unwrap();
+    let output =
+        cell.command(&["exec", "-it", "web/0", "--", "/busybox", "cat"]).stdin(input).output().unwrap();
+    assert!(output.status.success() && output.stdout == sent, "{:?} {}", output.status, output.stdout.len());
     // A command that does not read its input ends anyway.
     let input = File::open(cell.path("input")).unwrap();
     let output = cell.command(&["exec", "web/0", "--", "/busybox", "true"]).stdin(input).output().unwrap();

@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    io::{self, Read, Write},
+    io::{self, IsTerminal, Read, Write},
     thread,
     time::Duration,
 };
@@ -31,12 +31,15 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     let TaskName { job, index } = task::running(args.target, session).await?;
     let mut env: std::collections::BTreeMap<String, String> =
         args.env.into_iter().map(|variable| (variable.0, variable.1)).collect();
-    if args.tty
-        && let Ok(term) = env::var("TERM")
-    {
+    // A terminal would change the bytes of a file or pipe, and take some of them for Ctrl-C.
+    let tty = args.tty && io::stdin().is_terminal();
+    if args.tty && !tty {
+        say!("note: -t has no effect, since standard input is not a terminal");
+    }
+    if tty && let Ok(term) = env::var("TERM") {
         env.entry("TERM".to_owned()).or_insert(term);
     }
-    let terminal = args.tty.then(size);
+    let terminal = tty.then(size);
     let call = Call::Attach(AttachCall::Exec {
         job,
         index,
@@ -48,13 +51,13 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     });
     let (_, (from, to)) = session.open_stream(call).await?;
 
-    let _raw = if args.tty { RawMode::begin() } else { None };
+    let _raw = if tty { RawMode::begin() } else { None };
     let (sender, sending) = part_sender(to);
     let window = SendWindow::new();
     let input = (sender.clone(), window.clone());
     thread::spawn(move || forward_stdin(&input.0, &input.1));
     let mut parts = Parts::new(from);
-    let ended = run_until_exit(&mut parts, &sender, &window, args.tty).await;
+    let ended = run_until_exit(&mut parts, &sender, &window, tty).await;
     if ended.is_err() {
         // The thread that reads standard input may keep its sender for ever, so the stream is closed here.
         drop(sender);
