@@ -6,6 +6,7 @@ pub(crate) mod alert;
 pub(crate) mod attach;
 pub(crate) mod cell;
 pub(crate) mod freeze;
+pub(crate) mod help;
 mod image;
 pub(crate) mod install;
 pub(crate) mod node_values;
@@ -275,7 +276,7 @@ pub(crate) enum Verb {
     Recover(recover::Recover),
     Upgrade(Upgrade),
     /// Promote, demote or remove nodes; stop orphaned containers
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Examples:\n  covey node rm n3\n  covey node promote w1")]
     Node(cell::Node),
     Cell(cell::Cell),
     Freeze(freeze::Freeze),
@@ -303,10 +304,10 @@ pub(crate) enum Verb {
     Token(cell::Token),
     Login(cell::Login),
     /// List the cells that you have logged in to, and select one
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Examples:\n  covey context ls\n  covey context use lab")]
     Context(cell::Context),
     /// Load, pull, list and remove images; log in to registries
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Examples:\n  covey image ls\n  covey image load app.tar")]
     Image(Image),
     /// List, back up, restore, move and remove the volumes of tasks
     #[command(subcommand, after_help = "Example: covey volume ls")]
@@ -315,7 +316,7 @@ pub(crate) enum Verb {
     #[command(subcommand, after_help = "Example: covey secret set db-password < password.txt")]
     Secret(secret::Secret),
     /// Run simulations offline, without an agent
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example: covey simulate overcommit --trace week.csv")]
     Simulate(simulate::Simulate),
 }
 
@@ -375,7 +376,7 @@ pub(crate) struct Logs {
     #[arg(short, long)]
     pub(crate) follow: bool,
     /// Print only the last lines [default: all]
-    #[arg(long, value_name = "LINES", value_parser = number::<u64>, allow_negative_numbers = true)]
+    #[arg(short = 'n', long, value_name = "LINES", value_parser = number::<u64>, allow_negative_numbers = true)]
     pub(crate) tail: Option<u64>,
     /// Only newer output: an age (10m) or a time (2026-05-04T12:00:00Z)
     #[arg(long, value_name = "TIME")]

@@ -35,7 +35,7 @@ mod upload;
 use std::{ffi::OsString, process::ExitCode};
 
 use clap::{
-    Parser,
+    CommandFactory as _, FromArgMatches as _,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
@@ -51,7 +51,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         let result = commands::install::package::run(step);
         return report(&mut Output::new(false), "run this step of the package", result, 1);
     }
-    match Cli::try_parse_from(&args) {
+    let matches = args::help::examples_first(Cli::command()).try_get_matches_from(&args);
+    match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => {
             let mut out = Output::new(cli.global.json);
             let action = commands::describe(&cli.verb);

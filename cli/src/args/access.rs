@@ -135,7 +135,7 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "TIME", conflicts_with = "follow")]
     pub(crate) until: Option<TimeArg>,
     /// Only the newest N entries
-    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_ENTRIES)))]
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_ENTRIES)))]
     pub(crate) tail: u32,
     /// Print new entries as they are written
     #[arg(short, long)]

@@ -8,6 +8,8 @@ use wire::JobName;
 use crate::names::TaskName;
 
 const FILE: &str = "\
+Example: covey alert set alerts.toml
+
 A file:
   [[receiver]]                            # only admins may name one
   name = \"ops\"
@@ -23,9 +25,7 @@ A file:
 
   [[alert]]
   name = \"waits\"
-  problem = \"pending\"                     # a kind of `covey why --json`
-
-Example: covey alert set alerts.toml";
+  problem = \"pending\"                     # a kind of `covey why --json`";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Alert {
@@ -60,7 +60,7 @@ pub(crate) enum Alert {
 /// Show the metrics of a task
 ///
 /// The job needs `metrics = { http = "/metrics", port = "http" }` below [task]. Its node reads them every 10 s, and keeps the last 360
-/// values of some series; NOW, MIN and MAX of a counter are its increase in a second. With a selector the task is asked now, for any series.
+/// values of some series; NOW, MIN and MAX of a counter are its increase in a second. With SERIES the task is asked now, also for others.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey metrics web/0\n  covey metrics web/0 'http_requests_total{code=~\"5..\"}'"
@@ -70,6 +70,6 @@ pub(crate) struct Metrics {
     #[arg(value_name = "JOB/INDEX")]
     pub(crate) task: TaskName,
     /// A metric, with conditions on its labels as in Prometheus
-    #[arg(value_name = "SELECTOR")]
+    #[arg(value_name = "SERIES")]
     pub(crate) select: Option<String>,
 }

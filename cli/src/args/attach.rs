@@ -22,9 +22,8 @@ pub(crate) struct Exec {
     /// Allocate a terminal, for shells and other interactive programs
     #[arg(short, long)]
     pub(crate) tty: bool,
-    /// No effect: standard input is always connected
-    // Accepted for users of docker and kubectl.
-    #[arg(short, long)]
+    /// For users of docker and kubectl. It has no effect: standard input is always connected
+    #[arg(short, long, hide = true)]
     pub(crate) interactive: bool,
     /// User of the image, as USER[:GROUP], names or numbers [default: the task's]
     #[arg(short, long, value_name = "USER")]

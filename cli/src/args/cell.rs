@@ -131,7 +131,7 @@ pub(crate) struct Grant {
     pub(crate) revoke: Vec<String>,
 }
 
-/// The rights, and examples.
+/// Examples, and the rights.
 fn grant_help() -> String {
     let rights: String = RIGHTS.iter().map(|(right, text)| format!("  {right:<24}{text}\n")).collect();
     let examples = "covey grant\n  covey grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey grant robot jobs:shop\n  covey \
@@ -141,7 +141,7 @@ fn grant_help() -> String {
         let lines: Vec<String> = names.chunks(6).map(|names| names.join(", ")).collect();
         verbs += &format!("  {who}:\n    {}\n", lines.join(",\n    "));
     }
-    format!("Rights:\n{rights}\nWho may use which verb:\n{verbs}\nExamples:\n  {examples}")
+    format!("Examples:\n  {examples}\n\nRights:\n{rights}\nWho may use which verb:\n{verbs}")
 }
 
 /// Set or remove labels of a node, for `require`, `prefer` and `spread` of jobs

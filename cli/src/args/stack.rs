@@ -46,7 +46,9 @@ pub(crate) enum Stack {
         #[arg(value_name = "STACK", value_parser = crate::names::parse_job)]
         stack: JobName,
     },
-    /// Stop and remove all jobs of a stack, and the secrets that its file has set; its volumes are deleted after a day
+    /// Stop and remove all jobs of a stack, and the secrets that its file has set
+    ///
+    /// Its volumes are deleted after a day.
     #[command(after_help = "Example: covey stack rm shop")]
     Rm {
         /// NAME or OWNER/NAME

@@ -3,7 +3,7 @@
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::{markdown, row};
-use crate::args::Cli;
+use crate::args::{Cli, help::Texts};
 
 const INTRODUCTION: &str = "\
 # Commands
@@ -38,8 +38,10 @@ fn verbs(of: &Command) -> Vec<&Command> {
 fn section(text: &mut String, parent: &str, verb: &Command, is_global: &dyn Fn(&Arg) -> bool) {
     let name = format!("{parent} {}", verb.get_name());
     *text += &format!("\n{} {name}\n", "#".repeat(name.split(' ').count()));
-    let about = verb.get_long_about().or(verb.get_about()).map(ToString::to_string).unwrap_or_default();
-    for paragraph in about.split("\n\n") {
+    let Texts { examples, description, appendix } = Texts::of(verb);
+    *text += &format!("\n{}\n", markdown(&verb.get_about().unwrap().to_string()));
+    *text += &verbatim(&examples);
+    for paragraph in description.split_terminator("\n\n") {
         // Its lines were broken on purpose.
         *text += &if paragraph.contains('\n') {
             verbatim(paragraph)
@@ -49,8 +51,8 @@ fn section(text: &mut String, parent: &str, verb: &Command, is_global: &dyn Fn(&
     }
     *text += &verbatim(&verb.clone().render_usage().to_string());
     *text += &table(verb.get_arguments().filter(|arg| !is_global(arg)));
-    if let Some(examples) = verb.get_after_long_help().or(verb.get_after_help()) {
-        *text += &verbatim(&examples.to_string());
+    if !appendix.is_empty() {
+        *text += &verbatim(&appendix);
     }
     verbs(verb).into_iter().for_each(|below| section(text, &name, below, is_global));
 }

@@ -189,38 +189,12 @@ fn invalid_arguments_exit_with_2_and_the_valid_form() {
 #[test]
 fn help_has_an_overview_and_examples() {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
-    // A test of `args::overview` compares the verbs with those that exist.
-    let overview = fake.covey(&["--help"]).out;
-    let verbs = overview
-        .lines()
-        .filter_map(|line| line.strip_prefix("  ")?.split("  ").next())
-        .filter(|verbs| !verbs.is_empty());
-    let verbs: Vec<&str> =
-        verbs.flat_map(|verbs| verbs.split(", ")).filter_map(|verb| verb.split(' ').next()).collect();
-    assert!(verbs.len() >= 30, "{verbs:?}");
-    for verb in verbs {
-        let help = fake.covey(&[verb, "--help"]).out;
-        assert!(
-            help.contains("Example") || ["image", "node", "context", "simulate"].contains(&verb),
-            "{verb}: {help}"
-        );
-    }
-    for verb in [
-        "simulate overcommit",
-        "image load",
-        "image ls",
-        "image rm",
-        "volume ls",
-        "volume rm",
-        "node rm",
-        "node prune",
-        "cell set",
-        "context ls",
-        "context use",
-    ] {
-        let args: Vec<_> = verb.split(' ').chain(["--help"]).collect();
-        assert!(fake.covey(&args).out.contains("Example"), "{verb}");
-    }
+    // Tests of `args::overview` and `args::help` go through all verbs.
+    let help = fake.covey(&["image", "ls", "--help"]).out;
+    assert!(
+        help.starts_with("List images and the nodes that have them\n\nExample: covey image ls\n\nUsage: "),
+        "{help}"
+    );
     let bare = Finished::of(fake.command(&[]).output().unwrap());
     assert!(bare.code == Some(2) && bare.err.contains("See what runs"), "{bare:?}");
 }

@@ -9,7 +9,7 @@ use clap_mangen::{
     roff::{Roff, roman},
 };
 
-use crate::args::Cli;
+use crate::args::{Cli, help::Texts};
 
 /// Writes `covey.bash`, `_covey` (zsh), `covey.fish`, and a page `covey-VERB.1` for each verb.
 pub(super) fn write(dir: &Path) -> io::Result<()> {
@@ -28,17 +28,25 @@ fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
         .source(concat!("covey ", env!("CARGO_PKG_VERSION")));
     let mut text = Vec::new();
     page.render(&mut text)?;
-    if let Some(examples) = command.get_after_help().map(ToString::to_string) {
-        // clap_mangen would join their lines into one paragraph.
-        let mut section = Roff::new();
-        section.control("SH", ["EXAMPLES"]).control("nf", []);
-        for line in examples.lines().filter(|line| *line != "Examples:") {
-            section.text([roman(line.trim_start_matches("Example:").trim_start())]);
-        }
-        section.control("fi", []).to_writer(&mut text)?;
-    }
-    fs::write(dir.join(page.get_filename()), text)?;
+    let Texts { examples, appendix, .. } = Texts::of(command);
+    let examples =
+        verbatim("EXAMPLES", examples.trim_start_matches("Examples:").trim_start_matches("Example:"));
+    let text = String::from_utf8_lossy(&text).replacen(".SH SYNOPSIS", &(examples + ".SH SYNOPSIS"), 1);
+    fs::write(dir.join(page.get_filename()), text + &verbatim("NOTES", &appendix))?;
     command.get_subcommands().filter(|verb| !verb.is_hide_set()).try_for_each(|verb| write_pages(verb, dir))
+}
+
+/// A section whose lines stay as they are: clap_mangen would join them into one paragraph. Empty if `text` is.
+fn verbatim(title: &str, text: &str) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
+    let mut section = Roff::new();
+    section.control("SH", [title]).control("nf", []);
+    for line in text.trim().lines() {
+        section.text([roman(line.trim_start())]);
+    }
+    section.control("fi", []).render()
 }
 
 #[cfg(test)]
@@ -53,7 +61,9 @@ mod tests {
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
         let completions = ["covey.bash", "_covey", "covey.fish"].map(read);
         for verb in Cli::command().get_subcommands().map(Command::get_name) {
-            assert!(read(&format!("covey-{verb}.1")).contains(".SH SYNOPSIS"), "{verb}");
+            let page = read(&format!("covey-{verb}.1"));
+            let sections: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix(".SH ")).collect();
+            assert_eq!(sections[..3], ["NAME", "EXAMPLES", "SYNOPSIS"], "{verb}");
             assert!(completions.iter().all(|text| text.contains(verb)), "{verb}");
         }
         assert!(read("covey-join.1").contains("\ncovey join n1 \\-\\-token @token\n"));
