@@ -98,13 +98,13 @@ pub fn open(saved: &SavedSecrets, opener: &Opener) -> Result<Opened, Refusal> {
             let mut lock = scrypt::Identity::new(SecretString::from(passphrase.as_str()));
             lock.set_max_work_factor(MAX_WORK_FACTOR);
             match age::decrypt(&lock, &STANDARD.decode(locked).map_err(failed)?) {
-                Err(DecryptError::DecryptionFailed) => return Err(wrong("the passphrase is wrong")),
+                Err(DecryptError::DecryptionFailed) => return Err(wrong("the password is wrong")),
                 key => String::from_utf8(key.map_err(failed)?).map_err(failed)?,
             }
         }
         (None, Opener::Key(text)) => text.clone(),
         (Some(_), Opener::Key(_)) => {
-            return Err(wrong("its secrets are sealed to a passphrase: use --passphrase-file"));
+            return Err(wrong("its secrets are sealed to a password: use --password-file"));
         }
         (None, Opener::Passphrase(_)) => {
             return Err(wrong("its secrets are sealed to a key: use --key-file"));

@@ -124,7 +124,7 @@ pub(super) async fn send(text: &str, out: &mut Out) -> Result<(), Stopped> {
 /// The snapshot has no nodes, the question names what does not exist, or the ledger would refuse the change.
 pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> Result<Value, Refusal> {
     if snapshot.reports.is_empty() {
-        let hint = Some("`covey snapshot save FILE` saves them, without --passphrase-file and --key");
+        let hint = Some("`covey snapshot save FILE` saves them, without --password-file and --key");
         return Err(Refusal::new("invalid", "the snapshot does not describe the nodes", hint));
     }
     let coverage = Coverage { missing: snapshot.missing(), ..Coverage::default() };

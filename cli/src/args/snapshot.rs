@@ -9,11 +9,11 @@ use placement::job::backup::DEFAULT_KEPT_BACKUPS;
 pub(crate) enum Snapshot {
     /// Write the jobs, settings, quotas, rights and secrets of the cell to a file
     ///
-    /// Secrets and the receivers of alerts are left out unless they can be sealed to a passphrase or a key. No member, token,
+    /// Secrets and the receivers of alerts are left out unless they can be sealed to a password or a key. No member, token,
     /// login or key of the cell is saved. A FILE without secrets also describes the machines, for `covey whatif --snapshot`.
     /// It contains the environment variables of all jobs, so only admins may save one, and only its owner can read the file.
     #[command(
-        after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --passphrase-file password\n  \
+        after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --password-file password\n  \
                       covey snapshot save --stored"
     )]
     Save(Save),
@@ -24,8 +24,8 @@ pub(crate) enum Snapshot {
     ///
     /// It says what it will start, change and stop, and asks. Jobs that are as they were saved go on. The cell may be another
     /// one: its nodes stay, and users have to log in again. Volumes are not in a snapshot: see `covey volume restore`.
-    #[command(after_help = "Examples:\n  covey snapshot restore cell.json --passphrase-file password\n  \
-                      covey snapshot restore --stored 4bba301e --passphrase-file password --dry-run")]
+    #[command(after_help = "Examples:\n  covey snapshot restore cell.json --password-file password\n  \
+                      covey snapshot restore --stored 4bba301e --password-file password --dry-run")]
     Restore(Restore),
     /// List the snapshots in the cell's store
     #[command(after_help = "Example: covey snapshot ls")]
@@ -52,13 +52,13 @@ pub(crate) struct Save {
     #[arg(value_name = "FILE", required_unless_present = "stored")]
     pub(crate) file: Option<PathBuf>,
     /// Seal the secrets to the first line of this file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) passphrase_file: Option<PathBuf>,
+    #[arg(long, alias = "passphrase-file", value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
     /// Seal the secrets to this public key of age
-    #[arg(long, value_name = "KEY", conflicts_with = "passphrase_file")]
+    #[arg(long, value_name = "KEY", conflicts_with = "password_file")]
     pub(crate) key: Option<String>,
     /// Save to the cell's store instead, with the secrets sealed to its password
-    #[arg(long, conflicts_with_all = ["file", "passphrase_file", "key"])]
+    #[arg(long, conflicts_with_all = ["file", "password_file", "key"])]
     pub(crate) stored: bool,
 }
 
@@ -77,13 +77,13 @@ pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) source: Source,
     /// Open the secrets with the first line of this file; for --stored, the store's password
-    #[arg(long, value_name = "FILE")]
-    pub(crate) passphrase_file: Option<PathBuf>,
+    #[arg(long, alias = "passphrase-file", value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
     /// Open the secrets with the private key in this file of age-keygen
-    #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
+    #[arg(long, value_name = "FILE", conflicts_with = "password_file")]
     pub(crate) key_file: Option<PathBuf>,
     /// Leave the secrets and the receivers of alerts out
-    #[arg(long, conflicts_with_all = ["passphrase_file", "key_file"])]
+    #[arg(long, conflicts_with_all = ["password_file", "key_file"])]
     pub(crate) without_secrets: bool,
     /// Do not stop the jobs that the snapshot lacks
     #[arg(long)]

@@ -32,8 +32,8 @@ use crate::{
 
 pub(super) async fn snapshot(args: Snapshot, session: &Session, out: &mut Output) -> Result<(), Failure> {
     match args {
-        Snapshot::Save(Save { file: Some(file), passphrase_file, key, .. }) => {
-            let call = match (passphrase_file, key) {
+        Snapshot::Save(Save { file: Some(file), password_file, key, .. }) => {
+            let call = match (password_file, key) {
                 (Some(path), _) => {
                     let (recipient, key) = ::agent::secrets::saved::new_key(&first_line(&path)?)?;
                     Call::Backup(BackupCall::SaveSnapshot { recipient, key: Some(key) })
@@ -138,7 +138,7 @@ fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
     let receivers = snapshot.ledger.settings.alerts.receivers.len();
     if receivers > 0 && snapshot.secrets.is_none() {
         text += &format!(
-            "\nreceivers of alerts that are left out: {receivers}; --passphrase-file or --key seals them into it"
+            "\nreceivers of alerts that are left out: {receivers}; --password-file or --key seals them into it"
         );
     }
     if !missing.is_empty() {
@@ -147,7 +147,7 @@ fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
     let (secrets, omitted) = (snapshot.secrets.map_or(0, |it| it.count), snapshot.omitted_secrets);
     if omitted > 0 {
         text +=
-            &format!("\nsecrets that are left out: {omitted}; --passphrase-file or --key seals them into it");
+            &format!("\nsecrets that are left out: {omitted}; --password-file or --key seals them into it");
     }
     let saved = json!({
         "file": file, "bytes": bytes.len(), "nodes": nodes, "jobs": jobs, "tasks": tasks, "missing": missing,

@@ -135,7 +135,7 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
     }
     let secrets = match &snapshot.secrets {
         Some(saved) => {
-            format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "passphrase" } else { "key" })
+            format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "password" } else { "key" })
         }
         None if snapshot.omitted_secrets > 0 => format!("{} left out", snapshot.omitted_secrets),
         None => "0".into(),

@@ -313,13 +313,13 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     );
     set_directory(&old, store.path(), &password);
     assert!(ok(&old, &format!("snapshot save {file}")).contains("secrets that are left out: 1"));
-    ok(&old, &format!("snapshot save {file} --passphrase-file {password}"));
+    ok(&old, &format!("snapshot save {file} --password-file {password}"));
     ok(&old, "snapshot save --stored");
     assert_eq!(document(&new, &format!("snapshot show {file}"))["sealed_to"], "passphrase");
 
     new.run_job(&SINGLETON.replace("\"one\"", "\"other\"").replace("secrets", "#"));
     let (restore, saved) =
-        (format!("snapshot restore {file} --passphrase-file {password}"), fs::read_to_string(&file).unwrap());
+        (format!("snapshot restore {file} --password-file {password}"), fs::read_to_string(&file).unwrap());
     assert!(
         !saved.contains("correct horse") && !saved.contains("logins") && !saved.contains("sealed"),
         "{saved}"
@@ -340,8 +340,8 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     refused(&new, &format!("snapshot restore {file} --yes"), "has sealed secrets");
     refused(
         &new,
-        &format!("snapshot restore {file} --yes --passphrase-file {file}"),
-        "the passphrase is wrong",
+        &format!("snapshot restore {file} --yes --password-file {file}"),
+        "the password is wrong",
     );
     refused(
         &new,
@@ -355,6 +355,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_eq!(document(&new, "secret ls")["items"], json!([]));
 
     set_directory(&new, store.path(), &password);
+    // The option's name in 0.2.0.
     ok(&new, &format!("snapshot restore --stored --yes --passphrase-file {password}"));
     let ((before, value), (after, restored)) = (environment(&old), environment(&new));
     assert!(after > before && restored == value, "{before} {after} {restored}");

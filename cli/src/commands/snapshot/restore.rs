@@ -76,11 +76,11 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
 fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {
     let sealed = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 || sealed.receivers.is_some());
     let Some(sealed) = sealed.filter(|_| !args.without_secrets) else { return Ok(Opened::default()) };
-    let opener = match (&args.passphrase_file, &args.key_file) {
+    let opener = match (&args.password_file, &args.key_file) {
         (Some(path), _) => Opener::Passphrase(secret::first_line(path)?),
         (_, Some(path)) => Opener::Key(secret::small_file(path)?),
         (None, None) => {
-            let option = if sealed.key.is_some() { "--passphrase-file" } else { "--key-file" };
+            let option = if sealed.key.is_some() { "--password-file" } else { "--key-file" };
             let hint = format!("{option} FILE opens them; --without-secrets leaves them out");
             return Err(Refusal::new("invalid", "the snapshot has sealed secrets", Some(&hint)).into());
         }
