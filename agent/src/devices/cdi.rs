@@ -7,7 +7,7 @@ use std::{
 
 use agent_core::device::Device;
 use placement::job::name::is_label;
-use yaml_rust2::{Yaml, YamlLoader};
+use serde_json::Value;
 
 use super::Sources;
 
@@ -15,12 +15,12 @@ use super::Sources;
 const DIRECTORIES: [&str; 2] = ["/var/run/cdi", "/etc/cdi"];
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-fn items(list: &Yaml) -> &[Yaml] {
-    list.as_vec().map_or(&[], Vec::as_slice)
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The paths of an entry in the container and on the node.
-fn paths<'y>(entry: &'y Yaml, key: &'y str) -> Option<(&'y str, &'y str)> {
+fn paths<'y>(entry: &'y Value, key: &'y str) -> Option<(&'y str, &'y str)> {
     let inside = entry[key].as_str()?;
     Some((inside, entry["hostPath"].as_str().unwrap_or(inside)))
 }
@@ -44,8 +44,9 @@ impl Sources {
             return Err("it is larger than 1 MiB".into());
         }
         // JSON is YAML, too.
-        let documents = YamlLoader::load_from_str(&io::read_to_string(file.take(MAX_FILE_BYTES))?)?;
-        let spec = documents.first().ok_or("it is empty")?;
+        let text = io::read_to_string(file.take(MAX_FILE_BYTES))?;
+        let spec: Value =
+            serde_saphyr::from_str_with_options(&text, serde_saphyr::options! { with_snippet: false })?;
         let class = spec["kind"].as_str().and_then(|kind| Some(kind.split_once('/')?.1));
         let class = class.filter(|class| is_label(class)).ok_or("`kind` must be like vendor.com/gpu")?;
         let mut shared = Device { resource: class.into(), ..Device::default() };
@@ -62,7 +63,7 @@ impl Sources {
         Ok(all)
     }
 
-    fn apply_edits(&self, edits: &Yaml, device: &mut Device) {
+    fn apply_edits(&self, edits: &Value, device: &mut Device) {
         let owned = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
         device
             .files

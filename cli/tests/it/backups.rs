@@ -338,11 +338,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
         refused(&new, &restore, why);
     }
     refused(&new, &format!("snapshot restore {file} --yes"), "has sealed secrets");
-    refused(
-        &new,
-        &format!("snapshot restore {file} --yes --password-file {file}"),
-        "the password is wrong",
-    );
+    refused(&new, &format!("snapshot restore {file} --yes --password-file {file}"), "the password is wrong");
     refused(
         &new,
         &format!("volume store set {} --password-file /etc/passwd", store.path().display()),
