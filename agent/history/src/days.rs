@@ -72,11 +72,10 @@ impl Directory {
     }
 
     /// Sums one day of one file that has new minutes. Returns whether there was one.
-    pub fn sum_next_day(&mut self) -> bool {
+    pub(crate) fn sum_next_day(&mut self) -> bool {
         let sum = |db: &Connection, directory: &Directory| -> Result<bool> {
             for (id, file) in &directory.files {
-                let (name, sql) =
-                    (format!("{}-{}", id.node, id.number), "SELECT last_minute FROM summed WHERE file = ?");
+                let (name, sql) = (file::name(*id), "SELECT last_minute FROM summed WHERE file = ?");
                 let summed = db.query_row(sql, [&name], |row| uint(row, 0)).optional()?.unwrap_or(0);
                 // The writes and queries of a damaged history file report it.
                 let Ok(Some((sums, last))) = next_day(*id, file, summed) else { continue };
@@ -96,8 +95,7 @@ impl Directory {
                 format!("SELECT DISTINCT time_s FROM days ORDER BY 1 DESC LIMIT 1 OFFSET {RETENTION_DAYS}");
             let by_clock = int(now_s.saturating_sub((RETENTION_DAYS + 1) * DAY_S));
             db.execute(&format!("DELETE FROM days WHERE time_s < min(?, ({oldest}))"), [by_clock])?;
-            let files: Vec<_> =
-                directory.files.keys().map(|id| format!("{}-{}", id.node, id.number)).collect();
+            let files: Vec<_> = directory.files.keys().copied().map(file::name).collect();
             let files = serde_json::json!(files).to_string();
             Ok(db.execute("DELETE FROM summed WHERE file NOT IN (SELECT value FROM json_each(?))", [files])?)
         });
@@ -171,7 +169,7 @@ fn next_day(id: FileId, file: &File, summed: u64) -> Result<Option<(Vec<DailySum
 
 /// What all versions of a sum have in common: the hash FNV-1a of its key.
 fn id(sum: &DailySum) -> i64 {
-    let key = format!("{}-{} {} {} {}", sum.file.node, sum.file.number, sum.time_s, sum.band, sum.owner);
+    let key = format!("{} {} {} {}", file::name(sum.file), sum.time_s, sum.band, sum.owner);
     fnv1a(key.bytes()).cast_signed()
 }
 

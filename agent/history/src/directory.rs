@@ -91,7 +91,7 @@ impl Directory {
     }
 
     fn path(&self, id: FileId) -> PathBuf {
-        self.path.join(format!("{}-{}.db", id.node, id.number))
+        self.path.join(file::name(id) + ".db")
     }
 
     /// The files that a node has recorded, oldest first.

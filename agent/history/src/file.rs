@@ -6,7 +6,7 @@ use host::private_files;
 use rusqlite::{Connection, OptionalExtension};
 use wire::{
     EventRecord,
-    history::{Answer, Batch, Minute, Position, Query},
+    history::{Answer, Batch, FileId, Minute, Position, Query},
 };
 
 use crate::{
@@ -216,6 +216,11 @@ impl File {
         self.transaction(usage::delete_unused_subjects)?;
         Ok(self.db.query_row("PRAGMA wal_checkpoint", [], |_| Ok(()))?)
     }
+}
+
+/// `NODE-NUMBER`.
+pub(crate) fn name(id: FileId) -> String {
+    format!("{}-{}", id.node, id.number)
 }
 
 /// Deletes a database with its logs.

@@ -123,17 +123,13 @@ impl History {
     /// Answers from all that this node has recorded so far, and lists the copies that it has. With `copy`, answers from that
     /// copy only.
     pub async fn read(&self, query: Query, copy: Option<FileId>) -> Answer {
-        let turn = self.queries.clone().acquire_owned().await;
-        let read = move |directory: &mut Directory| {
-            let _turn = turn;
-            directory.read(&query, copy)
-        };
-        self.call(true, read).await.unwrap_or_default()
+        self.query(true, move |directory| Ok(directory.read(&query, copy))).await.unwrap_or_default()
     }
 
     /// Like `call`, in the turn of a query.
     async fn query<T: Send + 'static>(
         &self,
+        flush: bool,
         work: impl FnOnce(&mut Directory) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let turn = self.queries.clone().acquire_owned().await;
@@ -141,7 +137,7 @@ impl History {
             let _turn = turn;
             work(directory)
         };
-        self.call(false, work).await.unwrap_or(Err(Error::Refused("the agent is ending")))
+        self.call(flush, work).await.unwrap_or(Err(Error::Refused("the agent is ending")))
     }
 
     /// The next rows of a scan. Before the first page of daily sums, those are brought up to date.
@@ -152,12 +148,12 @@ impl History {
         if request.file.is_none() && request.from.is_none() {
             self.sum_days().await;
         }
-        self.query(move |directory| directory.page(&request)).await
+        self.query(false, move |directory| directory.page(&request)).await
     }
 
     /// Adds all new minutes to the daily sums. Other work goes on between the days.
     pub async fn sum_days(&self) {
-        while let Ok(true) = self.query(|directory| Ok(directory.sum_next_day())).await {}
+        while let Ok(true) = self.query(false, |directory| Ok(directory.sum_next_day())).await {}
     }
 
     /// Deletes daily sums that are older than a year.
@@ -175,7 +171,7 @@ impl History {
     /// # Errors
     /// They cannot be read.
     pub async fn sums_of(&self, node: NodeId, skipped: usize) -> Result<Vec<DailySum>> {
-        self.query(move |directory| directory.sums_of(node, skipped)).await
+        self.query(false, move |directory| directory.sums_of(node, skipped)).await
     }
 
     /// Adds daily sums that another node has sent.
@@ -183,7 +179,7 @@ impl History {
     /// # Errors
     /// They are not valid, there are too many, or the disk does not take them.
     pub async fn store_sums(&self, sums: Vec<DailySum>) -> Result<()> {
-        self.query(move |directory| directory.store_sums(&sums)).await
+        self.query(false, move |directory| directory.store_sums(&sums)).await
     }
 
     /// Changes when this node has written rows of its own.

@@ -134,13 +134,11 @@ fn measured(row: &Row<'_>) -> Result<Measured> {
 
 /// `first`: the column of the owner.
 fn subject(row: &Row<'_>, first: usize) -> Result<Subject> {
-    let band: String = row.get(first + 3)?;
-    let band = Band::ALL.into_iter().find(|known| known.as_str() == band).unwrap_or(Band::Free);
     Ok(Subject {
         owner: row.get(first)?,
         job: row.get(first + 1)?,
         index: row.get(first + 2)?,
-        band,
+        band: row.get::<_, String>(first + 3)?.parse().unwrap_or(Band::Free),
         in_alloc: row.get(first + 4)?,
     })
 }

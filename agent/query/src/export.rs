@@ -82,7 +82,7 @@ impl Encoder {
 }
 
 /// A line of CSV, with quotes as in RFC 4180.
-pub fn csv_line(values: &[Value]) -> String {
+fn csv_line(values: &[Value]) -> String {
     let field = |value: &Value| match value {
         Value::Null => String::new(),
         Value::String(text) if text.is_empty() || text.contains([',', '"', '\n', '\r']) => {

@@ -34,7 +34,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::admission::{Connections, Seat};
+use crate::admission::Connections;
 
 /// For a handshake, the head of the next request, and a body.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,17 +105,8 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Serves the requests of one connection.
-pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: Seat) {
-    serve_with(stream, router, seat).await;
-}
-
-/// The same. Each request has `seat` among its extensions.
-pub(crate) async fn serve_with(
-    stream: Box<dyn Io>,
-    router: Router,
-    seat: impl Clone + Send + Sync + 'static,
-) {
+/// Serves the requests of one connection. Each has `seat` among its extensions.
+pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: impl Clone + Send + Sync + 'static) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
     // Without this, hyper would copy each answer, and the copy would not count for its login.
@@ -183,6 +174,7 @@ mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
 
     use super::*;
+    use crate::admission::Seat;
 
     #[tokio::test]
     async fn the_connection_of_a_reader_who_never_reads_is_closed() {

@@ -23,6 +23,12 @@ pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
+/// The value of the header `Authorization: Bearer`.
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, secret) = header(headers, "authorization")?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(secret)
+}
+
 /// Checks `Host` against DNS rebinding, and `Origin` and `Sec-Fetch-Site` against requests of other sites.
 pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<(), Refusal> {
     let host = header(headers, "host").unwrap_or_default();

@@ -9,7 +9,7 @@ use axum::{
     routing::get,
 };
 
-use crate::{admission::Seat, backend::Backend, error::Error, guard::header};
+use crate::{admission::Seat, backend::Backend, error::Error, guard::bearer};
 
 /// What Prometheus asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +44,7 @@ async fn answer(
     request: Request,
 ) -> Result<Response, Error> {
     let (head, _) = request.into_parts();
-    let given = header(&head.headers, "authorization").and_then(|value| value.split_once(' '));
-    let token =
-        given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map_or("", |(_, token)| token);
+    let token = bearer(&head.headers).unwrap_or_default();
     let text = backend.metrics(page, (!is_root).then(|| token.to_owned())).await?;
     head.extensions.get().into_iter().for_each(Seat::confirm);
     Ok(([("content-type", kind), ("x-content-type-options", "nosniff")], text).into_response())

@@ -10,7 +10,7 @@ use axum::{
 use flate2::{Compression, write::GzEncoder};
 use placement::ledger::Refusal;
 
-use crate::error::Error;
+use crate::{error::Error, guard::header};
 
 /// The version of covey, and a hash of the page's files.
 pub(crate) const BUILD: &str = env!("COVEY_BUILD");
@@ -55,7 +55,7 @@ fn respond(name: &str, caching: &'static str, request: &HeaderMap) -> Option<Res
     }
     let ((_, text), compressed) = FILES.iter().zip(&COMPRESSED).find(|(file, _)| file.0 == name)?;
     let headers = [("content-type", kind), ("cache-control", caching), ("vary", "accept-encoding")];
-    let encodings = request.get("accept-encoding").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let encodings = header(request, "accept-encoding").unwrap_or_default();
     if encodings.split(',').any(|encoding| encoding.trim() == "gzip")
         && let Some(bytes) = compressed.get_or_init(|| gzip(&linked(text)))
     {

@@ -33,7 +33,7 @@ use crate::{
     backend::{Account, Backend, Client},
     connection::{self, READ_TIMEOUT, Tls},
     error::{Error, invalid, misuse},
-    guard::{self, Place, header},
+    guard::{self, Place, bearer, header},
     input::Input,
     keys::{Caller, Key, Keys, hash, unauthenticated},
     lock, metrics, openapi, page,
@@ -65,11 +65,8 @@ impl Server {
 
     /// Serves one connection without keys. The caller has checked that its peer is root.
     pub fn serve_root(&self, stream: UnixStream) -> BoxFuture<'static, ()> {
-        Box::pin(connection::serve(
-            connection::with_write_timeout(Box::new(stream)),
-            self.0.clone(),
-            Seat::default(),
-        ))
+        let stream = connection::with_write_timeout(Box::new(stream));
+        Box::pin(connection::serve(stream, self.0.clone(), Seat::default()))
     }
 
     /// A server for [`Server::serve_task`].
@@ -80,7 +77,7 @@ impl Server {
     /// Serves one connection to the socket of a task.
     pub fn serve_task(&self, stream: UnixStream, task: TaskClient) -> BoxFuture<'static, ()> {
         let stream = connection::with_write_timeout(Box::new(stream));
-        Box::pin(connection::serve_with(stream, self.0.clone(), task))
+        Box::pin(connection::serve(stream, self.0.clone(), task))
     }
 
     /// Serves requests that have a key; does not return. Without `tls` the listener must be on loopback.
@@ -200,12 +197,9 @@ impl Shared {
         if matches!(self.place, Place::Socket) {
             return Ok(self.client(None));
         }
-        match header(headers, "authorization").and_then(|value| value.split_once(' ')) {
-            Some((scheme, secret)) if scheme.eq_ignore_ascii_case("bearer") => {
-                Ok(self.client(Some((secret.into(), self.keys.find(secret)?))))
-            }
-            _ => Err(unauthenticated("the request has no header `Authorization: Bearer KEY`")),
-        }
+        let missing = || unauthenticated("the request has no header `Authorization: Bearer KEY`");
+        let secret = bearer(headers).ok_or_else(missing)?;
+        Ok(self.client(Some((secret.into(), self.keys.find(secret)?))))
     }
 
     fn client(&self, key: Option<(String, Key)>) -> Client {

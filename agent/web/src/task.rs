@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     backend::{Account, Backend, MAX_BUFFERED_BYTES},
-    guard::header,
+    guard::bearer,
     keys::Caller,
 };
 
@@ -44,8 +44,6 @@ impl TaskClient {
     }
 
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Arc<Account>, Refusal> {
-        let given = header(headers, "authorization").and_then(|value| value.split_once(' '));
-        let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        (self.check)(given.map_or("", |(_, credential)| credential)).map(|()| self.account.clone())
+        (self.check)(bearer(headers).unwrap_or_default()).map(|()| self.account.clone())
     }
 }

@@ -6,7 +6,7 @@ use placement::{
     ledger::{NewBounds, Refusal, Role},
     resources::Resources,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use wire::{
     Call, ChangeCall, ReadCall,
     audit::{AuditEntry, AuditFilter},
@@ -44,24 +44,12 @@ pub(super) fn routes() -> Vec<Route> {
             ttl_ms: u64 = 86_400_000,
             /// 32 random hex digits. Needed with an Idempotency-Key, since the cell keeps only the hash.
             secret: Option<String>,
-        ) -> NewToken, |c| {
-            let secret = token_secret(c, secret)?;
-            let call = ChangeCall::Token { hash: hash(&secret), role, name, uses, ttl_ms };
-            let made: Token = serde_json::from_value(c.ask(Call::Change(call)).await?).map_err(invalid)?;
-            let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
-            json!(NewToken::new(token, made))
-        }),
+        ) -> NewToken, |c| new_token(c, secret, |hash| ChangeCall::Token { hash, role, name, uses, ttl_ms }).await?),
         route!(POST "/v1/metrics/tokens", "Creates a token that may only read metrics", (
             ttl_ms: u64 = placement::ledger::MAX_TOKEN_TTL_MS,
             /// As for other tokens.
             secret: Option<String>,
-        ) -> NewToken, |c| {
-            let secret = token_secret(c, secret)?;
-            let call = ChangeCall::MetricsToken { hash: hash(&secret), ttl_ms };
-            let made: Token = serde_json::from_value(c.ask(Call::Change(call)).await?).map_err(invalid)?;
-            let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
-            json!(NewToken::new(token, made))
-        }),
+        ) -> NewToken, |c| new_token(c, secret, |hash| ChangeCall::MetricsToken { hash, ttl_ms }).await?),
         route!(DELETE "/v1/tokens/{id}", "Ends a token", () -> Removed,
             |c| ChangeCall::RemoveToken { id: c.path("id")? }),
         route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| ReadCall::Quotas),
@@ -85,6 +73,19 @@ pub(super) fn routes() -> Vec<Route> {
             |c| Call::Audit { filter: AuditFilter { user, since_ms, until_ms, limit }, follow: c.follow })
         .follows::<AuditEntry>(),
     ]
+}
+
+/// `call` stores the hash of the secret.
+async fn new_token(
+    context: &Context,
+    secret: Option<String>,
+    call: impl FnOnce(String) -> ChangeCall,
+) -> Result<Value, Refusal> {
+    let secret = token_secret(context, secret)?;
+    let made = context.ask(Call::Change(call(hash(&secret)))).await?;
+    let made: Token = serde_json::from_value(made).map_err(invalid)?;
+    let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
+    Ok(json!(NewToken::new(token, made)))
 }
 
 fn token_secret(context: &Context, given: Option<String>) -> Result<String, Refusal> {
