@@ -92,14 +92,14 @@ impl<'h> Context<'h> {
     }
 
     fn cell(&self) -> Result<&CellFacts, Problem> {
-        if self.cell.get().is_none() {
-            let facts = self.host.cell().map_err(|why| Problem {
-                hint: Some("the name and labels can also come from a file: --cell-facts FILE".into()),
-                ..problem(format!("cannot ask the cell: {why}"), None)
-            })?;
-            let _ = self.cell.set(facts);
+        if let Some(facts) = self.cell.get() {
+            return Ok(facts);
         }
-        self.cell.get().ok_or_else(|| problem("the cell is unknown".into(), None))
+        let facts = self.host.cell().map_err(|why| Problem {
+            hint: Some("the name and labels can also come from a file: --cell-facts FILE".into()),
+            ..problem(format!("cannot ask the cell: {why}"), None)
+        })?;
+        Ok(self.cell.get_or_init(|| facts))
     }
 }
 
@@ -131,13 +131,10 @@ pub(crate) fn evaluate(
     let run = Run { context, state: RefCell::new(state), is_first: Cell::new(false) };
     let result = run.all(file, cell, test);
     let State { arguments, jobs, mut problems } = run.state.into_inner();
-    let tests = match result {
-        Ok(tests) => tests,
-        Err(problem) => {
-            problems.push(*problem);
-            Vec::new()
-        }
-    };
+    let tests = result.unwrap_or_else(|problem| {
+        problems.push(*problem);
+        Vec::new()
+    });
     // After an error a file may not have come to its arguments.
     if problems.is_empty() && !test {
         problems.extend(arguments.unknown());

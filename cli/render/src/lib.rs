@@ -1,7 +1,7 @@
 //! Configurations in Starlark: evaluates `.star` files to job documents (`covey render`).
 //!
 //! A process without rights evaluates them ([`child`]). It asks its parent ([`render`]) for files, facts of the cell, and output,
-//! one JSON document a line ([`message`]). Whatever a file does, the parent ends the process after some seconds and says where
+//! one JSON document a line (`message`). Whatever a file does, the parent ends the process after some seconds and says where
 //! it was.
 //!
 //! `evaluate` is the language: the built-in functions are in `evaluate::builtins`.
@@ -14,7 +14,7 @@ pub mod child;
 mod evaluate;
 mod locate;
 mod merge;
-pub mod message;
+mod message;
 mod parent;
 mod position;
 mod sources;
@@ -22,7 +22,6 @@ mod sources;
 mod tests;
 
 pub use self::{
-    message::{CellFacts, Place, Problem, Rendered, Request, Source, TestResult},
+    message::{CellFacts, Place, Problem, Rendered, Source, TestResult},
     parent::{Failed, Found, render},
-    sources::MAX_FILE_BYTES,
 };

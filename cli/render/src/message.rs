@@ -10,12 +10,12 @@ use serde_json::{Map, Value};
 
 /// What to evaluate. The first message of the parent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Request {
-    pub file: Source,
+pub(crate) struct Request {
+    pub(crate) file: Source,
     /// `--set NAME=VALUE`.
-    pub arguments: BTreeMap<String, String>,
+    pub(crate) arguments: BTreeMap<String, String>,
     /// Run the functions whose names begin with `test_`.
-    pub test: bool,
+    pub(crate) test: bool,
 }
 
 /// A file. Its name identifies it in messages and to later requests.

@@ -83,13 +83,13 @@ pub fn render(
     let _ = child.kill();
     let status = child.wait().map_err(Failed::Start)?;
     let rendered = match result {
-        Ok(Some(rendered)) => rendered,
-        other => {
+        Ok(rendered) => rendered,
+        Err(error) => {
             let (file, start, text) = last_words(&mut errors);
             let place =
                 sources.files.get(file).map(|file| Place { file: file.name.clone(), start, end: start });
-            let message = match other {
-                Err(ServeError::TooMuch) => format!("this prints more than {} MiB", MAX_OUTPUT_BYTES >> 20),
+            let message = match error {
+                ServeError::TooMuch => format!("this prints more than {} MiB", MAX_OUTPUT_BYTES >> 20),
                 _ if is_late => format!("this takes more than {} s", MAX_TIME.as_secs()),
                 _ => cause(status, &text),
             };
@@ -135,16 +135,15 @@ fn serve(
     sources: &mut Sources,
     cell: &mut dyn FnMut() -> Result<CellFacts, String>,
     print: &mut dyn FnMut(&str),
-) -> Result<Option<Rendered>, ServeError> {
-    let (Some(mut to), Some(from)) = (child.stdin.take(), child.stdout.take()) else { return Ok(None) };
+) -> Result<Rendered, ServeError> {
+    let (mut to, from) = child.stdin.take().zip(child.stdout.take()).ok_or(ServeError::Broken)?;
     send(&mut to, request)?;
     let mut from = BufReader::new(from.take(MAX_OUTPUT_BYTES));
     let mut line = String::new();
     loop {
         line.clear();
-        if from.read_line(&mut line)? == 0 {
-            return if from.get_ref().limit() == 0 { Err(ServeError::TooMuch) } else { Ok(None) };
-        }
+        // At the end of the output the line is empty, and so not valid.
+        from.read_line(&mut line)?;
         let question = serde_json::from_str(&line).map_err(|_| match from.get_ref().limit() {
             0 => ServeError::TooMuch,
             _ => ServeError::Broken,
@@ -155,7 +154,7 @@ fn serve(
             }
             Question::Cell => send(&mut to, &cell().map_or_else(Answer::Failed, Answer::Cell))?,
             Question::Print(text) => print(&text),
-            Question::Done(rendered) => return Ok(Some(rendered)),
+            Question::Done(rendered) => return Ok(rendered),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Reads the files of a configuration: only from the folder of the first one.
 
 use std::{
-    fmt::Write as _,
     fs::{self, File},
     io::Read,
     path::{Path, PathBuf},
@@ -12,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::message::Source;
 
 /// Of one file, in bytes.
-pub const MAX_FILE_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILES: usize = 10_000;
 
 pub(crate) struct Sources {
@@ -93,10 +92,7 @@ impl Sources {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        hash.finalize().iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        format!("{:x}", hash.finalize())
     }
 
     fn inside<'f>(&self, file: &'f Source) -> &'f str {
