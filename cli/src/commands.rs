@@ -54,8 +54,6 @@ use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
 use wire::ChangeCall;
 
-use wire::worker::WorkerChange;
-
 use crate::{
     args::{self, Cli, Global, Verb},
     endpoint::Endpoint,
@@ -116,7 +114,7 @@ const CLOSE_YIELDS: u32 = 8;
 /// Runs `work` on an event loop with one thread: starting more would take longer than most requests.
 fn block_on<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|source| Failure::System { what: "start the event loop", source })?;
+    let runtime = runtime.map_err(Failure::system("start the event loop"))?;
     Ok(runtime.block_on(async {
         let done = work.await;
         // The background tasks of QUIC connections send their close messages. Without these a node would count each connection
@@ -194,17 +192,7 @@ async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), 
         Verb::Recover(args) => recover::recover(args, session, out).await,
         Verb::Upgrade(args) => upgrade::upgrade(args, session, out).await,
         Verb::Leave(args) => node::leave(args, session, out).await,
-        Verb::Node(args::cell::Node::Rm { name, force }) => node::remove(name, force, session, out).await,
-        Verb::Node(args::cell::Node::Promote { name }) => {
-            node::role(name, WorkerChange::Promote, session, out).await
-        }
-        Verb::Node(args::cell::Node::Demote { name }) => {
-            node::role(name, WorkerChange::Demote, session, out).await
-        }
-        Verb::Node(args::cell::Node::Capacity { name, capacity }) => {
-            node::role(name, WorkerChange::Capacity(capacity.0), session, out).await
-        }
-        Verb::Node(args::cell::Node::Prune { name }) => node::prune(name, session, out).await,
+        Verb::Node(verb) => node::node(verb, session, out).await,
         Verb::Ui(args) => ui::ui(args, session, out).await,
         Verb::Doctor => doctor::doctor(session, out).await,
         Verb::Usage(args) => usage::usage(&args, session, out).await,
@@ -242,10 +230,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Schema { .. } => "print the schema of job files".into(),
         Verb::Jobs { .. } => "list jobs".into(),
         Verb::Job { job, .. } => format!("show job {}", JobDisplay(job)),
-        Verb::Tasks(args) => match &args.job {
-            Some(job) => format!("list the tasks of {}", JobDisplay(job)),
-            None => "list tasks".into(),
-        },
+        Verb::Tasks(args::Tasks { job: Some(job), .. }) => format!("list the tasks of {}", JobDisplay(job)),
+        Verb::Tasks(_) => "list tasks".into(),
         Verb::Task { task } => format!("show task {task}"),
         Verb::Diff(_) => "show what would change".into(),
         Verb::Trigger(args) => format!("start a run of {}", JobDisplay(&args.job)),
@@ -266,11 +252,9 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),
         Verb::Set(args) => format!("change {}", JobDisplay(&args.job)),
-        Verb::Why { target: None, fit: false } => "show the problems of the cell".into(),
-        Verb::Why { target: None, fit: true } => "show what fits".into(),
         Verb::Snapshot(args) => snapshot::describe(args).into(),
         Verb::Whatif { .. } => "show what would happen".into(),
-        Verb::Why { target: Some(target), .. } => format!("show why {target} does not run"),
+        Verb::Why { target, fit } => show::describe_why(target.as_ref(), *fit),
         Verb::Events(_) => "list events".into(),
         Verb::Sql(_) => "run the statement".into(),
         Verb::Export(_) => "export the history".into(),
@@ -282,57 +266,29 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Recover(args) => args.action().into(),
         Verb::Upgrade(args) => args.action().into(),
         Verb::Leave(_) => "leave the cell".into(),
-        Verb::Node(args::cell::Node::Rm { name, .. }) => format!("remove node {name}"),
-        Verb::Node(args::cell::Node::Promote { name }) => format!("promote {name}"),
-        Verb::Node(args::cell::Node::Demote { name }) => format!("demote {name}"),
-        Verb::Node(args::cell::Node::Capacity { name, .. }) => format!("set the capacity of {name}"),
-        Verb::Node(args::cell::Node::Prune { .. }) => "stop orphaned containers".into(),
-        Verb::Cell(args::cell::Cell { verb: None }) => "show the cell".into(),
-        Verb::Cell(args::cell::Cell { verb: Some(args::cell::CellVerb::Rotate(_)) }) => {
-            "rotate the cell's authority".into()
-        }
-        Verb::Cell(_) => "change the cell's settings".into(),
+        Verb::Node(verb) => node::describe(verb),
+        Verb::Cell(args) => cell::describe(args).into(),
         Verb::Freeze(_) => "freeze the cell".into(),
         Verb::Thaw => "end the freeze".into(),
-        Verb::Replay(args) if args.save => "save the placer's decisions".into(),
-        Verb::Replay(args) => format!("replay {}", args.file.display()),
+        Verb::Replay(args) => replay::describe(args),
         Verb::Ui(args) if args.end => "end the keys of the HTTP API".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Doctor => "check the cell".into(),
-        Verb::Advise(args) => match &args.job {
-            Some(job) => format!("recommend limits for {}", JobDisplay(job)),
-            None => "recommend limits for jobs".into(),
-        },
+        Verb::Advise(args) => advise::describe(args),
         Verb::Top(_) => "show live usage".into(),
-        Verb::Usage(args) => format!("show usage by {}", args.by.0.as_str()),
+        Verb::Usage(args) => format!("show usage by {}", args.by.as_str()),
         Verb::Grant(args::cell::Grant { user: Some(user), .. }) => format!("change the rights of {user}"),
         Verb::Grant(_) => "list users and their rights".into(),
-        Verb::User(args::access::User::Ls) => "list users".into(),
-        Verb::User(args::access::User::Rm { name, .. }) => format!("remove the user {name}"),
-        Verb::Quota(verb) => describe_quota(verb),
+        Verb::User(verb) => access::describe_user(verb),
+        Verb::Quota(verb) => access::describe_quota(verb),
         Verb::Audit(_) => "show the audit log".into(),
-        Verb::Token(args::cell::Token { verb: Some(args::access::TokenVerb::Ls), .. }) => {
-            "list tokens".into()
-        }
-        Verb::Token(args::cell::Token { verb: Some(_), .. }) => "end a token".into(),
-        Verb::Token(_) => "create a token".into(),
+        Verb::Token(args) => token::describe(args).into(),
         Verb::Login(_) => "log in".into(),
-        Verb::Context(args::cell::Context::Ls) => "list contexts".into(),
-        Verb::Context(args::cell::Context::Use { name }) => format!("select context {name}"),
+        Verb::Context(verb) => context::describe(verb),
         Verb::Simulate(args::simulate::Simulate::Overcommit(_)) => "simulate overcommit".into(),
         Verb::Simulate(args::simulate::Simulate::Placement(_)) => "simulate placement".into(),
         Verb::Image(args) => image::describe(args),
         Verb::Secret(args) => secret::describe(args),
         Verb::Volume(args) => volume::describe(args),
-    }
-}
-
-fn describe_quota(verb: &args::access::Quota) -> String {
-    use args::access::Quota;
-    match verb {
-        Quota::Set(new) => format!("set the quota of {}", new.owner),
-        Quota::Rm { owner, .. } => format!("remove the quota of {owner}"),
-        Quota::Bounds(_) => "show or change the bounds of owners".into(),
-        _ => "show quotas".into(),
     }
 }

@@ -191,7 +191,7 @@ async fn ask_cell(
     owner: &str,
     session: &Session,
 ) -> Result<(Vec<JobSummary>, Vec<(String, String)>), Failure> {
-    let jobs: List<JobSummary> = document::read(&session.ask(Call::Read(ReadCall::Jobs)).await?)?;
+    let jobs: List<JobSummary> = session.read(ReadCall::Jobs).await?;
     let held: List<Volumes> = document::read(&volumes_of(session.ask(Call::Read(ReadCall::Nodes)).await?))?;
     let held = held.items.into_iter().map(|item| item.volumes).filter(|volumes| volumes.owner == owner);
     let volumes = held.flat_map(|of| of.names.into_iter().map(move |name| (of.job.clone(), name)));

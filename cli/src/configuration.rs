@@ -17,7 +17,7 @@ use tokio::{
     task::{JoinError, spawn_blocking},
 };
 use wire::{
-    Call, ReadCall,
+    ReadCall,
     documents::{
         List,
         cell::Cell,
@@ -27,7 +27,6 @@ use wire::{
 
 use crate::{
     compose_file::{self, Converted, Purpose, Request},
-    document,
     failure::Failure,
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
     session::Session,
@@ -195,8 +194,8 @@ fn read_facts(path: &Path) -> Result<CellFacts, Failure> {
 
 /// The cell's name, and for each label its values with the number of nodes.
 async fn ask_cell(session: &Session) -> Result<CellFacts, Failure> {
-    let cell: Cell = document::read(&session.ask(Call::Read(ReadCall::Cell)).await?)?;
-    let nodes: List<Node> = document::read(&session.ask(Call::Read(ReadCall::Nodes)).await?)?;
+    let cell: Cell = session.read(ReadCall::Cell).await?;
+    let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
     let mut facts = CellFacts { name: cell.name.unwrap_or_default(), ..CellFacts::default() };
     for node in nodes.items.into_iter().filter(|node| !node.state.is(NodeState::Gone)) {
         for (label, value) in node.labels {

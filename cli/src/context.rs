@@ -228,14 +228,14 @@ mod tests {
     #[test]
     fn only_the_user_can_read_contexts() {
         let temp = tempfile::tempdir().unwrap();
-        let shelf = ContextStore::at(temp.path().join("covey"));
-        assert_eq!((shelf.current().unwrap(), shelf.names().unwrap()), (None, vec![]));
-        shelf.save("lab", &context()).unwrap();
-        shelf.save("b", &context()).unwrap();
-        shelf.select("lab").unwrap();
-        assert_eq!(shelf.names().unwrap(), ["b", "lab"]);
-        assert_eq!(shelf.current().unwrap().as_deref(), Some("lab"));
-        let read = shelf.load("lab").unwrap();
+        let store = ContextStore::at(temp.path().join("covey"));
+        assert_eq!((store.current().unwrap(), store.names().unwrap()), (None, vec![]));
+        store.save("lab", &context()).unwrap();
+        store.save("b", &context()).unwrap();
+        store.select("lab").unwrap();
+        assert_eq!(store.names().unwrap(), ["b", "lab"]);
+        assert_eq!(store.current().unwrap().as_deref(), Some("lab"));
+        let read = store.load("lab").unwrap();
         assert_eq!((read.nodes.len(), read.principal.0.as_str()), (MAX_NODES, "ann"));
         for (path, mode) in [
             ("covey", 0o700),
@@ -246,18 +246,18 @@ mod tests {
             let found = fs::metadata(temp.path().join(path)).unwrap().permissions().mode();
             assert_eq!(found & 0o777, mode, "{path}");
         }
-        shelf.select(LOCAL).unwrap();
-        assert_eq!(shelf.current().unwrap(), None);
-        assert!(shelf.select("c").unwrap_err().to_string().contains("the contexts are local, b, lab"));
-        assert!(matches!(shelf.save(LOCAL, &context()), Err(ContextError::ReservedName)));
-        assert!(matches!(shelf.save("../x", &context()), Err(ContextError::InvalidName(_))));
+        store.select(LOCAL).unwrap();
+        assert_eq!(store.current().unwrap(), None);
+        assert!(store.select("c").unwrap_err().to_string().contains("the contexts are local, b, lab"));
+        assert!(matches!(store.save(LOCAL, &context()), Err(ContextError::ReservedName)));
+        assert!(matches!(store.save("../x", &context()), Err(ContextError::InvalidName(_))));
     }
 
     #[test]
     fn invalid_context_files_are_named() {
         let temp = tempfile::tempdir().unwrap();
-        let shelf = ContextStore::at(temp.path().to_owned());
-        shelf.save("lab", &context()).unwrap();
+        let store = ContextStore::at(temp.path().to_owned());
+        store.save("lab", &context()).unwrap();
         let path = temp.path().join("contexts/lab.json");
         for (text, wanted) in [
             ("", "is not a valid context"),
@@ -266,7 +266,7 @@ mod tests {
             ("{\"version\": 2}", "was written by a newer covey (format 2)"),
         ] {
             fs::write(&path, text).unwrap();
-            let why = shelf.load("lab").err().unwrap().to_string();
+            let why = store.load("lab").err().unwrap().to_string();
             assert!(why.contains(wanted), "{text}: {why}");
         }
         assert!(context().credentials("lab").unwrap_err().to_string().contains("Log in again"));

@@ -19,8 +19,19 @@ pub(crate) fn read<T: DeserializeOwned + Default>(document: &Value) -> Result<T,
 /// # Errors
 /// It is another document, or a field has another type than this version expects.
 pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Failure> {
-    T::deserialize(document)
-        .map_err(|error| Failure::InvalidAnswer { place: "the node".to_owned(), what: error.to_string() })
+    T::deserialize(document).map_err(invalid)
+}
+
+/// The error for an answer that cannot be read.
+pub(crate) fn invalid(what: impl ToString) -> Failure {
+    Failure::InvalidAnswer { place: "the node".to_owned(), what: what.to_string() }
+}
+
+/// Removes the other items of a list.
+pub(crate) fn retain(list: &mut Value, stays: impl Fn(&Value) -> bool) {
+    if let Some(items) = items_mut(list) {
+        items.retain(stays);
+    }
 }
 
 /// The items of a list, to change them and to keep fields that this version does not know.

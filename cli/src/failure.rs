@@ -139,6 +139,11 @@ fn connect_error(socket: &std::path::Path, source: &io::Error) -> String {
 }
 
 impl Failure {
+    /// For `map_err`. `what` completes "cannot …".
+    pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
+        move |source| Failure::System { what, source }
+    }
+
     /// Groups the errors of a request by what a user can do about them.
     pub(crate) fn from_send_error(endpoint: &Endpoint, why: SendError) -> Self {
         let place = endpoint.to_string();

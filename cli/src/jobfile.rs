@@ -99,18 +99,7 @@ pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileEr
 /// Reads the file of `covey alert set` in the same way, and returns its document.
 pub fn read_alerts(path: &Path) -> Result<Value, JobFileError> {
     let (file, text) = read_text(path)?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-    let at = |TextError { span, message, hint }| JobFileError::InText {
-        file: file.clone(),
-        excerpt: Box::new(Excerpt::of(text, span)),
-        message,
-        hint,
-    };
-    let read = if text.trim_start().starts_with('{') { json::read(text) } else { toml::read(text) };
-    let (document, tree) = read.map_err(at)?;
-    let located = |why: DocumentError| {
-        at(TextError { span: tree.locate(&why.path, why.about_key), message: why.message, hint: why.hint })
-    };
+    let (document, located) = parse_text(&file, &text)?;
     AlertFile::from_document(&document).map_err(located)?;
     Ok(document)
 }
@@ -151,23 +140,31 @@ fn parse_in(
     text: &str,
     sets: &[DocumentOverride],
 ) -> Result<JobFile, JobFileError> {
-    // Some editors write a byte order mark first.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let at = |error: TextError| JobFileError::InText {
-        file: file.to_owned(),
-        excerpt: Box::new(Excerpt::of(text, error.span)),
-        message: error.message,
-        hint: error.hint,
-    };
-    let read = if text.trim_start().starts_with('{') { json::read(text) } else { toml::read(text) };
-    let (mut document, tree) = read.map_err(at)?;
-    let located = |why: DocumentError| {
-        at(TextError { span: tree.locate(&why.path, why.about_key), message: why.message, hint: why.hint })
-    };
+    let (mut document, located) = parse_text(file, text)?;
     if let Some(directory) = directory {
-        files::read_all(&mut document, directory).map_err(located)?;
+        files::read_all(&mut document, directory).map_err(&located)?;
     }
     finish(document, sets, located)
+}
+
+/// The document of a text, and a function that finds the place of an error in it.
+fn parse_text(
+    file: &str,
+    text: &str,
+) -> Result<(Value, impl Fn(DocumentError) -> JobFileError), JobFileError> {
+    // Some editors write a byte order mark first.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let at = move |TextError { span, message, hint }| JobFileError::InText {
+        file: file.to_owned(),
+        excerpt: Box::new(Excerpt::of(text, span)),
+        message,
+        hint,
+    };
+    let read = if text.trim_start().starts_with('{') { json::read(text) } else { toml::read(text) };
+    let (document, tree) = read.map_err(at)?;
+    Ok((document, move |DocumentError { path, about_key, message, hint }| {
+        at(TextError { span: tree.locate(&path, about_key), message, hint })
+    }))
 }
 
 /// The job of a document that the command line describes. `argument` is named in errors.

@@ -23,6 +23,7 @@ mod endpoint;
 mod failure;
 pub mod jobfile;
 mod names;
+mod new_file;
 mod output;
 mod printable;
 mod session;

@@ -14,20 +14,12 @@ fn main() -> ExitCode {
     if name.as_deref() == Some(OsStr::new(oci::supervisor::PATH)) {
         return oci::supervisor::main(env::args_os().skip(1));
     }
-    if env::args_os().nth(1).as_deref() == Some(OsStr::new("shim")) {
-        return oci::shim::main(env::args_os().skip(2));
+    match env::args_os().nth(1).as_deref().and_then(OsStr::to_str) {
+        Some("shim") => oci::shim::main(env::args_os().skip(2)),
+        Some(names::SUBCOMMAND) => names::main(env::args_os().skip(2)),
+        Some(render::child::SUBCOMMAND) => render::child::main(),
+        Some(query::child::SUBCOMMAND) => query::child::main(),
+        Some(backup::child::SUBCOMMAND) => backup::child::main(),
+        _ => cli::main(env::args_os()),
     }
-    if env::args_os().nth(1).as_deref() == Some(OsStr::new(names::SUBCOMMAND)) {
-        return names::main(env::args_os().skip(2));
-    }
-    if env::args_os().nth(1).as_deref() == Some(OsStr::new(render::child::SUBCOMMAND)) {
-        return render::child::main();
-    }
-    if env::args_os().nth(1).as_deref() == Some(OsStr::new(query::child::SUBCOMMAND)) {
-        return query::child::main();
-    }
-    if env::args_os().nth(1).as_deref() == Some(OsStr::new(backup::child::SUBCOMMAND)) {
-        return backup::child::main();
-    }
-    cli::main(env::args_os())
 }

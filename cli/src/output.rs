@@ -19,6 +19,7 @@ mod overcommit;
 mod packing;
 mod past_usage;
 mod problems;
+mod progress;
 mod recovery;
 mod replay;
 mod rotation;
@@ -62,12 +63,13 @@ pub(crate) use self::{
     event::{event_line, events, task_history},
     freeze::{freeze_changed, freeze_note},
     image::{images, logged_in, pruned, removed},
-    job::{environment, job, jobs, stacks, version},
+    job::{environment, has_ended, job, jobs, stacks, version},
     node::{drain_notes, nodes},
     overcommit::{PolicyScore, overcommit},
     packing::{Packing, packing},
     past_usage::past_usage,
     problems::problems,
+    progress::bar,
     recovery::{recovered, resolved},
     replay::replayed,
     rotation::rotation,
@@ -142,6 +144,11 @@ impl Output {
         if self.json { self.print_json(document) } else { self.print_text(&show(&document::read(document)?)) }
     }
 
+    /// Prints the document with `--json`, otherwise the text.
+    pub(crate) fn print_either(&mut self, document: &Value, text: &str) -> Result<(), Failure> {
+        if self.json { self.print_json(document) } else { self.print_text(text) }
+    }
+
     /// Prints a text, with a newline at its end.
     pub(crate) fn print_text(&mut self, text: &str) -> Result<(), Failure> {
         self.to.write_all(text.as_bytes())?;
@@ -201,6 +208,22 @@ fn optional(value: Option<impl ToString>) -> String {
 /// Names of a document, for a terminal.
 fn joined<'a>(names: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
     names.into_iter().map(|name| printable(name)).collect::<Vec<_>>().join(separator)
+}
+
+/// The same with commas, but of a long list only the first `most`.
+fn first_names(names: impl IntoIterator<Item = impl ToString>, most: usize) -> String {
+    let mut names = names.into_iter();
+    let first = names.by_ref().take(most).map(text).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+/// `1 task`, `2 tasks`.
+pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
 /// A job or task: `JOB` or `JOB/INDEX`, with `OWNER/` in front if it belongs to another user.

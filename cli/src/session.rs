@@ -14,11 +14,13 @@ use gossip::{
     frame::FrameError,
 };
 use placement::ids::RequestId;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Call, PROTOCOL, Reply, Request, documents::freeze::Frozen};
+use wire::{Call, PROTOCOL, ReadCall, Reply, Request, documents::freeze::Frozen};
 
 use crate::{
+    document,
     endpoint::{Endpoint, SendError},
     failure::Failure,
 };
@@ -75,6 +77,11 @@ impl Session {
     /// Sends a request that is answered by one document.
     pub(crate) async fn ask(&self, call: Call) -> Result<Value, Failure> {
         self.ask_with_progress(call, |_, _, _| ()).await
+    }
+
+    /// The answer to a read, by its type.
+    pub(crate) async fn read<T: DeserializeOwned + Default>(&self, call: ReadCall) -> Result<T, Failure> {
+        document::read(&self.ask(Call::Read(call)).await?)
     }
 
     /// Sends a request that is answered by one document, after reports of its progress. If the connection breaks, the request is
@@ -163,10 +170,35 @@ impl Session {
         }
     }
 
+    /// Calls `take` with each document of an answer, until that breaks. After a broken connection the answer begins again.
+    pub(crate) async fn each_item(
+        &self,
+        call: Call,
+        take: impl FnMut(Value) -> Result<ControlFlow<()>, Failure>,
+    ) -> Result<(), Failure> {
+        self.follow(&mut Items { call, take }).await
+    }
+
     fn request(&self, call: Call) -> Request {
         let id = self.next_id.get();
         self.next_id.set(id.wrapping_add(1));
         Request { protocol: PROTOCOL.to_owned(), principal: None, id: RequestId(format!("{id:032x}")), call }
+    }
+}
+
+struct Items<F> {
+    call: Call,
+    take: F,
+}
+
+impl<F: FnMut(Value) -> Result<ControlFlow<()>, Failure>> ReplyReader for Items<F> {
+    fn call(&self) -> Call {
+        self.call.clone()
+    }
+
+    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
+        let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
+        (self.take)(document)
     }
 }
 
@@ -175,7 +207,7 @@ pub(crate) fn random_bits() -> Result<[u8; 16], Failure> {
     let mut bits = [0; 16];
     File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut bits))
-        .map_err(|source| Failure::System { what: "read /dev/urandom", source })?;
+        .map_err(Failure::system("read /dev/urandom"))?;
     Ok(bits)
 }
 

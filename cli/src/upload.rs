@@ -20,7 +20,7 @@ pub(crate) async fn send(
     call: impl FnOnce(u64) -> Call,
     session: &Session,
 ) -> Result<Value, Failure> {
-    let unreadable = |source| Failure::System { what: "read the file to send", source };
+    let unreadable = Failure::system("read the file to send");
     let file = File::open(path).await.map_err(unreadable)?;
     let bytes = file.metadata().await.map_err(unreadable)?.len();
     let (mut document, (mut from, mut to)) = session.open_stream(call(bytes)).await?;

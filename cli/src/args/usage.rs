@@ -1,7 +1,5 @@
 //! Verbs about limits, reservations and usage: usage, top, advise.
 
-use std::str::FromStr;
-
 use clap::Args;
 use wire::{JobName, usage::UsageBy};
 
@@ -25,8 +23,8 @@ use crate::{
 )]
 pub(crate) struct Usage {
     /// Group by band, owner, job, node or task
-    #[arg(long, value_name = "WHAT", default_value = "band")]
-    pub(crate) by: By,
+    #[arg(long, value_name = "WHAT", default_value = "band", value_parser = parse_by)]
+    pub(crate) by: UsageBy,
     /// Show what was used since an age (6d) or a time, also by deleted jobs; the history has a week
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<TimeArg>,
@@ -34,15 +32,8 @@ pub(crate) struct Usage {
     pub(crate) wide: super::Wide,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct By(pub(crate) UsageBy);
-
-impl FromStr for By {
-    type Err = &'static str;
-    fn from_str(text: &str) -> Result<By, Self::Err> {
-        let by = UsageBy::ALL.into_iter().find(|by| by.as_str() == text);
-        by.map(By).ok_or("must be band, owner, job, node or task")
-    }
+fn parse_by(text: &str) -> Result<UsageBy, &'static str> {
+    UsageBy::ALL.into_iter().find(|by| by.as_str() == text).ok_or("must be band, owner, job, node or task")
 }
 
 /// Show live usage of nodes, bands and tasks
@@ -62,22 +53,16 @@ pub(crate) struct Top {
     #[arg(short = 'n', long, value_name = "N", value_parser = count, allow_negative_numbers = true)]
     pub(crate) count: Option<u64>,
     /// Sort tasks by cpu, memory or name
-    #[arg(long, value_name = "WHAT", default_value = "cpu")]
-    pub(crate) sort: SortBy,
+    #[arg(long, value_name = "WHAT", default_value = "cpu", value_parser = parse_sort)]
+    pub(crate) sort: Sort,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SortBy(pub(crate) Sort);
-
-impl FromStr for SortBy {
-    type Err = &'static str;
-    fn from_str(text: &str) -> Result<SortBy, Self::Err> {
-        match text {
-            "cpu" => Ok(SortBy(Sort::Cpu)),
-            "memory" => Ok(SortBy(Sort::Memory)),
-            "name" => Ok(SortBy(Sort::Name)),
-            _ => Err("must be cpu, memory or name"),
-        }
+fn parse_sort(text: &str) -> Result<Sort, &'static str> {
+    match text {
+        "cpu" => Ok(Sort::Cpu),
+        "memory" => Ok(Sort::Memory),
+        "name" => Ok(Sort::Name),
+        _ => Err("must be cpu, memory or name"),
     }
 }
 
@@ -113,8 +98,8 @@ pub(crate) struct Advise {
     #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
     /// Risk: low (0.1 %), normal (1 %), high (5 %) or N%
-    #[arg(long, value_name = "RISK", default_value = "normal")]
-    pub(crate) risk: Risk,
+    #[arg(long, value_name = "RISK", default_value = "normal", value_parser = parse_risk)]
+    pub(crate) risk: f64,
     /// Minimum time for which a job must have been measured
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     pub(crate) history: DurationArg,
@@ -124,23 +109,13 @@ pub(crate) struct Advise {
 }
 
 /// A probability, from 0 to 1.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Risk(pub(crate) f64);
-
-impl FromStr for Risk {
-    type Err = &'static str;
-    fn from_str(text: &str) -> Result<Risk, Self::Err> {
-        let percent = match text {
-            "low" => 0.1,
-            "normal" => 1.0,
-            "high" => 5.0,
-            other => other.strip_suffix('%').and_then(|n| n.trim().parse().ok()).unwrap_or(f64::NAN),
-        };
-        let sane = (0.001..=50.0).contains(&percent);
-        if sane {
-            Ok(Risk(percent / 100.0))
-        } else {
-            Err("must be low, normal, high, or a percentage from 0.001% to 50%")
-        }
-    }
+fn parse_risk(text: &str) -> Result<f64, &'static str> {
+    let percent = match text {
+        "low" => 0.1,
+        "normal" => 1.0,
+        "high" => 5.0,
+        other => other.strip_suffix('%').and_then(|n| n.trim().parse().ok()).unwrap_or(f64::NAN),
+    };
+    let sane = (0.001..=50.0).contains(&percent);
+    sane.then_some(percent / 100.0).ok_or("must be low, normal, high, or a percentage from 0.001% to 50%")
 }

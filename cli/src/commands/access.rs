@@ -80,3 +80,21 @@ async fn bounds(args: Bounds, session: &Session, out: &mut Output) -> Result<(),
     items.retain(|item| args.owner.as_ref().is_none_or(|owner| *owner == item.owner));
     out.print(&json!({"items": items}), |list: &List<cell::Bounds>| output::bounds(&list.items))
 }
+
+/// What the verb does, for errors.
+pub(super) fn describe_user(verb: &User) -> String {
+    match verb {
+        User::Ls => "list users".into(),
+        User::Rm { name, .. } => format!("remove the user {name}"),
+    }
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe_quota(verb: &Quota) -> String {
+    match verb {
+        Quota::Set(new) => format!("set the quota of {}", new.owner),
+        Quota::Rm { owner, .. } => format!("remove the quota of {owner}"),
+        Quota::Bounds(_) => "show or change the bounds of owners".into(),
+        _ => "show quotas".into(),
+    }
+}

@@ -18,6 +18,7 @@ use crate::{
     args::usage::Advise,
     document,
     failure::Failure,
+    names::JobDisplay,
     output::{self, Output},
     session::Session,
 };
@@ -27,7 +28,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn advise(args: Advise, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let call = Call::Advise { job: args.job, risk: args.risk.0, enough_ms: args.history.millis() };
+    let call = Call::Advise { job: args.job, risk: args.risk, enough_ms: args.history.millis() };
     let mut document = session.ask(call).await?;
     if !args.apply {
         return out.print(&document, output::advice);
@@ -61,7 +62,7 @@ pub(super) async fn advise(args: Advise, session: &Session, out: &mut Output) ->
 async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
     let owner = &item.owner;
     let job = JobName { owner: Some(owner.clone()), name: item.job.clone() };
-    let there = read_job(&job, session).await?;
+    let there: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
     let mut document = there.document;
     if there.job.version != item.version || !document["task"].is_object() {
         return Err(Failure::Unsettled {
@@ -95,10 +96,6 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
     Ok(done)
 }
 
-async fn read_job(job: &JobName, session: &Session) -> Result<JobDetails, Failure> {
-    document::read(&session.ask(Call::Read(ReadCall::Job { job: job.clone() })).await?)
-}
-
 /// Index and pid of each running task.
 fn pids<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<(u32, u32)> {
     tasks.into_iter().filter_map(|task| Some((task.index, task.pid?))).collect()
@@ -113,12 +110,20 @@ async fn wait_for_tasks(
 ) -> Result<(usize, usize), Failure> {
     let began = Instant::now();
     loop {
-        let there = read_job(job, session).await?;
+        let there: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
         let now = pids(there.tasks.iter().filter(|task| task.version == version));
         if now.len() >= before.len() || began.elapsed() > APPLY_TIMEOUT {
             let same = now.iter().filter(|task| before.contains(task)).count();
             return Ok((now.len(), same));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(args: &Advise) -> String {
+    match &args.job {
+        Some(job) => format!("recommend limits for {}", JobDisplay(job)),
+        None => "recommend limits for jobs".into(),
     }
 }

@@ -10,7 +10,6 @@ use agent::{
 };
 use tracing_subscriber::EnvFilter;
 
-pub(super) use self::config::default_estimate;
 use crate::{args, failure::Failure, token};
 
 /// Runs until SIGTERM or SIGINT, also if it cannot start for a reason that will last.
@@ -81,7 +80,7 @@ pub(super) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failu
         .thread_keep_alive(Duration::from_secs(3))
         .enable_all()
         .build()
-        .map_err(|source| Failure::System { what: "start the event loop", source })?;
+        .map_err(Failure::system("start the event loop"))?;
     let done = runtime.block_on(daemon::run(config, Box::new(ready)));
     // Does not wait for blocking work that is still running.
     runtime.shutdown_background();
@@ -90,8 +89,7 @@ pub(super) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failu
 
 /// The path of the running binary. The agent starts it again as the shim of containers.
 pub(super) fn exe() -> Result<PathBuf, Failure> {
-    env::current_exe()
-        .map_err(|source| Failure::System { what: "find the path of the running binary", source })
+    env::current_exe().map_err(Failure::system("find the path of the running binary"))
 }
 
 /// Logs to stderr. `COVEY_LOG` overrides `level`: a level, or filters in the syntax of `tracing`.

@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
-use placement::ids::NodeId;
 use wire::{
-    Call, Reply,
+    Call,
     audit::{AuditEntry, AuditFilter, MAX_ENTRIES},
 };
 
@@ -13,7 +12,7 @@ use crate::{
     document,
     failure::Failure,
     output::{self, Output},
-    session::{ReplyReader, Session},
+    session::Session,
 };
 
 pub(super) async fn audit(args: Audit, session: &Session, out: &mut Output) -> Result<(), Failure> {
@@ -24,36 +23,21 @@ pub(super) async fn audit(args: Audit, session: &Session, out: &mut Output) -> R
         until_ms: until.map(|time| time.0),
         limit: tail,
     };
-    if follow {
-        return session.follow(&mut Follower { filter, printed: BTreeSet::new(), out }).await;
+    let call = Call::Audit { filter, follow };
+    if !follow {
+        return out.print(&session.ask(call).await?, |list| output::audit(list, tail));
     }
-    out.print(&session.ask(Call::Audit { filter, follow }).await?, |list| output::audit(list, tail))
-}
-
-struct Follower<'o> {
-    filter: AuditFilter,
-    /// The time, node and `seq` of the newest entries: after a reconnect they are sent again.
-    printed: BTreeSet<(String, NodeId, u64)>,
-    out: &'o mut Output,
-}
-
-impl ReplyReader for Follower<'_> {
-    fn call(&self) -> Call {
-        Call::Audit { filter: self.filter.clone(), follow: true }
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
+    // The time, node and `seq` of the newest entries: after a reconnect they are sent again.
+    let mut printed = BTreeSet::new();
+    let print = |document| {
         let entry: AuditEntry = document::parse(&document)?;
-        if self.printed.insert((entry.time.clone(), entry.node_id, entry.seq)) {
-            match self.out.is_json() {
-                true => self.out.print_json(&document)?,
-                false => self.out.print_text(&output::audit_line(&entry))?,
-            }
+        if printed.insert((entry.time.clone(), entry.node_id, entry.seq)) {
+            out.print_either(&document, &output::audit_line(&entry))?;
         }
-        if self.printed.len() > 4 * MAX_ENTRIES as usize {
-            self.printed.pop_first();
+        if printed.len() > 4 * MAX_ENTRIES as usize {
+            printed.pop_first();
         }
         Ok(ControlFlow::Continue(()))
-    }
+    };
+    session.each_item(call, print).await
 }

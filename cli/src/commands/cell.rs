@@ -4,7 +4,7 @@ use placement::ledger::{DomainSettings, NodeLossSettings};
 use wire::{Call, ChangeCall, ReadCall};
 
 use crate::{
-    args::cell::{CellVerb, Setting},
+    args::cell::{Cell, CellVerb, Setting},
     failure::Failure,
     output::{self, Output},
     session::Session,
@@ -37,4 +37,13 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Ou
         }
     };
     out.print(&session.ask(call).await?, output::cell)
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(args: &Cell) -> &'static str {
+    match args.verb {
+        None => "show the cell",
+        Some(CellVerb::Rotate(_)) => "rotate the cell's authority",
+        Some(CellVerb::Set { .. }) => "change the cell's settings",
+    }
 }

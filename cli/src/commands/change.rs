@@ -4,10 +4,7 @@ use placement::ledger::Refusal;
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
-    documents::{
-        change::{Changed, StoppedHere},
-        job::JobState,
-    },
+    documents::change::{Changed, StoppedHere},
     selector::Selector,
 };
 
@@ -15,7 +12,7 @@ use crate::{
     args::Targets,
     failure::Failure,
     names::{JobDisplay, Target},
-    output::{Output, current_user, printable},
+    output::{Output, counted, current_user, has_ended, printable},
     session::Session,
 };
 
@@ -104,12 +101,9 @@ pub(super) async fn each(
 async fn selected(action: Action, selector: &Selector, session: &Session) -> Result<Vec<Target>, Failure> {
     let mut targets = Vec::new();
     for job in super::show::select(selector, session).await? {
-        let has_ended =
-            [JobState::Succeeded, JobState::Failed, JobState::Stopped].map(|state| job.state.is(state));
+        let is_wanted = has_ended(&job) == (action == Action::Remove);
         let owner = Some(job.owner).filter(|owner| owner != current_user());
-        if has_ended.contains(&true) == (action == Action::Remove)
-            && (owner.is_none() || selector.names_owner())
-        {
+        if is_wanted && (owner.is_none() || selector.names_owner()) {
             targets.push(Target { job: JobName { owner, name: job.name }, index: None });
         }
     }
@@ -141,7 +135,7 @@ pub(super) async fn scale(
     session: &Session,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let tasks = if count == 1 { "1 task".to_owned() } else { format!("{count} tasks") };
+    let tasks = counted(count, "task");
     let what = format!("{} is scaled to {tasks}", JobDisplay(&job));
     let same = format!("{} already has {tasks}", JobDisplay(&job));
     change(Call::Change(ChangeCall::Scale { job, count, read: None }), &what, &same, session, out).await

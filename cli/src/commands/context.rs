@@ -35,18 +35,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where requests go: to `node`, else to the cell of the selected context, else to this machine's agent.
 pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) -> Result<Endpoint, Failure> {
-    let shelf = match ContextStore::open() {
-        Ok(shelf) => shelf,
+    let store = match ContextStore::open() {
+        Ok(store) => store,
         Err(ContextError::NoHome) if node.is_none() => return Ok(socket()),
         Err(why) => return Err(why.into()),
     };
-    let Some(name) = selected_context(&shelf, node)? else {
+    let Some(name) = selected_context(&store, node)? else {
         return match node {
             None => Ok(socket()),
             Some(node) => Err(Failure::NoCredentials(node.to_owned())),
         };
     };
-    let context = shelf.load(&name)?;
+    let context = store.load(&name)?;
     let me = context.credentials(&name)?;
     if let Some(until) = me.expires_at().ok().filter(|until| *until < std::time::SystemTime::now()) {
         let (who, role, until) = (&me.principal.0, context.role, humantime::format_rfc3339_seconds(until));
@@ -59,15 +59,15 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
     }
     output::set_current_user(&me.principal.0);
     let nodes = node.map_or_else(|| context.nodes.clone(), |node| vec![node.to_owned()]);
-    Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(shelf, name, context), nodes))))
+    Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(store, name, context), nodes))))
 }
 
 /// The context whose credentials are used: the selected one. With `--node`, also the only one if none is selected.
-fn selected_context(shelf: &ContextStore, node: Option<&str>) -> Result<Option<String>, ContextError> {
-    if let Some(name) = shelf.current()? {
+fn selected_context(store: &ContextStore, node: Option<&str>) -> Result<Option<String>, ContextError> {
+    if let Some(name) = store.current()? {
         return Ok(Some(name));
     }
-    let mut names = if node.is_some() { shelf.names()? } else { Vec::new() };
+    let mut names = if node.is_some() { store.names()? } else { Vec::new() };
     Ok(if names.len() == 1 { names.pop() } else { None })
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn login(args: cell::Login, node: Option<String>, out: &mut Out
             "a login needs a token: give --token TOKEN or --token @FILE, or set {TOKEN_VARIABLE}"
         )));
     };
-    let shelf = ContextStore::open()?;
+    let store = ContextStore::open()?;
     let token = token::read(&given, from)?;
     let key = Key::generate().map_err(|source| Failure::Key { source })?;
     let new = join_with_retry(&node, &token, &key).await?;
@@ -106,8 +106,8 @@ pub(super) async fn login(args: cell::Login, node: Option<String>, out: &mut Out
     };
     // Checks the credentials before they are stored.
     context.credentials(&name)?;
-    shelf.save(&name, &context)?;
-    shelf.select(&name)?;
+    store.save(&name, &context)?;
+    store.select(&name)?;
     let document = json!({
         "context": name, "cell": context.cell_name, "principal": context.principal, "role": context.role,
         "nodes": context.nodes,
@@ -158,13 +158,13 @@ async fn join_once(node: &str, token: &Token, key: &Key) -> Result<JoinResponse,
 }
 
 pub(super) fn list(out: &mut Output) -> Result<(), Failure> {
-    let shelf = ContextStore::open()?;
-    let current = shelf.current()?;
+    let store = ContextStore::open()?;
+    let current = store.current()?;
     let local = ContextItem { name: LOCAL.to_owned(), current: current.is_none(), ..ContextItem::default() };
     let mut items = vec![local];
-    for name in shelf.names()? {
+    for name in store.names()? {
         // A context that cannot be read is listed with its error.
-        let (credentials, error) = match shelf.load(&name) {
+        let (credentials, error) = match store.load(&name) {
             Ok(context) => (Some(credentials(&name, context)), None),
             Err(why) => (None, Some(why.to_string())),
         };
@@ -196,42 +196,42 @@ pub(super) fn select(name: &str, out: &mut Output) -> Result<(), Failure> {
 
 /// Stores the order in which nodes answered, unless the context was changed in the meantime.
 pub(super) fn save_node_order(before: &[String], now: &[String]) {
-    let update = || -> Result<(), ContextError> {
-        let shelf = ContextStore::open()?;
-        let Some(name) = shelf.current()? else { return Ok(()) };
-        let context = shelf.load(&name)?;
-        if context.nodes != before {
-            return Ok(());
-        }
-        shelf.save(&name, &Context { nodes: now.to_vec(), ..context })
-    };
-    if let Err(why) = update() {
-        tracing::debug!("cannot store the order of the nodes: {why}");
-    }
+    change_nodes(|stored| (stored == before).then(|| now.to_vec()));
 }
 
 /// Stores the current addresses of the cell's nodes. `answered` is the address of the node that sent them.
 pub(super) fn save_node_addresses(nodes: &List<Node>, answered: Option<String>) {
     let alive = nodes.items.iter().filter(|node| node.state.is(NodeState::Alive) && !node.worker);
-    let addresses: Vec<String> = alive
-        .filter_map(|node| node.addr.as_ref()?.parse::<SocketAddr>().ok())
-        .map(|addr| addr.to_string())
-        .collect();
-    let update = || -> Result<(), ContextError> {
-        let shelf = ContextStore::open()?;
-        let Some(name) = shelf.current()? else { return Ok(()) };
-        let mut context = shelf.load(&name)?;
-        let mut known: Vec<String> = addresses.clone();
-        known.sort_by_key(|addr| Some(addr) != answered.as_ref());
+    let addresses = alive.filter_map(|node| node.addr.as_ref()?.parse::<SocketAddr>().ok());
+    let mut known: Vec<String> = addresses.map(|addr| addr.to_string()).collect();
+    if known.is_empty() {
+        return;
+    }
+    known.sort_by_key(|addr| Some(addr) != answered.as_ref());
+    change_nodes(|stored| {
         // Host names that the user gave are kept: they may stay valid when addresses change.
-        known.extend(context.nodes.iter().filter(|node| node.parse::<SocketAddr>().is_err()).cloned());
-        if addresses.is_empty() || known == context.nodes {
-            return Ok(());
-        }
-        context.nodes = known;
-        shelf.save(&name, &context)
+        known.extend(stored.iter().filter(|node| node.parse::<SocketAddr>().is_err()).cloned());
+        (known != stored).then_some(known)
+    });
+}
+
+/// Replaces the nodes of the selected context, if `change` returns others. The command works without that.
+fn change_nodes(change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
+    let update = || -> Result<(), ContextError> {
+        let store = ContextStore::open()?;
+        let Some(name) = store.current()? else { return Ok(()) };
+        let context = store.load(&name)?;
+        change(&context.nodes).map_or(Ok(()), |nodes| store.save(&name, &Context { nodes, ..context }))
     };
     if let Err(why) = update() {
         tracing::debug!("cannot store the addresses of the nodes: {why}");
+    }
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(verb: &cell::Context) -> String {
+    match verb {
+        cell::Context::Ls => "list contexts".into(),
+        cell::Context::Use { name } => format!("select context {name}"),
     }
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::agent;
 use crate::{
+    args,
     failure::Failure,
     output::{Output, printable},
 };
@@ -22,35 +23,17 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failu
     let temp = tempfile::Builder::new()
         .prefix(throw_away::DEV_PREFIX)
         .tempdir()
-        .map_err(|source| Failure::System { what: "create a temporary directory", source })?;
+        .map_err(Failure::system("create a temporary directory"))?;
     agent::log_to_stderr("error");
     end_with_the_terminal();
-    let config = Config {
-        devices: Vec::new(),
-        data: temp.path().join("data"),
-        socket: socket.unwrap_or_else(|| PathBuf::from(SOCKET)),
-        name: None,
+    let options = args::Agent {
+        data: Some(temp.path().join("data")),
         cell: Some("dev".into()),
         // Other machines cannot reach it.
-        listen: (Ipv4Addr::LOCALHOST, 0).into(),
-        advertise: None,
-        join: Vec::new(),
-        token: None,
-        labels: Default::default(),
-        capacity: Default::default(),
-        exe: agent::exe()?,
-        cgroup: None,
-        subnet: None,
-        private_network: Default::default(),
-        trusted: Vec::new(),
-        service_range: None,
-        registries: Default::default(),
-        collect: Default::default(),
-        estimate: agent::default_estimate(),
-        audit: None,
-        http: Default::default(),
-        dev: true,
+        listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
+        ..args::Agent::default()
     };
+    let config = Config { dev: true, registries: Default::default(), ..agent::configure(options, socket)? };
     let data = config.data.display().to_string();
     let json = out.is_json();
     let mut said = Ok(());
@@ -66,8 +49,7 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failu
             out.print_text(&greeting(&ready, &data, took))
         };
     });
-    let removed =
-        temp.close().map_err(|source| Failure::System { what: "remove the cell's directory", source });
+    let removed = temp.close().map_err(Failure::system("remove the cell's directory"));
     ended.and(removed)?;
     if !json && said.is_ok() {
         said = out.print_text("stopped the containers and the agent, deleted the cell");

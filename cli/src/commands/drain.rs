@@ -92,7 +92,7 @@ async fn until_drained(drained: &Drained, session: &Session, display: &mut Displ
         hint: "`covey why` shows whether tasks are missing, `covey nodes` the state of the node".into(),
     };
     loop {
-        let list: List<Node> = document::read(&session.ask(Call::Read(ReadCall::Nodes)).await?)?;
+        let list: List<Node> = session.read(ReadCall::Nodes).await?;
         match list.items.iter().find(|node| node.id == drained.id) {
             _ if list.coverage.stale => display.show(format!("{name}: the placer does not answer")),
             None => return Err(ended("the node was removed")),

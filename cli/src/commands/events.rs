@@ -45,10 +45,7 @@ impl ReplyReader for Follower<'_> {
         let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
         let event: EventRecord = document::parse(&document)?;
         if self.is_new(&event) {
-            match self.out.is_json() {
-                true => self.out.print_json(&document)?,
-                false => self.out.print_text(&event_line(&event))?,
-            }
+            self.out.print_either(&document, &event_line(&event))?;
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -62,12 +59,10 @@ impl Follower<'_> {
             self.call.since_ms = self.call.since_ms.max(u64::try_from(ms).ok());
             self.call.last = None;
         }
-        match self.seen.insert(event.node.clone(), event.seq) {
-            Some(last) if last >= event.seq => {
-                self.seen.insert(event.node.clone(), last);
-                false
-            }
-            _ => true,
+        let is_new = self.seen.get(&event.node).is_none_or(|last| *last < event.seq);
+        if is_new {
+            self.seen.insert(event.node.clone(), event.seq);
         }
+        is_new
     }
 }

@@ -6,7 +6,7 @@ mod download;
 use std::path::Path;
 
 use query::{export::Format, tables::Table};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::download::{Destination, Download};
 use crate::{
@@ -48,7 +48,7 @@ pub(super) async fn export(args: Export, session: &Session, out: &mut Output) ->
     let counts = done.as_object().into_iter().flatten().map(|(name, count)| format!("{name}: {count}"));
     let text = format!("wrote {path} ({})", counts.collect::<Vec<_>>().join(", "));
     (done["file"], done["missing"]) = (json!(path.to_string()), json!(missing));
-    out.print(&done, |_: &Value| text)
+    out.print_either(&done, &text)
 }
 
 /// Refuses options that would have no effect.

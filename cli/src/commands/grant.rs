@@ -22,8 +22,10 @@ pub(super) async fn grant(args: Grant, session: &Session, out: &mut Output) -> R
         }
         user => {
             let mut list = session.ask(Call::Read(ReadCall::Principals)).await?;
-            if let (Some(name), Some(items)) = (user, document::items_mut(&mut list)) {
-                items.retain(|item| User::deserialize(item).is_ok_and(|user| user.name == name));
+            if let Some(name) = user {
+                document::retain(&mut list, |item| {
+                    User::deserialize(item).is_ok_and(|user| user.name == name)
+                });
             }
             out.print(&list, output::users)
         }

@@ -1,11 +1,10 @@
 //! `covey image`: images, and credentials of registries.
 
 use std::{
-    io::{self, IsTerminal, Read},
+    io::{self, Read},
     path,
 };
 
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use wire::{Call, Secret};
 
@@ -35,8 +34,7 @@ pub(super) async fn image(args: Image, session: &Session, out: &mut Output) -> R
         }
         Image::Load { file, name } => {
             // The agent reads the file, and has another working directory.
-            let path = path::absolute(&file)
-                .map_err(|source| Failure::System { what: "find the current directory", source })?;
+            let path = path::absolute(&file).map_err(Failure::system("find the current directory"))?;
             let path = path.to_str().ok_or_else(|| {
                 Failure::Arguments(format!("the path {} is not UTF-8: rename the file", path.display()))
             })?;
@@ -74,7 +72,7 @@ const MAX_PASSWORD_SIZE: u64 = 64 << 10;
 fn password() -> Result<Secret, Failure> {
     let mut text = String::new();
     let read = io::stdin().take(MAX_PASSWORD_SIZE).read_to_string(&mut text);
-    read.map_err(|source| Failure::System { what: "read the password", source })?;
+    read.map_err(Failure::system("read the password"))?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
         return Err(Failure::Arguments("standard input is empty: it must contain the password".into()));
@@ -83,7 +81,7 @@ fn password() -> Result<Secret, Failure> {
 }
 
 async fn with_bar(session: &Session, call: Call) -> Result<Value, Failure> {
-    let bar = bar();
+    let bar = output::bar("{bar:30} {bytes}/{total_bytes} {msg}");
     let answer = session
         .ask_with_progress(call, |what, done, total| {
             bar.set_length(total);
@@ -93,15 +91,4 @@ async fn with_bar(session: &Session, call: Call) -> Result<Value, Failure> {
         .await;
     bar.finish_and_clear();
     answer
-}
-
-fn bar() -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new(0);
-    if let Ok(style) = ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {msg}") {
-        bar.set_style(style);
-    }
-    bar
 }

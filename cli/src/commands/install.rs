@@ -91,10 +91,8 @@ pub(super) async fn join(args: Join, out: &mut Output) -> Result<(), Failure> {
     let token = crate::token::read(&given, from)?;
     let options = args::Agent { join: args.hosts, token: Some(token.to_string()), ..options(&args.machine) };
     let (identity, node, _) = set_up(options, &args.machine, Some(&token.cell)).await?;
-    match out.is_json() {
-        true => out.print_json(&json!({"cell": identity.cell_name, "node": node.name, "addr": node.addr})),
-        false => out.print_text(&greeting(&identity, node.addr.as_deref().unwrap_or_default())),
-    }
+    let document = json!({"cell": identity.cell_name, "node": node.name, "addr": node.addr});
+    out.print_either(&document, &greeting(&identity, node.addr.as_deref().unwrap_or_default()))
 }
 
 /// The options of the agent that matter for entering the cell.

@@ -2,13 +2,9 @@
 
 mod follower;
 
-use std::{
-    cell::RefCell,
-    future::{Future, poll_fn},
-    pin::Pin,
-    task::Poll,
-};
+use std::cell::RefCell;
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use placement::{job::Kind, ledger::Refusal, task::State};
 use wire::{Call, JobName, ReadCall, documents::job::JobDetails};
 
@@ -45,7 +41,7 @@ pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) 
     let log = |index| Follower::new(TaskName { job: job.clone(), index }, options, several, &out);
     let ended = if args.follow {
         let follow = |index| async move { session.follow(&mut log(index)).await };
-        join_all(indexes.into_iter().map(follow)).await
+        indexes.into_iter().map(follow).collect::<FuturesUnordered<_>>().collect().await
     } else {
         let mut ended = Vec::new();
         for index in indexes {
@@ -89,22 +85,4 @@ fn first_failure(ended: Vec<Result<(), Failure>>, job: &JobName) -> Result<(), F
         Some(why) => Err(why),
         None => Ok(()),
     }
-}
-
-/// Runs all futures on this thread until each has ended. Returns their results, in the order in which they ended.
-async fn join_all<T>(futures: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
-    let mut open: Vec<Pin<Box<_>>> = futures.map(Box::pin).collect();
-    let mut results = Vec::new();
-    poll_fn(|context| {
-        open.retain_mut(|future| match future.as_mut().poll(context) {
-            Poll::Ready(result) => {
-                results.push(result);
-                false
-            }
-            Poll::Pending => true,
-        });
-        if open.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    results
 }

@@ -10,7 +10,7 @@ use wire::{
 };
 
 use crate::{
-    args::cell,
+    args::cell::{self, Node},
     failure::Failure,
     output::{Output, printable},
     session::Session,
@@ -30,12 +30,19 @@ pub(super) async fn label(args: cell::Label, session: &Session, out: &mut Output
     })
 }
 
-pub(super) async fn remove(
-    node: String,
-    force: bool,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
+pub(super) async fn node(verb: Node, session: &Session, out: &mut Output) -> Result<(), Failure> {
+    match verb {
+        Node::Rm { name, force } => remove(name, force, session, out).await,
+        Node::Promote { name } => role(name, WorkerChange::Promote, session, out).await,
+        Node::Demote { name } => role(name, WorkerChange::Demote, session, out).await,
+        Node::Capacity { name, capacity } => {
+            role(name, WorkerChange::Capacity(capacity.0), session, out).await
+        }
+        Node::Prune { name } => prune(name, session, out).await,
+    }
+}
+
+async fn remove(node: String, force: bool, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let done = session.ask(Call::Change(ChangeCall::NodeRemove { node, leaves: false, force })).await?;
     out.print(&done, |done: &Removed| {
         let advice = match (force, done.had_key) {
@@ -49,7 +56,7 @@ pub(super) async fn remove(
     })
 }
 
-pub(super) async fn role(
+async fn role(
     node: String,
     change: WorkerChange,
     session: &Session,
@@ -77,7 +84,7 @@ pub(super) async fn role(
     })
 }
 
-pub(super) async fn prune(node: Option<String>, session: &Session, out: &mut Output) -> Result<(), Failure> {
+async fn prune(node: Option<String>, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let done = session.ask(Call::NodePrune { node }).await?;
     out.print(&done, |done: &Pruned| {
         let line = |of: &Orphan| {
@@ -116,4 +123,15 @@ pub(super) async fn leave(args: cell::Leave, session: &Session, out: &mut Output
         };
         format!("{} has left the cell; its agent is stopping{ended}", printable(&done.name))
     })
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(verb: &Node) -> String {
+    match verb {
+        Node::Rm { name, .. } => format!("remove node {name}"),
+        Node::Promote { name } => format!("promote {name}"),
+        Node::Demote { name } => format!("demote {name}"),
+        Node::Capacity { name, .. } => format!("set the capacity of {name}"),
+        Node::Prune { .. } => "stop orphaned containers".into(),
+    }
 }

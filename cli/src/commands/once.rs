@@ -207,7 +207,7 @@ struct Signals([(u8, Signal); 3]);
 
 impl Signals {
     fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|source| Failure::System { what: "handle signals", source });
+        let listen = |kind| signal(kind).map_err(Failure::system("handle signals"));
         Ok(Signals([
             (1, listen(SignalKind::hangup())?),
             (2, listen(SignalKind::interrupt())?),

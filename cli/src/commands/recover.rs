@@ -66,7 +66,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     let mut answer = String::new();
     write!(stderr(), "{question} [y/N] ")
         .and_then(|()| stdin().read_line(&mut answer))
-        .map_err(|source| Failure::System { what: "ask for the confirmation", source })?;
+        .map_err(Failure::system("ask for the confirmation"))?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Refusal::new("interrupted", "it was not confirmed; nothing has changed", None).into()),

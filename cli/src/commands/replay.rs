@@ -1,19 +1,19 @@
 //! `covey replay`.
 
 use std::{
-    fs::{self, File},
-    io::{self, BufReader, Seek, SeekFrom, Write},
+    fs::File,
+    io::{self, BufReader},
     ops::ControlFlow,
+    os::unix::fs::FileExt as _,
     path::Path,
 };
 
 use ::agent::decisions::file::{self, Damage, Selection};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use placement::ledger::Refusal;
-use serde_json::{Value, json};
-use tempfile::NamedTempFile;
+use serde_json::json;
 use wire::{
-    Call, ReadCall, Reply,
+    Call, ReadCall,
     documents::{
         List,
         node::{Node, NodeState},
@@ -25,8 +25,9 @@ use crate::{
     args::replay::Replay,
     document,
     failure::Failure,
+    new_file::NewFile,
     output::{self, Output, printable},
-    session::{ReplyReader, Session},
+    session::Session,
 };
 
 /// More than a node keeps.
@@ -52,42 +53,25 @@ pub(super) fn replay(args: Replay, out: &mut Output) -> Result<(), Failure> {
     if result.differences > 0 || damage.is_some() { Err(Failure::CommandExited(1)) } else { Ok(()) }
 }
 
-/// Appends the record of one node to a file.
-struct Download<'a> {
-    call: Call,
-    file: &'a mut File,
-    path: &'a Path,
-    /// Where it begins in the file, and its length so far.
-    start: u64,
-    bytes: u64,
+/// Writes `bytes` at an offset, and removes all behind them.
+fn write_at(new: &NewFile, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
+    let written = new.file().set_len(offset).and_then(|()| new.file().write_all_at(bytes, offset));
+    written.map_err(|why| unwritable(&new.path, why))
 }
 
-impl Download<'_> {
-    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
-        let at = self.start + offset;
-        let done = self.file.set_len(at).and_then(|()| self.file.seek(SeekFrom::Start(at)));
-        done.and_then(|_| self.file.write_all(bytes)).map_err(|why| unwritable(self.path, why))?;
-        self.bytes = offset + bytes.len() as u64;
-        Ok(())
-    }
-}
-
-impl ReplyReader for Download<'_> {
-    fn call(&self) -> Call {
-        self.call.clone()
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        if let Reply::Item(part) = part {
-            let RecordPart { offset, base64 } = document::read(&part)?;
-            // After a broken connection it begins again.
-            let bytes = STANDARD.decode(base64).ok().filter(|_| offset <= self.bytes.min(MAX_NODE_BYTES));
-            let invalid =
-                || Failure::InvalidAnswer { place: "the node".into(), what: "a part of a record".into() };
-            self.write_at(offset, &bytes.ok_or_else(invalid)?)?;
-        }
-        Ok(ControlFlow::Continue(()))
-    }
+/// Writes the record of one node to the file from `start` on. Returns its length.
+async fn download(call: Call, new: &NewFile, start: u64, session: &Session) -> Result<u64, Failure> {
+    let mut length = 0;
+    let write = |part| {
+        let RecordPart { offset, base64 } = document::read(&part)?;
+        // After a broken connection it begins again.
+        let bytes = STANDARD.decode(base64).ok().filter(|_| offset <= MAX_NODE_BYTES.min(length));
+        let bytes = bytes.ok_or_else(|| document::invalid("a part of a record"))?;
+        length = offset + bytes.len() as u64;
+        write_at(new, start + offset, &bytes).map(ControlFlow::Continue)
+    };
+    session.each_item(call, write).await?;
+    Ok(length)
 }
 
 /// Not a `Refusal`, which would count as that of one node.
@@ -96,33 +80,38 @@ fn unwritable(path: &Path, why: io::Error) -> Failure {
     Failure::System { what: "write the file", source }
 }
 
-/// The file has the mode 0600. An older one stays until the new one is complete.
+/// Fetches the records of the nodes into one file.
 pub(super) async fn save(args: Replay, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let (path, is_all) = (&args.file, args.from.is_empty());
     let (mut names, mut missing) = (args.from.clone(), Vec::new());
     if is_all {
-        for node in document::read::<List<Node>>(&session.ask(Call::Read(ReadCall::Nodes)).await?)?.items {
+        for node in session.read::<List<Node>>(ReadCall::Nodes).await?.items {
             if node.state.is(NodeState::Gone) { missing.push(node.name) } else { names.push(node.name) }
         }
     }
-    let (mut new, mut bytes) = begin(path).map_err(|why| unwritable(path, why))?;
+    let failed = |why| unwritable(path, why);
+    let (header, end) = (file::header(None).map_err(failed)?, file::end().map_err(failed)?);
+    let new = NewFile::create(path).map_err(failed)?;
+    write_at(&new, 0, &header)?;
+    let mut bytes = header.len() as u64;
     let mut placers = Vec::new();
     for name in names {
         let (since_ms, until_ms) = (args.since.map(|it| it.0), args.until.map(|it| it.0));
         let call = Call::Decisions { node: name.clone(), since_ms, until_ms };
-        let mut download = Download { call, file: new.as_file_mut(), path, start: bytes, bytes: 0 };
-        match session.follow(&mut download).await {
-            Ok(()) => placers.extend((download.bytes > 0).then_some(name)),
-            // It does not answer, or has a version without records.
-            Err(Failure::Refused(refusal)) if is_all && refusal.code != "denied" => {
-                download.write_at(0, &[])?;
-                missing.push(name);
+        match download(call, &new, bytes, session).await {
+            Ok(0) => {}
+            Ok(length) => {
+                bytes += length;
+                placers.push(name);
             }
+            // It does not answer, or has a version without records.
+            Err(Failure::Refused(refusal)) if is_all && refusal.code != "denied" => missing.push(name),
             Err(other) => return Err(other),
         }
-        bytes += download.bytes;
     }
-    bytes += finish(new, path).map_err(|why| unwritable(path, why))?;
+    write_at(&new, bytes, &end)?;
+    bytes += end.len() as u64;
+    new.finish().map_err(failed)?;
     let (file, list) =
         (path.display().to_string(), |names: &[String]| printable(&names.join(", ")).into_owned());
     let mut text = match placers.is_empty() {
@@ -137,27 +126,10 @@ pub(super) async fn save(args: Replay, session: &Session, out: &mut Output) -> R
             list(&missing)
         );
     }
-    out.print(&json!({"file": file, "bytes": bytes, "placers": placers, "missing": missing}), |_: &Value| {
-        text
-    })
+    out.print_either(&json!({"file": file, "bytes": bytes, "placers": placers, "missing": missing}), &text)
 }
 
-/// Returns the new file and its length.
-fn begin(path: &Path) -> io::Result<(NamedTempFile, u64)> {
-    if fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let (path, header) = (std::path::absolute(path)?, file::header(None)?);
-    let mut new = NamedTempFile::new_in(path.parent().unwrap_or(&path).canonicalize()?)?;
-    new.write_all(&header)?;
-    Ok((new, header.len() as u64))
-}
-
-/// Returns how many bytes it has added.
-fn finish(mut new: NamedTempFile, path: &Path) -> io::Result<u64> {
-    let end = file::end()?;
-    new.write_all(&end)?;
-    new.as_file().sync_all()?;
-    new.persist(path)?;
-    Ok(end.len() as u64)
+/// What the verb does, for errors.
+pub(super) fn describe(args: &Replay) -> String {
+    if args.save { "save the placer's decisions".into() } else { format!("replay {}", args.file.display()) }
 }

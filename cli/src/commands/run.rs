@@ -1,6 +1,5 @@
 //! `covey run`.
 
-use placement::job::Job;
 use wire::{
     Call, ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
     documents::{
@@ -76,10 +75,10 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
             session.ask(Call::Change(ChangeCall::Stop { job, index: None })).await?;
         }
     }
-    let mut text = what_happened(&targets, &submitted);
-    text.push_str(&about_dropped(&dropped, args.prune));
+    let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
+    let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune);
     if !args.wait {
-        return if out.is_json() { out.print_json(&done) } else { out.print_text(&text) };
+        return out.print_either(&done, &text);
     }
     if !out.is_json() {
         out.print_text(&text)?;
@@ -93,12 +92,9 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
 
 /// The current version of the job. `None` if it does not exist or is stopped: then it is created.
 async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVersion>, Failure> {
-    match session.ask(Call::Read(ReadCall::Job { job: job.clone() })).await {
-        Ok(document) => {
-            let there: JobDetails = document::read(&document)?;
-            // Without a version to compare with, the agent refuses to change what exists.
-            Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped)))
-        }
+    match session.read::<JobDetails>(ReadCall::Job { job: job.clone() }).await {
+        // Without a version to compare with, the agent refuses to change what exists.
+        Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
         Err(Failure::Refused(refusal)) if refusal.code == "not_found" => Ok(None),
         Err(why) => Err(why),
     }
@@ -116,15 +112,6 @@ fn about_dropped(names: &[String], stopped: bool) -> String {
             )
         }
     }
-}
-
-fn what_happened(targets: &[(Job, JobName)], submitted: &[Submitted]) -> String {
-    targets
-        .iter()
-        .zip(submitted)
-        .map(|((_, job), done)| report(&job.name, done))
-        .collect::<Vec<_>>()
-        .join("\n")
 }
 
 /// What a submission has done to a job.

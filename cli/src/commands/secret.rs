@@ -47,7 +47,7 @@ fn read_value() -> Result<Vec<u8>, Failure> {
     // A terminal would show the value.
     if !stdin().is_terminal() {
         let read = stdin().take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut value);
-        read.map_err(|source| Failure::System { what: "read standard input", source })?;
+        read.map_err(Failure::system("read standard input"))?;
     }
     // Most likely the command before it in a pipe has failed.
     if value.is_empty() {

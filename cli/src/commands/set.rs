@@ -19,8 +19,7 @@ use crate::{
 pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let name = JobDisplay(&args.job).to_string();
     // The answer has the values of variables: only what is printed hides them.
-    let there: JobDetails =
-        document::read(&session.ask(Call::Read(ReadCall::Job { job: args.job.clone() })).await?)?;
+    let there: JobDetails = session.read(ReadCall::Job { job: args.job.clone() }).await?;
     there.check_settable(&name, output::current_user(), args.again)?;
     let old = Job::from_document(&there.document).ok();
     let JobFile { document, job } = jobfile::from_document(there.document, &name, &args.values)?;

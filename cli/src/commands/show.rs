@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, time::SystemTime};
 
 use placement::job::document::hide_env;
-use serde_json::Value;
 use wire::{
     Call, EventsCall, JobName, ReadCall,
     documents::{List, job::JobSummary, why::Why},
@@ -26,7 +25,7 @@ pub(super) async fn jobs(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let mut document = session.ask(Call::Read(ReadCall::Jobs)).await?;
-    retain(&mut document, |job| selector.as_ref().is_none_or(|selector| selector.matches(job)));
+    document::retain(&mut document, |job| selector.as_ref().is_none_or(|selector| selector.matches(job)));
     out.print(&document, |list: &List<JobSummary>| match selector {
         Some(selector) if list.items.is_empty() => format!("no job has {selector}"),
         _ => output::jobs(list, all),
@@ -36,14 +35,8 @@ pub(super) async fn jobs(
 /// The jobs of all owners that match.
 pub(super) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
     let mut document = session.ask(Call::Read(ReadCall::Jobs)).await?;
-    retain(&mut document, |job| selector.matches(job));
+    document::retain(&mut document, |job| selector.matches(job));
     Ok(document::read::<List<JobSummary>>(&document)?.items)
-}
-
-fn retain(list: &mut Value, stays: impl Fn(&Value) -> bool) {
-    if let Some(Value::Array(items)) = list.get_mut("items") {
-        items.retain(stays);
-    }
 }
 
 pub(super) async fn job(
@@ -69,7 +62,9 @@ pub(super) async fn tasks(args: args::Tasks, session: &Session, out: &mut Output
     if let Some(selector) = selector {
         let jobs = select(&selector, session).await?;
         let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
-        retain(&mut document, |task| names.contains(&(task["owner"].as_str(), task["job"].as_str())));
+        document::retain(&mut document, |task| {
+            names.contains(&(task["owner"].as_str(), task["job"].as_str()))
+        });
     }
     out.print(&document, |tasks| output::tasks(tasks, all, wide.is_wide(), SystemTime::now()))
 }
@@ -120,4 +115,13 @@ pub(super) async fn fit(session: &Session, out: &mut Output) -> Result<(), Failu
 pub(super) async fn problems(session: &Session, out: &mut Output) -> Result<(), Failure> {
     let document = session.ask(Call::Read(ReadCall::Problems)).await?;
     out.print(&document, |problems| output::problems(problems, SystemTime::now()))
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe_why(target: Option<&Target>, fit: bool) -> String {
+    match target {
+        Some(target) => format!("show why {target} does not run"),
+        None if fit => "show what fits".into(),
+        None => "show the problems of the cell".into(),
+    }
 }

@@ -2,20 +2,12 @@
 
 mod restore;
 
-use std::{
-    fs,
-    io::{self, Write},
-    ops::ControlFlow,
-    path::Path,
-};
+use std::{io::Write, ops::ControlFlow, path::Path};
 
-use placement::{
-    job::backup::BackupSchedule,
-    ledger::{Refusal, SnapshotSchedule},
-};
-use serde_json::{Value, json};
+use placement::{job::backup::BackupSchedule, ledger::SnapshotSchedule};
+use serde_json::json;
 use wire::{
-    Call, ChangeCall, Reply,
+    Call, ChangeCall,
     backup::{BackupCall, BackupChange},
     snapshot::{CellSnapshot, MAX_SNAPSHOT_BYTES, SnapshotPart},
 };
@@ -25,8 +17,9 @@ use crate::{
     args::snapshot::{Save, Snapshot, Source},
     document,
     failure::Failure,
+    new_file::{NewFile, unwritable},
     output::{self, Output, printable},
-    session::{ReplyReader, Session},
+    session::Session,
     snapshot_file,
 };
 
@@ -71,31 +64,18 @@ pub(super) fn describe(args: &Snapshot) -> &'static str {
     }
 }
 
-struct Download(Vec<u8>, Call);
-
-impl ReplyReader for Download {
-    fn call(&self) -> Call {
-        self.1.clone()
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        if let Reply::Item(part) = part {
-            let SnapshotPart { offset, text } = document::read(&part)?;
-            // After a broken connection a new snapshot begins.
-            self.0.truncate(offset);
-            self.0.extend_from_slice(text.as_bytes());
-        }
-        Ok(if self.0.len() as u64 > MAX_SNAPSHOT_BYTES {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        })
-    }
-}
-
 async fn download(call: Call, session: &Session) -> Result<Vec<u8>, Failure> {
-    let mut download = Download(Vec::new(), call);
-    session.follow(&mut download).await.map(|()| download.0)
+    let mut bytes = Vec::new();
+    let append = |part| {
+        let SnapshotPart { offset, text } = document::read(&part)?;
+        // After a broken connection a new snapshot begins.
+        bytes.truncate(offset);
+        bytes.extend_from_slice(text.as_bytes());
+        let is_too_long = bytes.len() as u64 > MAX_SNAPSHOT_BYTES;
+        Ok(if is_too_long { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    };
+    session.each_item(call, append).await?;
+    Ok(bytes)
 }
 
 /// A snapshot that is as it was saved.
@@ -122,13 +102,13 @@ fn show(snapshot: &CellSnapshot, out: &mut Output) -> Result<(), Failure> {
         "secrets": secrets.map_or(0, |it| it.count), "omitted_secrets": snapshot.omitted_secrets,
         "sealed_to": secrets.map(|it| if it.key.is_some() { "passphrase" } else { "key" }),
     });
-    out.print(&document, |_: &Value| output::snapshot(snapshot))
+    out.print_either(&document, &output::snapshot(snapshot))
 }
 
 fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
     let (snapshot, file) = (snapshot_file::parse(&bytes, path)?, path.display().to_string());
-    replace(path, &bytes)
-        .map_err(|why| Refusal::new("io", format_args!("cannot write {file}: {why}"), None))?;
+    let write = |new: NewFile| new.file().write_all(&bytes).and_then(|()| new.finish());
+    NewFile::create(path).and_then(write).map_err(|why| unwritable(path, why))?;
     let (jobs, nodes, missing) = (snapshot.ledger.jobs.len(), snapshot.reports.len(), snapshot.missing());
     let tasks: usize = snapshot.reports.iter().map(|report| report.tasks.len()).sum();
     let mut text = match nodes {
@@ -153,18 +133,5 @@ fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
         "file": file, "bytes": bytes.len(), "nodes": nodes, "jobs": jobs, "tasks": tasks, "missing": missing,
         "secrets": secrets, "omitted_secrets": omitted,
     });
-    out.print(&saved, |_: &Value| text)
-}
-
-/// The file has the mode 0600. An older one stays until the new one is complete.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    if fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let path = std::path::absolute(path)?;
-    let directory = path.parent().unwrap_or(&path).canonicalize()?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    Ok(file.persist(path).map(drop)?)
+    out.print_either(&saved, &text)
 }

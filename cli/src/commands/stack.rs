@@ -71,7 +71,7 @@ pub(super) fn describe(args: &Stack) -> String {
 }
 
 pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let List { as_of, coverage, items } = document::read(&session.ask(Call::Read(ReadCall::Jobs)).await?)?;
+    let List { as_of, coverage, items } = session.read(ReadCall::Jobs).await?;
     let items = stacks(items);
     let (stack, removes) = match args {
         Stack::Ls => return out.print(&json!(List { as_of, coverage, items }), output::stacks),
@@ -116,11 +116,8 @@ pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> R
             "the stack {shown} is removed: {jobs}\nits volumes are deleted after a day, unless it runs again"
         );
     }
-    match out.is_json() {
-        true => out
-            .print_json(&json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed})),
-        false => out.print_text(&text),
-    }
+    let document = json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed});
+    out.print_either(&document, &text)
 }
 
 fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {

@@ -2,12 +2,11 @@
 
 use placement::{ledger::Refusal, task::State};
 use wire::{
-    Call, ReadCall,
+    ReadCall,
     documents::{List, task::Task},
 };
 
 use crate::{
-    document,
     failure::Failure,
     names::{Target, TaskName},
     session::Session,
@@ -19,8 +18,7 @@ pub(super) async fn running(target: Target, session: &Session) -> Result<TaskNam
     if let Some(index) = index {
         return Ok(TaskName { job, index });
     }
-    let list = session.ask(Call::Read(ReadCall::Tasks { job: Some(job.clone()) })).await?;
-    let tasks = document::read::<List<Task>>(&list)?.items;
+    let tasks = session.read::<List<Task>>(ReadCall::Tasks { job: Some(job.clone()) }).await?.items;
     let mut running = tasks.iter().filter(|task| task.state.is(State::Running)).map(|task| task.index);
     let Some(index) = running.next() else {
         let hint = format!("`covey why {target}` shows why");

@@ -7,11 +7,14 @@ use placement::{
     ids::CellId,
     ledger::{Refusal, Role},
 };
-use serde_json::{Value, json};
-use wire::{Call, ChangeCall, documents};
+use serde_json::json;
+use wire::{
+    Call, ChangeCall,
+    documents::{self, cell::NewToken},
+};
 
 use crate::{
-    args::cell,
+    args::{access::TokenVerb, cell},
     document,
     failure::Failure,
     output::{Output, printable},
@@ -22,8 +25,7 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
     if args.metrics {
         let (token, made) =
             make(|hash| ChangeCall::MetricsToken { hash, ttl_ms: args.ttl.millis() }, session).await?;
-        return out
-            .print(&json!(documents::cell::NewToken::new(token.clone(), made)), |_: &Value| token.clone());
+        return out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
     }
     if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
@@ -38,7 +40,7 @@ pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output
         say!("covey: warning: `{name}` is a team: who logs in with this token owns its jobs and volumes");
         say!("  hint: if you did not mean that, end the token: `covey token ls`, `covey token rm ID`");
     }
-    out.print(&json!(documents::cell::NewToken::new(token.clone(), made)), |_: &Value| token.clone())
+    out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
 }
 
 /// Returns the text of a new token, and what the cell has stored about it.
@@ -81,4 +83,13 @@ fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
         Role::User | Role::Admin => format!("covey login --node HOST:7411 --token {token}"),
     };
     format!("covey: until {expires} {whom} with this command (HOST is any node of the cell)\n  {command}")
+}
+
+/// What the verb does, for errors.
+pub(super) fn describe(args: &cell::Token) -> &'static str {
+    match args.verb {
+        None => "create a token",
+        Some(TokenVerb::Ls) => "list tokens",
+        Some(TokenVerb::Rm { .. }) => "end a token",
+    }
 }

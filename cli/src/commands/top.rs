@@ -7,7 +7,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep_until},
 };
-use wire::{Call, documents};
+use wire::Call;
 
 use self::screen::{Screen, keys};
 use crate::{
@@ -34,8 +34,7 @@ async fn print_pages(args: &Top, first: Value, session: &Session, out: &mut Outp
     let mut left = args.count;
     let mut next = Instant::now();
     loop {
-        let sort = args.sort.0;
-        out.print(&document, |document| page(&output::top(document, sort, NO_TERMINAL)))?;
+        out.print(&document, |document| page(&output::top(document, args.sort, NO_TERMINAL)))?;
         left = left.map(|left| left.saturating_sub(1));
         if left == Some(0) {
             return Ok(());
@@ -48,10 +47,6 @@ async fn print_pages(args: &Top, first: Value, session: &Session, out: &mut Outp
     }
 }
 
-fn read(document: &Value) -> Result<documents::usage::Top, Failure> {
-    document::read(document)
-}
-
 fn page(lines: &[Line]) -> String {
     let text: Vec<&str> = lines.iter().map(|line| line.text.as_str()).collect();
     text.join("\n") + "\n\n"
@@ -59,11 +54,11 @@ fn page(lines: &[Line]) -> String {
 
 /// On a terminal: redraws the screen until `q` or Ctrl-C.
 async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) -> Result<(), Failure> {
-    let system = |source| Failure::System { what: "handle signals", source };
+    let system = Failure::system("handle signals");
     let mut resized = signal(SignalKind::window_change()).map_err(system)?;
     let mut told = signal(SignalKind::terminate()).map_err(system)?;
     let mut keys = keys();
-    let (mut document, mut sort, mut left) = (read(&first)?, args.sort.0, args.count);
+    let (mut document, mut sort, mut left) = (document::read(&first)?, args.sort, args.count);
     loop {
         screen.draw(&output::top(&document, sort, screen.space()))?;
         left = left.map(|left| left.saturating_sub(1));
@@ -78,7 +73,7 @@ async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) 
         loop {
             tokio::select! {
                 answer = &mut next => {
-                    document = read(&answer?)?;
+                    document = document::read(&answer?)?;
                     break;
                 }
                 key = keys.recv() => match key {

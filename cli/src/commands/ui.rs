@@ -32,7 +32,6 @@ use wire::{
 
 use crate::{
     args::Ui,
-    document,
     endpoint::{Endpoint, SendError},
     failure::Failure,
     output::{self, Output, printable},
@@ -42,7 +41,8 @@ use crate::{
 pub(super) async fn ui(args: Ui, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let options = NewKey { for_page: !args.key, read_only: args.read_only, ttl_ms: args.ttl.millis() };
     if args.end {
-        let processes = processes::end_all().await.map_err(system("find the processes of `covey ui`"))?;
+        let processes =
+            processes::end_all().await.map_err(Failure::system("find the processes of `covey ui`"))?;
         let ended = session.ask(Call::EndHttpKeys).await;
         let mut ended = ended.inspect_err(|_| say!("covey: processes ended on this machine: {processes}"))?;
         ended["processes"] = processes.into();
@@ -58,13 +58,9 @@ pub(super) async fn ui(args: Ui, session: &Session, out: &mut Output) -> Result<
     }
 }
 
-fn system(what: &'static str) -> impl Fn(io::Error) -> Failure {
-    move |source| Failure::System { what, source }
-}
-
 async fn serve(args: &Ui, options: NewKey, session: &Session, out: &mut Output) -> Result<(), Failure> {
     // A missing agent or login is reported here, not in the browser.
-    let nodes: List<Node> = document::read(&session.ask(Call::Read(ReadCall::Nodes)).await?)?;
+    let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
     // It runs for hours, so it must also know the nodes that have joined since the login.
     let alive = nodes.items.into_iter().filter(|node| node.state.is(NodeState::Alive));
     session.endpoint().add_nodes(alive.filter_map(|node| node.addr));
@@ -72,8 +68,9 @@ async fn serve(args: &Ui, options: NewKey, session: &Session, out: &mut Output) 
     let failed = |source| Failure::Listen { port, source };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
     let port = listener.local_addr().map_err(failed)?.port();
-    let mut ended = Box::pin(processes::register(port).map_err(system("listen for `covey ui --end`"))?);
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(system("handle signals"))?;
+    let mut ended =
+        Box::pin(processes::register(port).map_err(Failure::system("listen for `covey ui --end`"))?);
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::system("handle signals"))?;
     let keys = Arc::new(Keys::default());
     tokio::spawn(Server::listen(listener, None, Arc::new(Cell(session.endpoint())), keys.clone()));
     let print_link = |out: &mut Output| {

@@ -67,7 +67,7 @@ async fn show(
 
 /// The names of the nodes with such a version.
 async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
-    let list: List<Node> = document::read(&session.ask(Call::Read(ReadCall::Nodes)).await?)?;
+    let list: List<Node> = session.read(ReadCall::Nodes).await?;
     let such = list.items.iter().filter(|node| node.version.as_deref().is_some_and(&is_such));
     Ok(output::some_names(such.map(|node| node.name.as_str())))
 }

@@ -11,10 +11,10 @@ use crate::{
 
 pub(super) async fn usage(args: &Usage, session: &Session, out: &mut Output) -> Result<(), Failure> {
     if let Some(since) = &args.since {
-        let call = Call::UsageSince(UsageSinceCall { by: args.by.0, since_ms: since.0 });
+        let call = Call::UsageSince(UsageSinceCall { by: args.by, since_ms: since.0 });
         return out.print(&session.ask(call).await?, output::past_usage);
     }
-    out.print(&session.ask(Call::Usage { by: args.by.0 }).await?, |usage| {
+    out.print(&session.ask(Call::Usage { by: args.by }).await?, |usage| {
         output::usage(usage, args.wide.is_wide())
     })
 }

@@ -4,7 +4,7 @@ mod progress;
 
 use std::{future::pending, io::IsTerminal, ops::ControlFlow, time::Duration};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use placement::job::document::hide_env;
 use serde_json::Value;
 use tokio::{
@@ -19,7 +19,7 @@ use crate::{
     document,
     failure::Failure,
     names::JobDisplay,
-    output::{Output, printable},
+    output::{Output, bar, printable},
     session::{ReplyReader, Session},
     times::DurationArg,
 };
@@ -227,10 +227,7 @@ impl Display {
             tokio::spawn(print_lasting(shown));
             return Display::Lines(lines);
         }
-        let bar = ProgressBar::new_spinner();
-        if let Ok(style) = ProgressStyle::with_template("{spinner} {wide_msg} {elapsed}") {
-            bar.set_style(style);
-        }
+        let bar = bar("{spinner} {wide_msg} {elapsed}");
         bar.enable_steady_tick(Duration::from_millis(100));
         Display::Live(bar)
     }

@@ -37,8 +37,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
     };
     for (job, build) in builds {
         say!("building {} with {builder}", printable(&job.image));
-        let scratch = tempfile::tempdir()
-            .map_err(|source| Failure::System { what: "create a temporary directory", source })?;
+        let scratch = tempfile::tempdir().map_err(Failure::system("create a temporary directory"))?;
         let archive = scratch.path().join("image.tar").display().to_string();
         for args in steps(builder, build, &job.image, &archive) {
             // Standard output is for covey's own result.

@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::{
-    full_name, joined,
+    first_names, full_name, joined,
     table::{RowStyle, Table, paragraph},
     text,
     units::bytes,
@@ -149,10 +149,7 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
 }
 
 fn named(jobs: &[JobKey]) -> String {
-    let names: Vec<String> =
-        jobs.iter().take(MAX_NAMED_JOBS).map(|job| full_name(&job.owner, &job.name, None)).collect();
-    let more = jobs.len() - names.len();
-    names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+    first_names(jobs.iter().map(|job| full_name(&job.owner, &job.name, None)), MAX_NAMED_JOBS)
 }
 
 /// `secrets`: how many are set, and how many are left out. `receivers`: the names of those that are set.

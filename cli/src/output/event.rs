@@ -2,7 +2,7 @@
 
 use wire::{EventRecord, MAX_LISTED_EVENTS, documents::List};
 
-use super::{full_name, notes, text};
+use super::{full_name, notes, text, units::whole_seconds};
 
 /// The most events that `covey task` prints.
 const HISTORY_LINES: usize = 20;
@@ -33,20 +33,19 @@ pub(crate) fn task_history(list: &List<EventRecord>, task: &str) -> String {
     let line = |event: &&EventRecord| {
         // The placer records what users do, wherever the task is.
         let node = text(if event.generation.is_some() { event.node.as_str() } else { "" });
-        format!("  {}  {node:<width$}  {:<12}  {}\n", time(event), text(&event.kind), text(&event.text))
+        format!(
+            "  {}  {node:<width$}  {:<12}  {}\n",
+            whole_seconds(&event.time),
+            text(&event.kind),
+            text(&event.text)
+        )
     };
     head + &latest.iter().map(line).collect::<String>() + &notes(&list.coverage)
 }
 
-/// Without fractions of a second: the lines are in order anyway.
-fn time(event: &EventRecord) -> String {
-    let time = text(&event.time);
-    format!("{}Z", time.split_once('.').map_or(time.as_str(), |(seconds, _)| seconds).trim_end_matches('Z'))
-}
-
 /// One event on one line. The columns have fixed widths, because with `-f` later lines are not known yet.
 pub(crate) fn event_line(event: &EventRecord) -> String {
-    let time = time(event);
+    let time = whole_seconds(&event.time);
     let owner = event.owner.as_deref().unwrap_or_default();
     let task = event.job.as_ref().map_or_else(|| "-".to_owned(), |job| full_name(owner, job, event.index));
     format!(

@@ -7,7 +7,7 @@ use wire::{
     recovery::Resolution,
 };
 
-use super::{joined, text, units::age};
+use super::{first_names, joined, text, units::age};
 
 /// Longer lists of nodes are cut.
 const MAX_LISTED_NODES: usize = 10;
@@ -23,7 +23,7 @@ pub(crate) fn recovered(done: &Recovered) -> String {
     line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.last_change)));
     for (name, nodes) in [("heard", &done.heard), ("not heard", &done.unheard), ("off", &done.off)] {
         if !nodes.is_empty() {
-            line(name, nodes_text(nodes));
+            line(name, first_names(nodes, MAX_LISTED_NODES));
         }
     }
     all.push_str(
@@ -67,18 +67,13 @@ pub(crate) fn resolved(verb: Resolution, done: &Resolved) -> String {
             format!("{names}: off; strict singletons wait for no node")
         }
         Resolution::Off => {
-            format!("{names}: off; strict singletons still wait for {}", nodes_text(&done.unheard))
+            format!(
+                "{names}: off; strict singletons still wait for {}",
+                first_names(&done.unheard, MAX_LISTED_NODES)
+            )
         }
         _ if done.names.is_empty() => "nothing is held".to_owned(),
         Resolution::Adopt => format!("adopted {names}"),
         Resolution::Drop => format!("dropped {names}"),
-    }
-}
-
-fn nodes_text(nodes: &[String]) -> String {
-    let listed = joined(nodes.iter().take(MAX_LISTED_NODES), ", ");
-    match nodes.len().saturating_sub(MAX_LISTED_NODES) {
-        0 => listed,
-        more => format!("{listed} and {more} more"),
     }
 }

@@ -3,7 +3,7 @@
 use wire::documents::upgrade::{Upgrade, UpgradeState, UpgradedNodeState};
 
 use super::{
-    optional,
+    first_names, optional,
     table::{RowStyle, Table, paragraph},
     text,
 };
@@ -11,12 +11,8 @@ use super::{
 const MAX_NAMES: usize = 8;
 
 /// A list of nodes. Of a long one only the beginning.
-pub(crate) fn some_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
-    let first = names.by_ref().take(MAX_NAMES).map(text).collect::<Vec<_>>().join(", ");
-    match names.count() {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
+pub(crate) fn some_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    first_names(names, MAX_NAMES)
 }
 
 fn names_in(upgrade: &Upgrade, state: UpgradedNodeState) -> String {

@@ -11,7 +11,7 @@ use wire::documents::usage::{
 };
 
 use super::{
-    full_name, notes, optional, printable,
+    counted, full_name, notes, optional, printable,
     table::{RowStyle, Table, paragraph},
     text,
     units::{Format, RESOURCES, bytes, cpu, known},
@@ -213,10 +213,7 @@ fn cause_name(cause: &str) -> Cow<'_, str> {
 /// The capacity of the cell, and what new tasks may request.
 fn capacity(document: &Usage) -> String {
     let amounts = |of: &Resources| format!("{} CPU, {}", cpu(of.get(CPU)), bytes(of.get(MEMORY)));
-    let nodes = match document.nodes {
-        1 => "1 node".to_owned(),
-        nodes => format!("{nodes} nodes"),
-    };
+    let nodes = counted(document.nodes, "node");
     let cell = &document.cell;
     let kept = match cell.prod_reserve.get(MEMORY) {
         0 => String::new(),

@@ -334,11 +334,6 @@ impl EstimateTable {
     }
 }
 
-/// The settings of an agent without configuration.
-pub(in crate::commands) fn default_estimate() -> Option<Estimates> {
-    EstimateTable::default().settings(None).unwrap_or_default()
-}
-
 fn parse_hosts<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<HostPort>, String> {
     texts.map(|text| text.trim().parse()).collect()
 }

@@ -1,14 +1,14 @@
 //! `covey cp`.
 
 use std::{
-    io::{self, IsTerminal, Read, Write},
+    io::{self, Read, Write},
     path::{Path, PathBuf},
     thread,
     time::Duration,
 };
 
 use gossip::parts::{Part, Parts};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use oci::copy::{self, CopyStats, Destination};
 use placement::ledger::Refusal;
 use serde_json::{Value, json};
@@ -35,6 +35,8 @@ use crate::{
 
 /// How long the node has to remove a partial copy, or to send its error.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+const PROGRESS: &str = "{spinner} {bytes} copied, {bytes_per_sec}";
 
 pub(in crate::commands) async fn cp(args: Cp, session: &Session, out: &mut Output) -> Result<(), Failure> {
     let previous = args.previous;
@@ -74,12 +76,8 @@ fn document(copied: CopyStats) -> Value {
     json!(Copied { files: copied.files, bytes: copied.bytes, skipped: copied.skipped })
 }
 
-fn failed(error: copy::Error) -> Failure {
-    Failure::Copy(error)
-}
-
 fn interrupts() -> Result<tokio::signal::unix::Signal, Failure> {
-    signal(SignalKind::interrupt()).map_err(|source| Failure::System { what: "handle signals", source })
+    signal(SignalKind::interrupt()).map_err(Failure::system("handle signals"))
 }
 
 fn interrupted() -> Failure {
@@ -111,7 +109,7 @@ async fn download(
     }
     let (pieces, received) = mpsc::channel::<io::Result<Vec<u8>>>(4);
     let (done, unpacked) = oneshot::channel();
-    let bar = bar();
+    let bar = output::bar(PROGRESS);
     let shown = bar.clone();
     thread::spawn(move || {
         let mut archive = ArchiveReader { pieces: received, current: Vec::new(), position: 0, ended: false };
@@ -154,7 +152,7 @@ async fn download(
     let copied = unpacked.await.map_err(|_| connection_lost("the copy was interrupted"));
     bar.finish_and_clear();
     ended?;
-    copied?.map(document).map_err(failed)
+    copied?.map(document).map_err(Failure::Copy)
 }
 
 /// Reads an archive from a channel. An empty piece marks the end; a closed channel before that is an error.
@@ -189,7 +187,7 @@ async fn upload(
 ) -> Result<Value, Failure> {
     if let Some(from) = &from {
         // Fails before the node is contacted if the file does not exist.
-        let unreadable = |source| failed(copy::Error::Io { op: "read", path: from.clone(), source });
+        let unreadable = |source| Failure::Copy(copy::Error::Io { op: "read", path: from.clone(), source });
         std::fs::metadata(from).map_err(unreadable)?;
     }
     let all = from.is_none();
@@ -198,7 +196,7 @@ async fn upload(
     let (sender, sending) = part_sender(to);
     let window = SendWindow::new();
     let (done, packed) = oneshot::channel();
-    let bar = bar();
+    let bar = output::bar(PROGRESS);
     let (shown, outlet) =
         (bar.clone(), ArchiveWriter { sender: sender.clone(), window: window.clone(), buffer: Vec::new() });
     thread::spawn(move || drop(done.send(pack(from.as_deref(), outlet, &shown))));
@@ -238,9 +236,9 @@ async fn upload_result(
                     // The node stopped reading, and sends the reason.
                     Ok(Err(error)) if is_broken_pipe(&error) => match timeout(CLOSE_TIMEOUT, read_refusal(&mut parts)).await {
                         Ok(Some(refusal)) => return Err(refusal.into()),
-                        _ => break failed(error),
+                        _ => break Failure::Copy(error),
                     },
-                    Ok(Err(error)) => break failed(error),
+                    Ok(Err(error)) => break Failure::Copy(error),
                     Err(_) => break connection_lost("the copy was interrupted"),
                 }
             }
@@ -314,15 +312,4 @@ impl Write for ArchiveWriter {
         self.window.acquire(piece.len());
         self.send(Part::In(piece))
     }
-}
-
-fn bar() -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {bytes} copied, {bytes_per_sec}") {
-        bar.set_style(style);
-    }
-    bar
 }

@@ -96,7 +96,7 @@ async fn run_until_exit(
     window: &SendWindow,
     tty: bool,
 ) -> Result<u8, Failure> {
-    let listen = |kind| signal(kind).map_err(|source| Failure::System { what: "handle signals", source });
+    let listen = |kind| signal(kind).map_err(Failure::system("handle signals"));
     let mut resized = listen(SignalKind::window_change())?;
     let mut interrupts = listen(SignalKind::interrupt())?;
     let (mut terminate, mut hangup) = (listen(SignalKind::terminate())?, listen(SignalKind::hangup())?);

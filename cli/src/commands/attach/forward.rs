@@ -1,12 +1,8 @@
 //! `covey port-forward`.
 
-use std::{
-    future::{Future, poll_fn},
-    net::Ipv4Addr,
-    pin::Pin,
-    task::Poll,
-};
+use std::{future::poll_fn, net::Ipv4Addr, task::Poll};
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use gossip::client::StreamHalves;
 use gossip::parts::{INPUT_WINDOW_BYTES, Part, Parts};
 use serde_json::json;
@@ -22,15 +18,11 @@ use super::{CHUNK_SIZE, connection_lost, part_sender};
 use crate::{
     args::attach::{PortForward, PortMapping},
     commands::task,
-    document,
     failure::Failure,
     names::TaskName,
     output::{Output, printable},
     session::Session,
 };
-
-/// A forwarded connection, until it is closed.
-type Connection<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 pub(in crate::commands) async fn port_forward(
     args: PortForward,
@@ -40,7 +32,7 @@ pub(in crate::commands) async fn port_forward(
     let name = task::running(args.target, session).await?;
     let TaskName { job, index } = name.clone();
     // Checks the names of task and ports now, instead of at the first connection.
-    let task: Task = document::read(&session.ask(Call::Read(ReadCall::Task { job, index })).await?)?;
+    let task: Task = session.read(ReadCall::Task { job, index }).await?;
     let mut listeners = Vec::new();
     for mapping in args.ports {
         if mapping.port.parse::<u16>().is_err() && !task.ports.contains_key(&mapping.port) {
@@ -58,22 +50,18 @@ pub(in crate::commands) async fn port_forward(
         let listener = listen.map_err(|source| Failure::Listen { port: mapping.local, source })?;
         let address =
             listener.local_addr().map_err(|source| Failure::Listen { port: mapping.local, source })?;
-        if out.is_json() {
-            out.print_json(
-                &json!({"address": address.to_string(), "task": name.to_string(), "port": mapping.port}),
-            )?;
-        } else {
-            out.print_text(&format!("forwarding {address} to port {} of {}", mapping.port, name))?;
-        }
+        let document =
+            json!({"address": address.to_string(), "task": name.to_string(), "port": mapping.port});
+        out.print_either(&document, &format!("forwarding {address} to port {} of {name}", mapping.port))?;
         listeners.push((listener, mapping));
     }
-    let mut connections: Vec<Connection<'_>> = Vec::new();
+    let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
             (stream, mapping) = accept(&listeners) => {
-                connections.push(Box::pin(forward_connection(session, &name, mapping, stream)));
+                connections.push(forward_connection(session, &name, mapping, stream));
             }
-            () = poll_all(&mut connections) => {}
+            Some(()) = connections.next() => {}
             _ = ctrl_c() => return Ok(()),
         }
     }
@@ -90,15 +78,6 @@ async fn accept(listeners: &[(TcpListener, PortMapping)]) -> (TcpStream, &PortMa
                 }
             }
         }
-        Poll::Pending
-    })
-    .await
-}
-
-/// Drives all connections, and drops those that are closed. Never returns.
-async fn poll_all(connections: &mut Vec<Connection<'_>>) {
-    poll_fn(|cx| {
-        connections.retain_mut(|one| one.as_mut().poll(cx).is_pending());
         Poll::Pending
     })
     .await

@@ -10,7 +10,7 @@ use ::agent::{
 use placement::ledger::Refusal;
 
 use super::{DATA, MARK, io_error, manuals, service::Service};
-use crate::failure::Failure;
+use crate::{failure::Failure, output::counted};
 
 pub(crate) const VERB: &str = "package";
 
@@ -36,10 +36,8 @@ fn remove() -> Result<(), Failure> {
     let dir = DataDir::open(data).map_err(|why| Box::new(AgentError::from(why)))?;
     let ended = offline::end_tasks(&dir).map_err(|why| Refusal::new("io", why, None))?;
     service.stop_tasks_unit();
-    say!(
-        "covey: ended the agent and {ended} container{}; {DATA} stays until `apt purge covey`",
-        if ended == 1 { "" } else { "s" }
-    );
+    let ended = counted(ended, "container");
+    say!("covey: ended the agent and {ended}; {DATA} stays until `apt purge covey`");
     if let Ok(Some(node)) = offline::node_in(data) {
         say!("  hint: if this node does not return, run `covey node rm {}` on another one", node.name);
     }

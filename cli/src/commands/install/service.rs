@@ -153,7 +153,7 @@ fn property(name: &str) -> Result<String, Failure> {
 /// Returns its output.
 fn systemctl(args: &[&str]) -> Result<String, Failure> {
     let output = Command::new("systemctl").args(args).stdin(Stdio::null()).output();
-    let output = output.map_err(|source| Failure::System { what: "run systemctl", source })?;
+    let output = output.map_err(Failure::system("run systemctl"))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }

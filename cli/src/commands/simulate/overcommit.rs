@@ -9,7 +9,6 @@ use std::{
 use estimate::{CPU, Policy, Replay, replay};
 use serde_json::json;
 
-use super::bar;
 use crate::{
     args::simulate::Overcommit,
     failure::Failure,
@@ -24,8 +23,9 @@ pub(in crate::commands) fn overcommit(args: &Overcommit, out: &mut Output) -> Re
         File::create(path).map_err(|source| TraceFileError::Write { path: path.clone(), source })
     });
     let predictions = predictions.transpose()?;
-    let trace = read(&args.trace, &bar("reads", "{bar:30} {bytes}/{total_bytes} {msg}"))?;
-    let bar = bar("replays", "{bar:30} {percent}% {msg}");
+    let trace =
+        read(&args.trace, &output::bar("{bar:30} {bytes}/{total_bytes} {msg}").with_message("reads"))?;
+    let bar = output::bar("{bar:30} {percent}% {msg}").with_message("replays");
     bar.set_length(2 * trace.moments() as u64);
     let replay = replay(&trace, args.horizon.millis(), &policies, || bar.inc(1));
     bar.finish_and_clear();

@@ -8,7 +8,6 @@ use placement::{
 };
 use serde_json::json;
 
-use super::bar;
 use crate::{
     args::simulate::Placement,
     cell_files::{self, CellFileError},
@@ -31,7 +30,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
         )
         .into());
     }
-    let progress = bar("places", "{bar:30} {pos}/{len} {msg}");
+    let progress = output::bar("{bar:30} {pos}/{len} {msg}").with_message("places");
     progress.set_length(tasks.len() as u64);
     let start = Instant::now();
     let outcome = place(&nodes, &tasks, args.policy, &mut || progress.inc(1));
@@ -42,7 +41,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
         write(path, placed.map(|(task, node)| format!("{},{}\n", task.name, node.name)).collect())?;
     }
     let compaction = args.compact.then(|| {
-        let progress = bar("compacts", "{spinner} {msg}: {human_pos} tasks submitted");
+        let progress = output::bar("{spinner} {msg}: {human_pos} tasks submitted").with_message("compacts");
         let found = compact(&nodes, &tasks, (args.policy, args.seed), &mut || progress.inc(1));
         progress.finish_and_clear();
         let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell".into();

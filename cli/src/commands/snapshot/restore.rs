@@ -5,7 +5,7 @@ use placement::{
     ids::JobKey,
     ledger::{Refusal, RestorePlan},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
     backup::BackupChange,
@@ -41,7 +41,7 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted), &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);
-        return out.print(&document, |_: &Value| planned);
+        return out.print_either(&document, &planned);
     }
     say!("{}", planned.trim_end());
     if !args.yes {
@@ -70,7 +70,7 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
             }
         })?;
     }
-    out.print(&document, |_: &Value| done)
+    out.print_either(&document, &done)
 }
 
 fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {

@@ -17,7 +17,7 @@ use wire::{
 
 use crate::{
     names::JobDisplay,
-    output::{describe_exit, printable},
+    output::{counted, describe_exit, printable},
 };
 
 /// The version of a job that `run --wait` waits for.
@@ -131,10 +131,11 @@ impl Progress {
                 Verdict::Settled(printable(job.reason.as_deref().unwrap_or_default()).into_owned())
             }
             _ if let Some(update) = gone => Verdict::Never(Some(printable(&update.text).into_owned())),
-            Some(SettledState::Yes) if target.is_current(job.version) => {
-                let plural = if count == 1 { "" } else { "s" };
-                Verdict::Settled(format!("{count} task{plural} {reached}{}", closed_ports(details, target)))
-            }
+            Some(SettledState::Yes) if target.is_current(job.version) => Verdict::Settled(format!(
+                "{} {reached}{}",
+                counted(count, "task"),
+                closed_ports(details, target)
+            )),
             Some(SettledState::Never) if target.is_current(job.version) => Verdict::Never(reason()),
             _ => Verdict::InProgress,
         };

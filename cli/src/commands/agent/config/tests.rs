@@ -121,7 +121,6 @@ fn the_estimator_is_configured() {
     let day = 86_400_000;
     let usual = Estimates::for_preset(Preset::Normal, day);
     assert_eq!(written("", &[]).unwrap(), Some(usual));
-    assert_eq!(default_estimate(), Some(usual));
     assert_eq!(written("", &["--estimate", "off"]).unwrap(), None);
     let file = "[estimate]\npreset = \"conservative\"\nhold = \"60s\"\nhorizon = \"12h\"";
     let half_day = |preset| Estimates { hold_ms: 60_000, ..Estimates::for_preset(preset, day / 2) };
