@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::{
-    full_name, joined,
+    first_names, full_name, joined,
     table::{RowStyle, Table, paragraph},
     text,
     units::bytes,
@@ -135,7 +135,7 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
     }
     let secrets = match &snapshot.secrets {
         Some(saved) => {
-            format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "passphrase" } else { "key" })
+            format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "password" } else { "key" })
         }
         None if snapshot.omitted_secrets > 0 => format!("{} left out", snapshot.omitted_secrets),
         None => "0".into(),
@@ -149,10 +149,7 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
 }
 
 fn named(jobs: &[JobKey]) -> String {
-    let names: Vec<String> =
-        jobs.iter().take(MAX_NAMED_JOBS).map(|job| full_name(&job.owner, &job.name, None)).collect();
-    let more = jobs.len() - names.len();
-    names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+    first_names(jobs.iter().map(|job| full_name(&job.owner, &job.name, None)), MAX_NAMED_JOBS)
 }
 
 /// `secrets`: how many are set, and how many are left out. `receivers`: the names of those that are set.

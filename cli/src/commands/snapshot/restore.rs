@@ -5,7 +5,7 @@ use placement::{
     ids::JobKey,
     ledger::{Refusal, RestorePlan},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
     backup::BackupChange,
@@ -41,7 +41,7 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted), &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);
-        return out.print(&document, |_: &Value| planned);
+        return out.print_either(&document, &planned);
     }
     say!("{}", planned.trim_end());
     if !args.yes {
@@ -70,17 +70,17 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
             }
         })?;
     }
-    out.print(&document, |_: &Value| done)
+    out.print_either(&document, &done)
 }
 
 fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {
     let sealed = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 || sealed.receivers.is_some());
     let Some(sealed) = sealed.filter(|_| !args.without_secrets) else { return Ok(Opened::default()) };
-    let opener = match (&args.passphrase_file, &args.key_file) {
+    let opener = match (&args.password_file, &args.key_file) {
         (Some(path), _) => Opener::Passphrase(secret::first_line(path)?),
         (_, Some(path)) => Opener::Key(secret::small_file(path)?),
         (None, None) => {
-            let option = if sealed.key.is_some() { "--passphrase-file" } else { "--key-file" };
+            let option = if sealed.key.is_some() { "--password-file" } else { "--key-file" };
             let hint = format!("{option} FILE opens them; --without-secrets leaves them out");
             return Err(Refusal::new("invalid", "the snapshot has sealed secrets", Some(&hint)).into());
         }
