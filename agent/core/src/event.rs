@@ -184,7 +184,7 @@ pub enum RunEvent {
 }
 
 /// How a container ended, as recorded by its shim.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContainerExit {
     pub code: Option<i32>,
     pub signal: Option<i32>,
@@ -211,16 +211,7 @@ impl ContainerExit {
 
     /// There is no record of how it ended. `at_ms`: when that was noticed.
     pub fn without_record(at_ms: u64) -> ContainerExit {
-        ContainerExit {
-            code: None,
-            signal: None,
-            log_bytes_lost: 0,
-            oom: None,
-            shim_lost: true,
-            lease_ended: false,
-            reason: None,
-            at_ms,
-        }
+        ContainerExit { shim_lost: true, at_ms, ..ContainerExit::default() }
     }
 }
 

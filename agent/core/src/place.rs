@@ -146,7 +146,7 @@ pub struct PlacerCore {
 }
 
 /// The state of one activation. Dropped when it ends.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Active {
     config: PlacerConfig,
     activation: Activation,
@@ -281,34 +281,9 @@ impl PlacerCore {
 impl Active {
     fn new(config: PlacerConfig, activation: Activation, ledger: Arc<Ledger>, now: Now) -> Active {
         let view = View { older_jobs: ledger.jobs.keys().cloned().collect(), ..View::default() };
-        let mut active = Active {
-            config,
-            activation,
-            since_ms: now.mono_ms,
-            turn_ms: 0,
-            intent: Intent::default(),
-            view,
-            planner: Planner::default(),
-            plan: Plan::default(),
-            watched: BTreeSet::new(),
-            seq: 0,
-            links: BTreeMap::new(),
-            last: last_reports::LastReports::default(),
-            last_unwanted: BTreeSet::new(),
-            profiles: BTreeMap::new(),
-            services: services::Sharing::default(),
-            timers: schedules::Timers::default(),
-            completing: BTreeMap::new(),
-            sent_stops: BTreeSet::new(),
-            move_reasons: BTreeMap::new(),
-            wake: None,
-            losses: brake::Losses::default(),
-            singletons: strict::Singletons::default(),
-            recording: recording::Recording::default(),
-            workers: workers::Workers::default(),
-            returns: rebalance::Returns::new(&ledger, now),
-            ledger: Arc::default(),
-        };
+        let returns = rebalance::Returns::new(&ledger, now);
+        let mut active =
+            Active { config, activation, since_ms: now.mono_ms, view, returns, ..Active::default() };
         active.apply_ledger(ledger, now);
         active
     }

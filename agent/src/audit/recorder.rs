@@ -40,6 +40,7 @@ pub(crate) struct Report {
 /// Outcome, login, verb and arguments.
 type RepeatKey = (Outcome, Option<String>, &'static str, String);
 
+#[derive(Default)]
 pub(super) struct Recorder {
     node: (NodeId, String),
     last_id: u64,
@@ -55,16 +56,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(node: NodeId, name: &str) -> Recorder {
-        let (repeated, changes_today, unwritten) = Default::default();
-        Recorder {
-            node: (node, name.into()),
-            last_id: 0,
-            first_ms: None,
-            elapsed_ms: 0,
-            repeated,
-            changes_today,
-            unwritten,
-        }
+        Recorder { node: (node, name.into()), ..Recorder::default() }
     }
 
     /// Root is never refused: it must be able to repair the node, and could delete the file anyway.

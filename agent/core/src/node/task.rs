@@ -150,7 +150,7 @@ pub(crate) enum EvictedFor {
 }
 
 /// A container, from its start until its bundle is removed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Run {
     pub(crate) number: u32,
     pub(crate) stage: Stage,
@@ -185,8 +185,9 @@ pub(crate) struct Run {
     pub(crate) raised_from: Option<(u64, u64)>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Stage {
+    #[default]
     Starting,
     /// `since`: monotonic time at which this agent first saw it; `ran_ms`: how long it had run before.
     Running {
@@ -220,26 +221,7 @@ pub(crate) enum Notice {
 
 impl Run {
     pub(crate) fn new(number: u32, stage: Stage) -> Run {
-        Run {
-            number,
-            stage,
-            termination: None,
-            updating_to: None,
-            limit_exceeded: None,
-            kill_now: false,
-            abandoned: false,
-            initializing: false,
-            settled: false,
-            ready_since: None,
-            watched: false,
-            gate: GateState::default(),
-            address: None,
-            listening: false,
-            withdrawal: Withdrawal::default(),
-            checks: Checks::default(),
-            oom_kills: None,
-            raised_from: None,
-        }
+        Run { number, stage, ..Run::default() }
     }
 }
 
