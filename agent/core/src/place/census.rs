@@ -14,7 +14,7 @@ use placement::{
 };
 use wire::{documents::job::JobState, summary::Condition};
 
-use super::{Active, JobRow, PlacerCore, TaskRow, UpdateStatus, rows::Seen};
+use super::{Active, JobRow, PlacerCore, TaskRow, UpdateStatus};
 
 /// The tasks of one job.
 pub(crate) struct Census<'a> {
@@ -75,7 +75,8 @@ impl PlacerCore {
         let row = |(key, report): (&TaskKey, _)| {
             let failure =
                 active.intent.by_uid(key.uid).and_then(|job| active.failures(job).remove(&key.index));
-            (Located { id, node, report }.condition(failure), active.row_of_copy(Seen { node: id, report }))
+            let copy = Located { id, node, report };
+            (copy.condition(failure), active.row_of_copy(copy))
         };
         node.tasks.iter().map(row).collect()
     }
@@ -156,7 +157,7 @@ impl Located<'_> {
     }
 
     /// As `covey tasks` shows it.
-    fn state(self) -> State {
+    pub(super) fn state(self) -> State {
         let Located { node, report, .. } = self;
         match node.status {
             _ if report.state.is_final() => report.state,
@@ -214,8 +215,7 @@ impl<'a> Census<'a> {
 
     /// The row of one of the indexes that `task` stands for.
     pub(crate) fn row(&self, task: &Counted<'_>, index: u32) -> TaskRow {
-        let copy = task.copy.map(|copy| Seen { node: copy.id, report: copy.report });
-        self.active.row_of_index(self.wanted, index, copy)
+        self.active.row_of_index(self.wanted, index, task.copy)
     }
 
     /// The node and the report of a task's copy, or of its last one.

@@ -15,7 +15,7 @@ use placement::{
     view::NodeStatus,
 };
 
-use super::{Active, PlacerCore};
+use super::{Active, PlacerCore, census::Located};
 use crate::usage_summary::Allocatable;
 
 /// A list has so many rows for tasks that wait for a node or have finished, which is all of one job. Beyond that,
@@ -87,13 +87,6 @@ pub struct NodeRow {
     pub drain: Option<super::DrainStatus>,
 }
 
-/// A copy and its node.
-#[derive(Clone, Copy)]
-pub(super) struct Seen<'a> {
-    pub(super) node: NodeId,
-    pub(super) report: &'a Report,
-}
-
 impl PlacerCore {
     /// All tasks, by job and index. Empty if this node is not the placer.
     pub fn tasks(&self) -> Vec<TaskRow> {
@@ -145,11 +138,11 @@ impl PlacerCore {
 
 impl Active {
     pub(super) fn task_rows(&self, only: Option<&JobKey>) -> Vec<TaskRow> {
-        let mut newest: BTreeMap<(&JobKey, u32), Seen<'_>> = BTreeMap::new();
+        let mut newest: BTreeMap<(&JobKey, u32), Located<'_>> = BTreeMap::new();
         for (id, node) in &self.view.nodes {
             for report in node.tasks.values().filter(|r| only.is_none_or(|job| r.job == *job)) {
-                let seen = Seen { node: *id, report };
-                let order = |s: &Seen<'_>| (s.report.key.uid, s.report.generation);
+                let seen = Located { id: *id, node, report };
+                let order = |s: &Located<'_>| (s.report.key.uid, s.report.generation);
                 let entry = newest.entry((&report.job, report.key.index)).or_insert(seen);
                 if order(&seen) > order(entry) {
                     *entry = seen;
@@ -215,26 +208,19 @@ impl Active {
     }
 
     /// The row of a copy, desired or not.
-    pub(super) fn row_of_copy(&self, seen: Seen<'_>) -> TaskRow {
-        let Seen { node: id, report } = seen;
-        let node = self.view.nodes.get(&id);
-        let name = node.map(|n| n.name.clone());
-        let standing = node.map_or(NodeStatus::Gone, |n| n.status);
-        let stopping = node.is_some_and(|n| n.is_stopping(report.key, report.generation));
-        let who = name.clone().unwrap_or_else(|| id.to_string());
-        let (state, reason) = match (report.state, standing) {
-            (state, _) if state.is_final() => (state, report.reason.clone()),
-            (_, NodeStatus::Gone) => (State::Lost, Some(format!("{who} is gone"))),
-            (_, NodeStatus::Disconnected | NodeStatus::NotReported) => {
-                (State::Unknown, Some(format!("{who} has no connection to the placer")))
+    pub(super) fn row_of_copy(&self, copy: Located<'_>) -> TaskRow {
+        let Located { id, node, report } = copy;
+        let reason = match node.status {
+            _ if report.state.is_final() => report.reason.clone(),
+            NodeStatus::Gone => Some(format!("{} is gone", node.name)),
+            NodeStatus::Disconnected | NodeStatus::NotReported => {
+                Some(format!("{} has no connection to the placer", node.name))
             }
-            (_, NodeStatus::Live) if stopping => (State::Stopping, report.reason.clone()),
-            (state, NodeStatus::Live)
-                if !self.ledger.recoveries.is_empty() && self.intent.is_held(report.key.uid) =>
-            {
-                (state, Some(HELD.into()))
+            NodeStatus::Live if node.is_stopping(report.key, report.generation) => report.reason.clone(),
+            NodeStatus::Live if !self.ledger.recoveries.is_empty() && self.intent.is_held(report.key.uid) => {
+                Some(HELD.into())
             }
-            (state, NodeStatus::Live) => {
+            NodeStatus::Live => {
                 let stuck = self.plan.blocked.get(&report.key);
                 let stuck = stuck.and_then(|all| {
                     all.iter().min_by_key(|o| o.reason == placement::obstacle::Infeasible::Draining)
@@ -246,15 +232,15 @@ impl Active {
                 let waits = stuck.map(|o| format!("{what}: {o}"));
                 let closed =
                     wanted.filter(|wanted| awaits_ports(wanted, report)).map(|_| PORTS_CLOSED.into());
-                (state, report.reason.clone().or(waits).or(closed).or_else(|| self.came_from(id, report)))
+                report.reason.clone().or(waits).or(closed).or_else(|| self.came_from(id, report))
             }
         };
         TaskRow {
             job: report.job.clone(),
             key: report.key,
-            state,
+            state: copy.state(),
             node: Some(id),
-            node_name: name,
+            node_name: Some(node.name.clone()),
             generation: Some(report.generation),
             version: report.version,
             reason,
@@ -286,7 +272,7 @@ impl Active {
     }
 
     /// The row of an index that the job has, with or without a copy.
-    pub(super) fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Seen<'_>>) -> TaskRow {
+    pub(super) fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Located<'_>>) -> TaskRow {
         let key = wanted.task(index);
         if let Some(done) = wanted.record.finished.get(&index) {
             let (mut row, exit) = (self.row_without(wanted, index), Some(done.exit.clone()));
