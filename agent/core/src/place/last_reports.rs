@@ -10,6 +10,8 @@ use placement::{
 };
 use wire::AgentReport;
 
+use super::session::delta_of;
+
 #[derive(Debug, Default)]
 pub(super) struct LastReports(BTreeMap<TaskKey, Last>);
 
@@ -58,15 +60,10 @@ impl LastReports {
 
     /// Must be called before `report` is applied to `node`.
     pub(super) fn save_before(&mut self, id: NodeId, node: &NodeView, report: &AgentReport) {
-        let delta = match report {
-            AgentReport::Full { .. } => return self.save_all(id, node),
-            AgentReport::AskLease(_) | AgentReport::Ping => return,
-            AgentReport::Delta(delta)
-            | AgentReport::Accepted { delta, .. }
-            | AgentReport::Refused { delta, .. }
-            | AgentReport::StillReady { delta, .. }
-            | AgentReport::UpdateRefused { delta, .. } => delta,
-        };
+        if let AgentReport::Full { .. } = report {
+            return self.save_all(id, node);
+        }
+        let Some(delta) = delta_of(report) else { return };
         let replaces =
             |new: &&Report| node.tasks.get(&new.key).is_some_and(|old| old.generation != new.generation);
         let replaced = delta.tasks.iter().filter(replaces).map(|new| &new.key);

@@ -17,7 +17,7 @@ use placement::{
 };
 use wire::AgentReport;
 
-use super::{Active, PlacerCore};
+use super::{Active, PlacerCore, session::delta_of};
 use crate::decision::{CellInputs, Decision, Inputs, NodeChange, Outcome};
 
 /// What one activation has recorded, and what has changed since.
@@ -61,16 +61,13 @@ impl PlacerCore {
 impl Recording {
     /// Must be called before a report is applied to `node`.
     pub(super) fn note_report(&mut self, id: NodeId, node: &NodeView, report: &AgentReport) {
-        let delta = match report {
-            _ if self.next == 0 => return,
-            AgentReport::Full { .. } => return self.nodes.entry(id).or_default().is_whole = true,
-            AgentReport::AskLease(_) | AgentReport::Ping => return,
-            AgentReport::Delta(delta)
-            | AgentReport::Accepted { delta, .. }
-            | AgentReport::Refused { delta, .. }
-            | AgentReport::StillReady { delta, .. }
-            | AgentReport::UpdateRefused { delta, .. } => delta,
-        };
+        if self.next == 0 {
+            return;
+        }
+        if let AgentReport::Full { .. } = report {
+            self.nodes.entry(id).or_default().is_whole = true;
+        }
+        let Some(delta) = delta_of(report) else { return };
         let changed = self.nodes.entry(id).or_default();
         changed.has_info |= delta.node.is_some();
         delta.gone.iter().for_each(|key| _ = changed.tasks.remove(key));

@@ -217,6 +217,18 @@ impl Active {
     }
 }
 
+/// The changes that a report has beside its answer.
+pub(super) fn delta_of(report: &AgentReport) -> Option<&Delta> {
+    match report {
+        AgentReport::Delta(delta)
+        | AgentReport::Accepted { delta, .. }
+        | AgentReport::Refused { delta, .. }
+        | AgentReport::StillReady { delta, .. }
+        | AgentReport::UpdateRefused { delta, .. } => Some(delta),
+        AgentReport::Full { .. } | AgentReport::AskLease(_) | AgentReport::Ping => None,
+    }
+}
+
 /// The first report of a session. It is complete, so it also answers every open offer (PROTOCOL 15).
 fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
     node.status = NodeStatus::Live;
