@@ -200,6 +200,11 @@ fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hi
     Finding { severity: Severity::Problem, kind, nodes, text, means, hint }
 }
 
+/// The same with the severity `Note`.
+fn note(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint: &str) -> Finding {
+    Finding { severity: Severity::Note, ..finding(kind, nodes, text, means, hint) }
+}
+
 /// `a, b and c`. Of a long list only the first names.
 pub(crate) fn list<S: Borrow<str>>(names: &[S]) -> String {
     match names {

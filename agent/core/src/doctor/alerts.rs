@@ -2,7 +2,7 @@
 
 use placement::ledger::Ledger;
 
-use super::{Finding, Severity, approximate_duration, finding, list};
+use super::{Finding, approximate_duration, finding, list, note};
 use crate::alerts::messages;
 
 /// Receivers whose requests fail. `now_ms`: milliseconds since 1970.
@@ -25,25 +25,19 @@ pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
 /// All findings about alerts. `now_ms`: milliseconds since 1970.
 pub fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let mut found = failing_receivers(ledger, now_ms);
-    let mut note = |kind, text, means: &str, hint: &str| {
-        found.push(Finding { severity: Severity::Note, ..finding(kind, Vec::new(), text, means, hint) });
-    };
     let rules = ledger.alert_rules();
     let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());
     let idle: Vec<String> = idle.map(|it| format!("{}/{}", it.owner, it.rule.name)).collect();
     if !idle.is_empty() {
         let text =
             format!("rules of alerts are about jobs that do not exist, or have no metrics: {}", list(&idle));
-        note(
-            "alert_rule",
-            text,
-            "they have no figures",
-            "covey alert ls says more; covey alert rm deletes one",
-        );
+        let hint = "covey alert ls says more; covey alert rm deletes one";
+        found.push(note("alert_rule", Vec::new(), text, "they have no figures", hint));
     }
     if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {
         let text = "alerts fire, and the cell has no receiver".to_owned();
-        note("receiver", text, "only covey alert ls and the page show them", "see covey alert set --help");
+        let means = "only covey alert ls and the page show them";
+        found.push(note("receiver", Vec::new(), text, means, "see covey alert set --help"));
     }
     found
 }

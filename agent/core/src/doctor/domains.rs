@@ -2,7 +2,7 @@
 
 use placement::ledger::JobRoute;
 
-use super::{Finding, Severity, approximate_duration, finding};
+use super::{Finding, approximate_duration, finding, note};
 use crate::domains::{Domains, orders, proxy};
 
 const IMAGE_HINT: &str =
@@ -69,8 +69,8 @@ fn of_name(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> 
     let order = order.filter(|order| order.server == domains.settings.acme());
     let Some((order, failure)) = order.and_then(|order| Some((order, order.failure.as_ref()?))) else {
         let text = format!("{name} of {job} waits for its certificate");
-        let waits = finding("certificate", Vec::new(), text, &means, &format!("wait: {next}"));
-        return left_ms.is_none().then_some(Finding { severity: Severity::Note, ..waits });
+        let waits = note("certificate", Vec::new(), text, &means, &format!("wait: {next}"));
+        return left_ms.is_none().then_some(waits);
     };
     let (kind, cause, hint) = match failure.leads_elsewhere {
         true => (

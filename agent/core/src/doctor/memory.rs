@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{ids::JobKey, obstacle::format_amount, resources::MEMORY, task::Cause};
 
-use super::{CellFacts, Finding, Severity, finding, list};
+use super::{CellFacts, Finding, list, note};
 
 /// The OOM kills of one job, either at its own limit or because a node was out of memory.
 #[derive(Default)]
@@ -45,7 +45,6 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
         };
         let means =
             "the work of these processes was interrupted; the tasks continue, and it may happen again";
-        let finding = finding("oom_kills", nodes, text, means, &hint);
-        found.push(Finding { severity: Severity::Note, ..finding });
+        found.push(note("oom_kills", nodes, text, means, &hint));
     }
 }

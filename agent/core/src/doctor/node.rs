@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use placement::{node::SLOW_NODE, obstacle::format_amount, resources::DISK};
 use wire::diagnosis::{NodeDiagnosis, SlowPart};
 
-use super::{CellFacts, Finding, Severity, approximate_duration, finding, list};
+use super::{CellFacts, Finding, Severity, approximate_duration, finding, list, note};
 use crate::eviction::disk_pressure::DiskSpace;
 
 /// A copy of the ledger that lacks more entries than this does not follow.
@@ -119,14 +119,9 @@ pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> O
     nodes.for_each(|(name, version)| by.entry(version).or_default().push(name));
     let each: Vec<String> =
         by.iter().map(|(version, nodes)| format!("{version} on {}", list(nodes))).collect();
-    (by.len() > 1).then(|| Finding {
-        severity: Severity::Note,
-        kind: "versions",
-        nodes: Vec::new(),
-        text: format!("versions differ: {}", each.join("; ")),
-        means: "this is normal during an upgrade of the cell, node by node".to_owned(),
-        hint: "finish the upgrade".to_owned(),
-    })
+    let text = format!("versions differ: {}", each.join("; "));
+    let means = "this is normal during an upgrade of the cell, node by node";
+    (by.len() > 1).then(|| note("versions", Vec::new(), text, means, "finish the upgrade"))
 }
 
 /// The agents' own warnings. Nodes with the same warning share one finding.
@@ -142,15 +137,10 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
     for (text, (nodes, at_ms)) in by {
         let warn = if nodes.len() == 1 { "warns" } else { "warn" };
         let ago = approximate_duration(facts.now_ms.saturating_sub(at_ms));
-        found.push(Finding {
-            severity: Severity::Note,
-            kind: "warning",
-            text: format!("{} {warn}: {text}", list(&nodes)),
-            nodes,
-            means: format!("that was noticed {ago} ago; an agent warns only once, so it may be over by now"),
-            hint: "follow the warning; a restart of the agent checks again and does not affect containers"
-                .to_owned(),
-        });
+        let text = format!("{} {warn}: {text}", list(&nodes));
+        let means = format!("that was noticed {ago} ago; an agent warns only once, so it may be over by now");
+        let hint = "follow the warning; a restart of the agent checks again and does not affect containers";
+        found.push(note("warning", nodes, text, &means, hint));
     }
 }
 

@@ -5,7 +5,7 @@ use placement::{
     ledger::{JobRecord, Ledger},
 };
 
-use super::{Finding, Severity, finding, list};
+use super::{Finding, list, note};
 
 /// Their names.
 pub fn open_jobs(ledger: &Ledger) -> Vec<String> {
@@ -27,5 +27,5 @@ pub(super) fn of_old_jobs(jobs: &[String]) -> Option<Finding> {
     let hint = format!(
         "covey set {first} public=false closes a job without a restart; for clients outside the cell put public = true into its file"
     );
-    Some(Finding { severity: Severity::Note, ..finding("open_ports", Vec::new(), text, means, &hint) })
+    Some(note("open_ports", Vec::new(), text, means, &hint))
 }

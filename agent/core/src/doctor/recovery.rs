@@ -1,6 +1,6 @@
 //! What a recovery has left for an operator.
 
-use super::{CellFacts, Finding, Severity, finding, list};
+use super::{CellFacts, Finding, finding, list, note};
 
 /// For a member that answers with a certificate of another authority.
 pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
@@ -38,7 +38,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         let text = format!("not heard since the recovery: {}", list(&names));
         let means = "they may still run tasks behind a network failure, so no strict singleton starts anew";
         let hint = format!("start them; or, if they are off: covey recover --off {}", names.join(","));
-        found.push(Finding { severity: Severity::Note, ..finding("unheard", names, text, means, &hint) });
+        found.push(note("unheard", names, text, means, &hint));
     }
     for (name, held) in &facts.held {
         let node = facts.name(held.node);

@@ -2,7 +2,7 @@
 
 use wire::diagnosis::{NodeDiagnosis, ServiceDiagnosis};
 
-use super::{Finding, Severity, finding};
+use super::{Finding, finding, note};
 
 /// The table of connections is nearly full above this share, as a percentage.
 const MAX_TRACKED_PERCENT: u64 = 80;
@@ -40,16 +40,17 @@ pub(super) fn services(node: &NodeDiagnosis, found: &mut Vec<Finding>) {
         ));
     }
     if idle_timeout_s.is_some_and(|seconds| seconds < MIN_IDLE_TIMEOUT_S) {
-        found.push(Finding {
-            severity: Severity::Note,
-            ..finding(
-                "idle_connections",
-                name(),
-                format!("{} forgets connections without traffic after {} s", node.name, idle_timeout_s.unwrap_or(0)),
-                "a connection to a job by its name breaks if it is quiet for longer and the server speaks first",
-                "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
-            )
-        });
+        found.push(note(
+            "idle_connections",
+            name(),
+            format!(
+                "{} forgets connections without traffic after {} s",
+                node.name,
+                idle_timeout_s.unwrap_or(0)
+            ),
+            "a connection to a job by its name breaks if it is quiet for longer and the server speaks first",
+            "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
+        ));
     }
     for firewall in firewalls {
         found.push(finding(

@@ -2,12 +2,12 @@
 
 use placement::ledger::{Upgrade, UpgradeState};
 
-use super::{CellFacts, Finding, Severity, finding};
+use super::{CellFacts, Finding, note};
 
 /// All nodes that answer know a higher level than the ledger has.
 pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
     let known = facts.examined.values().map(|node| node.ledger_level).min()?;
-    let finding = finding(
+    let finding = note(
         "upgrade_unfinished",
         Vec::new(),
         format!("the ledger has level {}, and the nodes know {known}", facts.ledger_level),
@@ -15,19 +15,17 @@ pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
         "covey upgrade --finish; or wait: the level rises a day after the last node was upgraded",
     );
     // A node without a copy of the ledger has no roster.
-    (known > facts.ledger_level && !facts.roster.is_empty())
-        .then_some(Finding { severity: Severity::Note, ..finding })
+    (known > facts.ledger_level && !facts.roster.is_empty()).then_some(finding)
 }
 
 pub(super) fn failed(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let upgrade = upgrade.filter(|upgrade| upgrade.state == UpgradeState::Failed)?;
     let why = upgrade.reason.as_deref().unwrap_or_default();
-    let finding = finding(
+    Some(note(
         "upgrade_failed",
         Vec::new(),
         format!("the upgrade to covey {} has failed: {why}", upgrade.release.version),
         "nodes that had their turn before run the new version, the others their previous one",
         "read the agent's log on that node; then upgrade again, or give it up: covey upgrade --abort",
-    );
-    Some(Finding { severity: Severity::Note, ..finding })
+    ))
 }

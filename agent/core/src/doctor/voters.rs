@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use placement::{ids::NodeId, voters};
 
-use super::{CellFacts, Finding, Severity, finding, list, voter_loss};
+use super::{CellFacts, Finding, Severity, finding, list, note, voter_loss};
 
 /// Voters that do not answer, a missing majority or placer, and too few voters.
 pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
@@ -59,8 +59,7 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
             }
             false => "start its agent again, or add a node; if it never comes back: covey node rm NAME",
         };
-        let finding = finding("voter_away", facts.names(away), text, &means, hint);
-        found.push(Finding { severity: Severity::Note, ..finding });
+        found.push(note("voter_away", facts.names(away), text, &means, hint));
     } else if voters.len() < voters::target_size(full_nodes) {
         let text = format!(
             "{} of {} nodes vote, and {} should",
@@ -70,8 +69,7 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
         );
         let means = "the ledger tolerates fewer failures than it could";
         let hint = "nothing: more nodes get a vote within seconds; check again then";
-        let finding = finding("voters_settling", Vec::new(), text, means, hint);
-        found.push(Finding { severity: Severity::Note, ..finding });
+        found.push(note("voters_settling", Vec::new(), text, means, hint));
     }
 }
 
@@ -112,8 +110,7 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
         let text = format!("{name} is drained but still votes: no other node can take its vote");
         let means = format!("while it is off, {means}");
         let hint = "add a node before it is switched off; to remove it for good, run covey leave on it";
-        let finding = finding("drained_voter", vec![name], text, &means, hint);
-        found.push(Finding { severity: Severity::Note, ..finding });
+        found.push(note("drained_voter", vec![name], text, &means, hint));
     }
     if facts.roster.keys().filter(|node| !facts.workers.contains(node)).count() == 2
         && voters.len() == 1
@@ -137,12 +134,11 @@ pub(super) fn ledger_level(facts: &CellFacts, found: &mut Vec<Finding>) {
         return;
     }
     let names = facts.names(older);
-    let finding = finding(
+    found.push(note(
         "ledger_level",
         names.clone(),
         format!("the ledger has level {}, other voters know {newest}", facts.ledger_level),
         "features of the newer version that change the ledger are refused until then",
         &format!("install the newer version on {}", list(&names)),
-    );
-    found.push(Finding { severity: Severity::Note, ..finding });
+    ));
 }
