@@ -49,7 +49,7 @@ pub fn next_voter_change(
 }
 
 /// The newest level that all voters and learners know, or `None` if one of them has not reported.
-pub fn common_level(voters: &VoterSet, levels: &BTreeMap<NodeId, u32>) -> Option<u32> {
+pub(crate) fn common_level(voters: &VoterSet, levels: &BTreeMap<NodeId, u32>) -> Option<u32> {
     let all = voters.voters.iter().chain(&voters.old_voters).chain(voters.learners.keys());
     all.map(|id| levels.get(id).copied()).min().flatten()
 }

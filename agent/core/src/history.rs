@@ -68,7 +68,7 @@ impl History {
     }
 
     /// Must be called before each event. Detects that the wall clock was set, and shifts all times accordingly.
-    pub fn follow_clocks(&mut self, now: Now) {
+    pub(crate) fn follow_clocks(&mut self, now: Now) {
         let Some(last) = self.looked.replace(now) else { return };
         let since = |then: u64, now: u64| now.cast_signed().wrapping_sub(then.cast_signed());
         let set_ms = since(last.wall_ms, now.wall_ms).wrapping_sub(since(last.mono_ms, now.mono_ms));
@@ -81,7 +81,7 @@ impl History {
     }
 
     /// Records the current usage of a run.
-    pub fn record_usage(&mut self, run: RunId, job: &JobKey, usage: &Resources, now_ms: u64) {
+    pub(crate) fn record_usage(&mut self, run: RunId, job: &JobKey, usage: &Resources, now_ms: u64) {
         let memory = usage.get(MEMORY);
         if !self.runs.contains_key(&run) {
             self.tidy(now_ms);
@@ -111,7 +111,7 @@ impl History {
     }
 
     /// Records that a run was throttled at its CPU limit for this share of the time since the last call, in thousandths.
-    pub fn record_throttling(&mut self, run: RunId, job: &JobKey, permille: u64, now_ms: u64) {
+    pub(crate) fn record_throttling(&mut self, run: RunId, job: &JobKey, permille: u64, now_ms: u64) {
         let (Some(window), Some(history)) = (self.runs.get_mut(&run), self.jobs.get_mut(job)) else { return };
         let passed_ms = now_ms.saturating_sub(window.strained_ms).min(MAX_SAMPLE_MS);
         window.strained_ms = now_ms;
@@ -120,7 +120,14 @@ impl History {
     }
 
     /// Records the end of a run.
-    pub fn record_exit(&mut self, run: RunId, job: &JobKey, ending: RunExit, limit: &Resources, now_ms: u64) {
+    pub(crate) fn record_exit(
+        &mut self,
+        run: RunId,
+        job: &JobKey,
+        ending: RunExit,
+        limit: &Resources,
+        now_ms: u64,
+    ) {
         self.endings.add(ending, now_ms);
         let window = self.runs.remove(&run);
         let Some(history) = self.jobs.get_mut(job) else { return };
@@ -145,7 +152,7 @@ impl History {
     }
 
     /// The profile of a job with the present memory peaks of these runs of it, which otherwise count at the end of their windows.
-    pub fn profile_now(
+    pub(crate) fn profile_now(
         &self,
         job: &JobKey,
         runs: impl Iterator<Item = RunId>,

@@ -5,9 +5,9 @@
 //! node is the placer, [`eviction`] which tasks are evicted when memory or disk is short. [`metrics`] and [`gate`] read what tasks
 //! say about themselves.
 //!
-//! A module uses only modules further up in this list: `metrics`, `gate`, `scraped`, `exposition`, `alerts`,
+//! A module uses only modules further up in this list: `metrics`, `gate`, `scraped`, `exposition`,
 //! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `standby`, `node`, `decision`, `place`, `recovery`, `domains`, `doctor`, `upgrade`, `api`, `problems`, `summary`, `replay`.
+//! `services`, `standby`, `node`, `decision`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `upgrade`, `problems`, `summary`, `replay`.
 
 pub mod alerts;
 pub mod api;

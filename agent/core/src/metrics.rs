@@ -71,7 +71,7 @@ fn unescape(value: &str) -> Cow<'_, str> {
 }
 
 /// Whether a metric counts, so that only its increase says something. Without a declaration, its name tells.
-pub fn is_counter(text: &str, metric: &str) -> bool {
+pub(crate) fn is_counter(text: &str, metric: &str) -> bool {
     let declared = |line: &str| {
         let mut words = line.strip_prefix('#')?.split_ascii_whitespace();
         let family = words.next().filter(|word| *word == "TYPE").and_then(|_| words.next())?;

@@ -77,7 +77,7 @@ impl ServiceList {
     }
 
     /// The same for a caller that has this list's `own` digests. To compute them takes a pass over the whole list.
-    pub fn missing_by(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
+    pub(crate) fn missing_by(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
         let entries_of = |service: &Service| {
             // Two further ports take at most the bytes of an entry.
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);

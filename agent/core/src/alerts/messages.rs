@@ -1,7 +1,5 @@
 //! Alerts as people and receivers get them.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use placement::{
     ids::Principal,
     ledger::{ActiveRule, Alert, Ledger, ROOT, Receiver, Role, Subject},
@@ -13,15 +11,10 @@ use wire::{
 };
 
 use super::is_untold;
+use crate::api::rfc3339;
 
 /// An Alertmanager resolves an alert that it has not got again within this time, in milliseconds.
 const VALID_FOR_MS: u64 = 15 * 60_000;
-/// The last millisecond of the year 9999.
-const LAST_MS: u64 = 253_402_300_799_999;
-
-fn time(wall_ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms.min(LAST_MS))).to_string()
-}
 
 /// Its short name.
 pub(super) fn subject(subject: &Subject) -> String {
@@ -56,8 +49,8 @@ pub fn item(cell: &str, id: &str, alert: &Alert) -> AlertItem {
         text: format!("{word}: {} ({subject} in {cell}): {cause}", key.rule).trim_end_matches(": ").into(),
         subject,
         cause,
-        since: time(since_ms.unwrap_or(0)),
-        ended: episode.and_then(|episode| episode.ended_ms).map(time),
+        since: rfc3339(since_ms.unwrap_or(0)),
+        ended: episode.and_then(|episode| episode.ended_ms).map(rfc3339),
     }
 }
 
@@ -71,7 +64,7 @@ pub fn for_alertmanager(item: &AlertItem, now_ms: u64) -> Value {
             labels[name] = json!(value);
         }
     }
-    let ends = item.ended.clone().unwrap_or_else(|| time(now_ms + VALID_FOR_MS));
+    let ends = item.ended.clone().unwrap_or_else(|| rfc3339(now_ms + VALID_FOR_MS));
     let annotations = json!({"summary": format!("{}: {}", item.subject, item.cause)});
     json!({"labels": labels, "annotations": annotations, "startsAt": item.since, "endsAt": ends})
 }
@@ -122,6 +115,6 @@ pub fn receiver(ledger: &Ledger, name: &str, receiver: &Receiver) -> ReceiverIte
         waiting: ledger.alerts.alerts.values().filter(|alert| is_untold(alert, &key, receiver)).count()
             as u32,
         error: failure.map(|failure| failure.text.clone()),
-        failing_since: failure.map(|failure| time(failure.since_ms)),
+        failing_since: failure.map(|failure| rfc3339(failure.since_ms)),
     }
 }

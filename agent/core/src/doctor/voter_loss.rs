@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use placement::{ids::NodeId, voters::tolerated_failures};
 
 /// The consequence if only `left` of `all` voters answer. `None`: any one of them can still fail.
-pub fn consequence(left: usize, all: usize) -> Option<String> {
+pub(crate) fn consequence(left: usize, all: usize) -> Option<String> {
     let majority = left * 2 > all;
     match (left, tolerated_failures(left, all)) {
         (0, _) => Some("no voter is left: the cell takes no changes until one is back".into()),

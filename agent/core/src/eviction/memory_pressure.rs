@@ -87,7 +87,7 @@ pub struct MemoryPressurePolicy {
 }
 
 /// The headroom while production does not grow.
-pub fn min_headroom(capacity: u64) -> u64 {
+pub(crate) fn min_headroom(capacity: u64) -> u64 {
     (capacity / HEADROOM_DIVISOR).max(MIN_HEADROOM.min(capacity / MAX_HEADROOM_DIVISOR))
 }
 

@@ -40,13 +40,6 @@ impl NodeCore {
         all.map(str::to_owned).collect()
     }
 
-    /// The copy of a job's index, by the job's name. If there are several, that of the newest job uid.
-    pub fn find_task(&self, job: &JobKey, index: u32) -> Option<Report> {
-        let mut here =
-            self.tasks.values().filter(|t| t.record.spec.job.base() == *job && t.record.key.index == index);
-        here.next_back().and_then(|task| self.report(task.record.key))
-    }
-
     /// The run whose container exists now, and the pid of its init.
     pub fn running_container(&self, key: TaskKey) -> Option<(RunId, u32)> {
         self.seen(key)?.running_container()

@@ -16,6 +16,7 @@ use placement::{
     ids::{CellId, JobKey, NodeId},
     ledger::{Command, Entry, Expect, Ledger},
     resources::{CPU, MEMORY, Resources},
+    task::Report,
     time::Now,
 };
 use serde_json::json;
@@ -150,7 +151,7 @@ impl Cell {
 
     /// Where an index runs, and what is reserved for it there.
     fn reserved(&self, index: u32) -> (NodeId, [u64; 2]) {
-        let here = |(id, node): (&NodeId, &Node)| Some((*id, node.core.find_task(&job(), index)?));
+        let here = |(id, node): (&NodeId, &Node)| Some((*id, find_task(node, &job(), index)?));
         let (id, report) = self.nodes.iter().filter(|(_, n)| n.alive).find_map(here).expect("it runs");
         (id, [report.reservation.get(CPU), report.reservation.get(MEMORY)])
     }
@@ -158,6 +159,10 @@ impl Cell {
 
 fn job() -> JobKey {
     JobKey { owner: "ann".into(), name: "web".into() }
+}
+
+fn find_task(node: &Node, job: &JobKey, index: u32) -> Option<Report> {
+    node.core.reports().into_iter().rfind(|report| report.job == *job && report.key.index == index)
 }
 
 /// A wave without a period.
@@ -225,6 +230,6 @@ fn an_index_that_moves_and_a_new_sibling_begin_where_the_job_had_settled() {
         force: false,
     });
     cell.run(MINUTE);
-    let report = cell.nodes[&other].core.find_task(&stranger, 0).unwrap();
+    let report = find_task(&cell.nodes[&other], &stranger, 0).unwrap();
     assert_eq!(report.reservation, report.limit, "other people's job of the same name");
 }
