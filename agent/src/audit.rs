@@ -12,7 +12,7 @@ mod tests;
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc::SyncSender},
+    sync::{Arc, Mutex, mpsc::SyncSender},
     time::Duration,
 };
 
@@ -35,6 +35,7 @@ pub(crate) use self::{
 use crate::{
     dir::{self, quarantine},
     journal::Journal,
+    sync::locked,
 };
 
 /// How long entries are kept.
@@ -58,10 +59,6 @@ struct Shared {
     recorded: Notify,
     /// Changes when entries of this node were written.
     written: watch::Sender<()>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Audit {

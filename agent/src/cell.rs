@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -27,6 +27,7 @@ use wire::{
 use crate::{
     peers::Peers,
     standby::{KeptReports, OwnReport},
+    sync::locked,
 };
 
 /// How long a duplicate node counts as running after it was last seen, in milliseconds. One that is restarted
@@ -110,7 +111,7 @@ impl Cell {
 
     /// The time since the first call that has seen the ledger's present activation, or since the agent's start.
     pub fn activation_age(&self) -> Duration {
-        let mut seen = self.activation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = locked(&self.activation);
         let present = self.state().activation;
         if seen.0 != present {
             *seen = (present, Instant::now());

@@ -23,7 +23,7 @@ mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -49,7 +49,7 @@ pub use self::{
     variants::own_manifest,
     workers::handle_for_worker,
 };
-use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle};
+use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle, sync::locked};
 
 /// Blobs that are downloaded at the same time. Their stream windows take at most half of the connection's
 /// receive window (an eighth each). The other half is left for urgent messages.
@@ -207,11 +207,6 @@ pub async fn report(images: Images, node: NodeHandle) {
             return;
         }
     }
-}
-
-/// Locks a map. It is never held across an await. A panic elsewhere leaves the maps consistent.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Joins names: `h1, h2 and h3`.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use agent_core::event::TaskEvent;
@@ -11,6 +11,8 @@ use host::clock;
 use placement::ids::{JobKey, Principal};
 use tokio::sync::broadcast;
 use wire::{EventRecord, EventsCall, diagnosis::NodeWarning, history::Query};
+
+use crate::sync::locked;
 
 /// Number of events that a follower can be behind. After that it misses some, and receives their number.
 const MAX_BUFFERED_EVENTS: usize = 1_024;
@@ -88,7 +90,7 @@ impl Journal {
 
     /// The warnings since the agent's start, each with the time of its last occurrence, oldest first.
     pub fn warnings(&self) -> Vec<NodeWarning> {
-        self.state().warnings.iter().cloned().collect()
+        locked(&self.state).warnings.iter().cloned().collect()
     }
 
     /// Adds an event, with the time and this node as its writer.
@@ -97,7 +99,7 @@ impl Journal {
         let at_ms = clock::now().wall_ms;
         record.node = self.node.to_string();
         record.time = clock::rfc3339(at_ms);
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         if record.kind == WARNING {
             state.warnings.retain(|warned| warned.text != record.text);
             if state.warnings.len() == MAX_WARNINGS {
@@ -122,11 +124,6 @@ impl Journal {
     ) -> (Vec<EventRecord>, broadcast::Receiver<Arc<EventRecord>>) {
         let live = self.live.subscribe();
         (self.history.read(Query::Events { call, owners }, None).await.events, live)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // After a panic in another thread, the state is still usable.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

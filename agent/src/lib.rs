@@ -48,6 +48,7 @@ mod server;
 pub mod session;
 pub mod standby;
 pub mod store;
+mod sync;
 mod task_dns;
 mod task_metrics;
 pub mod upgrade;

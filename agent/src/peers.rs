@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -24,6 +24,8 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
     worker::Passage,
 };
+
+use crate::sync::locked;
 
 /// Timeout of a request that is answered at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -179,23 +181,19 @@ impl Peers {
 
     /// Stores the address of a node, for when it is not alive.
     pub fn remember(&self, node: NodeId, addr: SocketAddr) {
-        self.last().insert(node, addr);
+        locked(&self.last).insert(node, addr);
     }
 
     /// The address of a node, or its last one if it is not alive.
     pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
         let here = self.members.borrow().get(&node).map(|peer| peer.addr);
-        here.or_else(|| self.last().get(&node).copied())
-    }
-
-    fn last(&self) -> MutexGuard<'_, BTreeMap<NodeId, SocketAddr>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        here.or_else(|| locked(&self.last).get(&node).copied())
     }
 
     /// Opens a new stream to `node`, at its present or last address.
     pub async fn open(&self, node: NodeId, lane: StreamKind) -> Result<Stream, AskError> {
         let here = self.members.borrow().get(&node).copied();
-        let last = || self.last().get(&node).map(|addr| Peer::new(node, *addr, 0));
+        let last = || locked(&self.last).get(&node).map(|addr| Peer::new(node, *addr, 0));
         let connected = || self.transport.connected_address(node).map(|addr| Peer::new(node, addr, 0));
         let peer = here.or_else(last).or_else(connected);
         // A connection to itself would look like that of a duplicate node.

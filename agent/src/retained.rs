@@ -9,7 +9,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
@@ -18,7 +18,7 @@ use host::private_files;
 use oci::{bundle::Bundle, container};
 use placement::ids::TaskKey;
 
-use crate::logs;
+use crate::{logs, sync::locked};
 
 /// Most runs whose files are kept on a node.
 const MAX_RUNS: usize = 20;
@@ -101,7 +101,7 @@ impl RetainedFiles {
 
     fn delete(&self, run: RunId) -> Result<(), RetainedFilesError> {
         let dir = self.root.join(run.to_string());
-        let _alone = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = locked(&self.deleting);
         container::delete_tree(&dir).map_err(failed("delete", &dir))
     }
 }

@@ -20,7 +20,7 @@ use std::{
     net::SocketAddr,
     os::fd::OwnedFd,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -49,6 +49,7 @@ use crate::{
     accept_queue::AcceptQueue,
     node_handle::NodeHandle,
     probe::{self, Target},
+    sync::locked,
 };
 
 /// The state of the existing containers is unknown. The agent does not start in this case, because it would
@@ -217,7 +218,7 @@ impl Runner {
 
     /// Kills a run without a record before the node reports, since the placer then takes its lease for ended (PROTOCOL 122).
     pub fn kill_orphan(&self, run: RunId) {
-        if let Some(init) = self.inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run) {
+        if let Some(init) = locked(&self.inits).get(&run) {
             tell(run, init, libc::SIGKILL);
         }
     }
@@ -235,7 +236,7 @@ impl Runner {
             Signal::Term => prepare::stop_signal(&Bundle::at(self.containers.bundles.join(run.to_string()))),
             Signal::Kill => libc::SIGKILL,
         };
-        let init = self.inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run).copied();
+        let init = locked(&self.inits).get(&run).copied();
         match init {
             Some(init) if container::accepts_signal(&init, number) => tell(run, &init, number),
             Some(init) => _ = tokio::spawn(tell_when_heard(run, init, number)),
@@ -254,7 +255,7 @@ impl Runner {
 
     /// The connections that wait for the run's program at these ports.
     pub(crate) fn accept_queue(&self, run: RunId, ports: Vec<u16>) -> AcceptQueue {
-        let inits = self.inits.lock().unwrap_or_else(PoisonError::into_inner);
+        let inits = locked(&self.inits);
         AcceptQueue { pid: inits.get(&run).map(|init| init.pid), ports }
     }
 
@@ -262,7 +263,7 @@ impl Runner {
     /// remains.
     pub fn remove(&mut self, run: RunId, own: bool) {
         self.unprobe(run);
-        self.inits.lock().unwrap_or_else(PoisonError::into_inner).remove(&run);
+        locked(&self.inits).remove(&run);
         let (containers, node) = (self.containers.clone(), self.node.clone());
         tokio::spawn(async move {
             loop {
@@ -303,7 +304,7 @@ impl Runner {
     pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, optional: bool) {
         let (node, addr) = (self.node.clone(), self.containers.reach(run));
         let inits = self.inits.clone();
-        let pid = move || Some(inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run)?.pid);
+        let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = tokio::spawn(async move {
             match optional {
                 true => probe::until_one_listens(addr, ports, pid).await,
@@ -327,6 +328,6 @@ impl Runner {
     }
 
     fn remember(&self, run: RunId, init: Process) {
-        self.inits.lock().unwrap_or_else(PoisonError::into_inner).insert(run, init);
+        locked(&self.inits).insert(run, init);
     }
 }

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -15,7 +15,7 @@ use placement::{ids::NodeId, ledger::Ledger};
 use tokio::task::JoinHandle;
 use wire::{peer_request::PeerRequest, standby::StandbyReport};
 
-use crate::peers::Peers;
+use crate::{peers::Peers, sync::locked};
 
 static MIN_MEMBERS: AtomicUsize = AtomicUsize::new(MIN_LARGE_CELL_MEMBERS);
 
@@ -46,12 +46,12 @@ struct Own {
 impl OwnReport {
     /// The report as it was last sent.
     pub(crate) fn base(&self) -> Option<Arc<Base>> {
-        lock(&self.0).base.clone()
+        locked(&self.0).base.clone()
     }
 
     /// Notes that a placer opens a session.
     pub(crate) fn greeted_by(&self, placer: NodeId) {
-        let mut own = lock(&self.0);
+        let mut own = locked(&self.0);
         if own.base.is_some() {
             own.placers.insert(placer);
             own.has_new_session = true;
@@ -66,11 +66,11 @@ impl OwnReport {
         voters: BTreeSet<NodeId>,
         read: impl Future<Output = Option<StandbyReport>>,
     ) {
-        if std::mem::take(&mut lock(&self.0).has_new_session) {
+        if std::mem::take(&mut locked(&self.0).has_new_session) {
             return;
         }
         let report = if voters.is_empty() { None } else { read.await };
-        let mut own = lock(&self.0);
+        let mut own = locked(&self.0);
         let has_changed = own.base.as_deref().map(Base::report) != report.as_ref();
         if has_changed {
             own.base = report.and_then(Base::new).map(Arc::new);
@@ -120,7 +120,7 @@ impl KeptReports {
     pub async fn keep(&self, from: NodeId, report: Box<StandbyReport>, mut stream: Stream) {
         let Some(base) = Base::new(*report).map(Box::new) else { return };
         let number = {
-            let mut kept = lock(&self.0);
+            let mut kept = locked(&self.0);
             kept.streams += 1;
             let number = kept.streams;
             kept.reports.insert(from, (number, base));
@@ -128,7 +128,7 @@ impl KeptReports {
             number
         };
         let _ = stream.read_at_most::<()>(0).await;
-        let mut kept = lock(&self.0);
+        let mut kept = locked(&self.0);
         if kept.reports.get(&from).is_some_and(|(newest, _)| *newest == number) {
             kept.reports.remove(&from);
         }
@@ -136,16 +136,11 @@ impl KeptReports {
 
     /// Removes the report of a node, for the session that this node opens as the placer.
     pub(crate) fn take(&self, node: NodeId) -> Option<Box<Base>> {
-        lock(&self.0).reports.remove(&node).map(|(_, base)| base)
+        locked(&self.0).reports.remove(&node).map(|(_, base)| base)
     }
 
     /// The number of nodes of which it has a report.
     pub fn count(&self) -> usize {
-        lock(&self.0).reports.len()
+        locked(&self.0).reports.len()
     }
-}
-
-/// A panic elsewhere leaves the maps whole.
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

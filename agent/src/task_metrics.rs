@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use crate::{
     cell::Cell,
     eviction::Snapshots,
     scrape::{AddressOf, scrape},
+    sync::locked,
 };
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,7 +71,7 @@ impl Scraper {
             let wanted: BTreeMap<RunId, &MetricsSource> =
                 snapshot.metrics.iter().map(|it| (it.run, it)).collect();
             {
-                let mut targets = self.targets();
+                let mut targets = locked(&self.targets);
                 let is_old = |run: &RunId, (target, _): &mut (Arc<Target>, _)| {
                     wanted.get(run) != Some(&&target.source)
                 };
@@ -97,10 +98,6 @@ impl Scraper {
                 return;
             }
         }
-    }
-
-    fn targets(&self) -> MutexGuard<'_, BTreeMap<RunId, (Arc<Target>, AbortHandle)>> {
-        self.targets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads one run; does not return.
@@ -147,7 +144,8 @@ impl Scraper {
     /// The kept series of a task; with `selector`, the present values of those that match.
     pub(crate) async fn of_task(&self, task: TaskKey, selector: Option<String>) -> TaskMetrics {
         let failed = |why: String| TaskMetrics { enabled: true, error: Some(why), ..TaskMetrics::default() };
-        let target = self.targets().iter().rfind(|(run, _)| run.key == task).map(|(_, it)| it.0.clone());
+        let target =
+            locked(&self.targets).iter().rfind(|(run, _)| run.key == task).map(|(_, it)| it.0.clone());
         let Some(target) = target else { return failed("no run of it with metrics is under way".into()) };
         let Some(selector) = selector else { return target.scraped.lock().await.document() };
         let _turn = target.turns.acquire().await;
@@ -158,7 +156,8 @@ impl Scraper {
 
     /// What the rules say about the tasks of this node.
     pub(crate) async fn figures(&self) -> Vec<RuleFigures> {
-        let targets: Vec<Arc<Target>> = self.targets().values().map(|(target, _)| target.clone()).collect();
+        let targets: Vec<Arc<Target>> =
+            locked(&self.targets).values().map(|(target, _)| target.clone()).collect();
         let mut all = Figures::default();
         for target in targets {
             all.add(target.scraped.lock().await.figures(&target.source.job, target.source.run.key.index));

@@ -21,7 +21,7 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -38,7 +38,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::node_handle::NodeHandle;
+use crate::{node_handle::NodeHandle, sync::locked};
 pub(crate) use copies::relative_path;
 pub(crate) use remove::VolumeList;
 pub(crate) use retention::remove_expired;
@@ -114,7 +114,7 @@ impl Volumes {
 
     /// All volumes, without those that are being created or deleted.
     pub fn list(&self) -> VolumesByJob {
-        let sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sizes = locked(&self.sizes).clone();
         let mut all = VolumesByJob::new();
         for (job, dir) in self.jobs() {
             for (name, dir) in subdirectories(&dir) {
@@ -147,7 +147,7 @@ impl Volumes {
     fn measure(&self) {
         let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
         let sizes = indexes.map(|(_, dir)| (dir.clone(), disk_usage(&dir))).collect();
-        *self.sizes.lock().unwrap_or_else(PoisonError::into_inner) = sizes;
+        *locked(&self.sizes) = sizes;
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
     recorder::{MAX_DAILY_CHANGES, MAX_DIFFERENT_REFUSALS},
     *,
 };
+use crate::sync::locked;
 
 const NOW: Now = Now { mono_ms: 5, wall_ms: 1_800_000_000_000 };
 

@@ -26,6 +26,7 @@ use crate::{
     runner::Runner,
     session::{AgentEnd, ToPlacer},
     store::Store,
+    sync::send_if_changed,
 };
 
 pub struct NodeLoop {
@@ -78,14 +79,7 @@ impl NodeLoop {
     }
 
     fn publish_services(&self) {
-        let now = self.core.local_services();
-        self.services.send_if_modified(|before| {
-            let changed = *before != now;
-            if changed {
-                *before = now;
-            }
-            changed
-        });
+        send_if_changed(&self.services, self.core.local_services());
     }
 
     /// The node's tasks for the evictors: always the newest snapshot.
@@ -96,14 +90,7 @@ impl NodeLoop {
     fn publish(&mut self) {
         self.unpublished = 0;
         self.publish_services();
-        let snapshot = self.core.eviction_snapshot();
-        self.tasks.send_if_modified(|old| {
-            let changed = **old != snapshot;
-            if changed {
-                *old = Arc::new(snapshot);
-            }
-            changed
-        });
+        send_if_changed(&self.tasks, Arc::new(self.core.eviction_snapshot()));
     }
 
     /// Runs until all handles are dropped. `first`: the first actions of the core.

@@ -25,6 +25,7 @@ use super::{Settings, stored};
 use crate::{
     cell::Cell,
     runner::Containers,
+    sync::send_if_changed,
     task_dns::{DnsState, SUFFIX, TaskDns},
 };
 
@@ -91,11 +92,7 @@ impl Dns {
     }
 
     pub(super) fn set_state(&self, state: DnsState) {
-        self.tasks.state.send_if_modified(|now| {
-            let changed = *now != state;
-            *now = state;
-            changed
-        });
+        send_if_changed(&self.tasks.state, state);
     }
 
     /// Starts the responder, or finds the running one.

@@ -3,7 +3,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::SystemTime,
 };
 
@@ -13,7 +13,10 @@ use tokio::sync::RwLock;
 use wire::AuthorityKey;
 
 use super::{AUTHORITY, Identity, IdentityError, rotation::RotationKeys};
-use crate::dir::{DataDir, read_json, twice};
+use crate::{
+    dir::{DataDir, read_json, twice},
+    sync::locked,
+};
 
 /// The node's identity and, on a voter, the certificate authority. Clones share their state. Changes are on
 /// disk before they take effect.
@@ -42,9 +45,8 @@ impl IdentityHandle {
         Ok(IdentityHandle { dir: dir.path().to_path_buf(), state, sealing: Arc::default() })
     }
 
-    /// A panic cannot leave a partial change under the lock, so a poisoned lock is used.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     /// The present identity.

@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -39,6 +39,7 @@ use super::{
 };
 use crate::{
     cell::Cell, identity::IdentityHandle, journal::Journal, node_handle::NodeHandle, secrets::SecretCache,
+    sync::locked,
 };
 
 /// The first and the longest pause before files are tried again. It doubles. A change in the ledger ends it.
@@ -140,7 +141,7 @@ impl TaskFiles {
 
     /// Deletes the files of a run, if it has any. Blocking.
     pub(super) fn remove(&self, run: RunId) -> Result<(), String> {
-        if let Some(followed) = self.followed().remove(&run) {
+        if let Some(followed) = locked(&self.followed).remove(&run) {
             followed.end();
         }
         self.root.remove(run).map_err(|error| format!("cannot delete its files and secrets: {error}"))
@@ -179,10 +180,6 @@ impl TaskFiles {
 
     fn labels_in_ledger(&self) -> BTreeMap<String, String> {
         self.cell.state().roster.get(&self.cell.me()).map(|me| me.labels.clone()).unwrap_or_default()
-    }
-
-    fn followed(&self) -> MutexGuard<'_, BTreeMap<RunId, Arc<Followed>>> {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

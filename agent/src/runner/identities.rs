@@ -17,7 +17,7 @@ use std::{
     io,
     os::unix::{fs::PermissionsExt as _, net::UnixListener},
     path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 
 use agent_core::event::{RunId, StartRun};
@@ -34,6 +34,7 @@ use super::{
     Containers,
     prepare::{Failure, transient},
 };
+use crate::sync::locked;
 
 /// Where the task has its socket and credential.
 const MOUNT_POINT: &str = "/.covey/identity";
@@ -63,10 +64,6 @@ pub(crate) struct Identities {
     /// Sockets that the server has not taken yet; at most one for each start.
     new: Mutex<Vec<TaskSocket>>,
     has_new: Notify,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Identities {

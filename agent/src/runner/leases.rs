@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use agent_core::event::RunId;
@@ -10,6 +10,7 @@ use oci::bundle::{self, Bundle};
 use tokio::task::spawn_blocking;
 
 use super::Containers;
+use crate::sync::locked;
 
 /// The newest deadline of each run, in monotonic milliseconds: leases are renewed while an image is fetched, before there is a
 /// bundle.
@@ -17,21 +18,17 @@ use super::Containers;
 pub struct Deadlines(Mutex<BTreeMap<RunId, u64>>);
 
 impl Deadlines {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set(&self, run: RunId, kill_at_ms: u64) {
-        self.lock().insert(run, kill_at_ms);
+        locked(&self.0).insert(run, kill_at_ms);
     }
 
     /// 0 if the run has none any more.
     pub(super) fn get(&self, run: RunId) -> u64 {
-        self.lock().get(&run).copied().unwrap_or(0)
+        locked(&self.0).get(&run).copied().unwrap_or(0)
     }
 
     pub(super) fn forget(&self, run: RunId) {
-        self.lock().remove(&run);
+        locked(&self.0).remove(&run);
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use agent_core::event::RunId;
+
+use crate::sync::locked;
 
 /// For how long the end of a pause is remembered.
 const MAX_AGE: Duration = Duration::from_secs(3600);
@@ -16,27 +18,23 @@ const MAX_AGE: Duration = Duration::from_secs(3600);
 pub struct Pauses(Mutex<BTreeMap<RunId, Option<Instant>>>);
 
 impl Pauses {
-    fn runs(&self) -> MutexGuard<'_, BTreeMap<RunId, Option<Instant>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn begin(&self, runs: impl Iterator<Item = RunId>) {
-        self.runs().extend(runs.map(|run| (run, None)));
+        locked(&self.0).extend(runs.map(|run| (run, None)));
     }
 
     pub(crate) fn end(&self, runs: impl Iterator<Item = RunId>) {
-        let mut all = self.runs();
+        let mut all = locked(&self.0);
         all.retain(|_, ended| ended.is_none_or(|ended| ended.elapsed() < MAX_AGE));
         all.extend(runs.map(|run| (run, Some(Instant::now()))));
     }
 
     pub(crate) fn is_any_frozen(&self) -> bool {
-        self.runs().values().any(Option::is_none)
+        locked(&self.0).values().any(Option::is_none)
     }
 
     /// Whether the run was frozen at some moment of the time that has just passed.
     pub(crate) fn was_frozen_within(&self, run: RunId, time: Duration) -> bool {
-        self.runs().get(&run).is_some_and(|ended| ended.is_none_or(|ended| ended.elapsed() < time))
+        locked(&self.0).get(&run).is_some_and(|ended| ended.is_none_or(|ended| ended.elapsed() < time))
     }
 }
 

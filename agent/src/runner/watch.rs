@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     os::fd::{AsFd, OwnedFd},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{Containers, prepare};
-use crate::{machine::is_disk_full, node_handle::NodeHandle};
+use crate::{machine::is_disk_full, node_handle::NodeHandle, sync::locked};
 
 /// Bytes of a supervisor message that are shown at most.
 const MAX_MESSAGE_BYTES: usize = 512;
@@ -115,7 +115,7 @@ impl Watched {
     }
 
     fn started(&self, init: Process, init_processes: bool) {
-        self.inits.lock().unwrap_or_else(PoisonError::into_inner).insert(self.run, init);
+        locked(&self.inits).insert(self.run, init);
         self.containers.follow_files(self.run, init);
         self.containers.storage.volumes.request_report();
         let pid = init.pid.unsigned_abs();

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 use super::{NOT_YET, decrypt, failed, find, is_lost, open};
-use crate::{cell::Cell, identity::IdentityHandle, peers::AskError};
+use crate::{cell::Cell, identity::IdentityHandle, peers::AskError, sync::locked};
 
 /// How long a node asks the placer before it uses what it has.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,19 +84,19 @@ impl SecretCache {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.values().is_empty()
+        locked(&self.values).is_empty()
     }
 
     /// Forgets the values that none of these tasks has needed.
     pub(crate) fn keep_for(&self, tasks: &BTreeSet<TaskKey>) {
-        self.values().retain(|_, cached| {
+        locked(&self.values).retain(|_, cached| {
             cached.tasks.retain(|task| tasks.contains(task));
             !cached.tasks.is_empty()
         });
     }
 
     fn cached(&self, task: TaskKey, key: &SecretKey) -> Option<Value> {
-        let (ledger, mut values) = (self.cell.state(), self.values());
+        let (ledger, mut values) = (self.cell.state(), locked(&self.values));
         let cached = values.get_mut(key)?;
         let record = ledger.secrets.get(key).filter(|record| record.index == cached.index);
         let is_current = match cached.generation == ledger.cell_generation() {
@@ -134,7 +134,8 @@ impl SecretCache {
     async fn ask(&self, task: TaskKey, key: &SecretKey, refused: Refused) -> Option<Result<Value, Refusal>> {
         let generation = self.cell.state().cell_generation();
         let usable = |cached: &&Cached| cached.generation == generation;
-        let had = self.values().get(key).filter(usable).map(|cached| (cached.index, cached.value.clone()));
+        let had =
+            locked(&self.values).get(key).filter(usable).map(|cached| (cached.index, cached.value.clone()));
         let (have, old) = had.unwrap_or_default();
         let recipient = self.key.to_public().to_string();
         let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have };
@@ -170,7 +171,7 @@ impl SecretCache {
         (generation, index): (CellGeneration, u64),
         value: Value,
     ) -> Value {
-        let mut values = self.values();
+        let mut values = locked(&self.values);
         let new = || Cached { index, generation, value: value.clone(), tasks: BTreeSet::new() };
         let cached = values.entry(key.clone()).or_insert_with(new);
         if cached.generation != generation || cached.index < index {
@@ -178,10 +179,6 @@ impl SecretCache {
         }
         cached.tasks.insert(task);
         cached.value.clone()
-    }
-
-    fn values(&self) -> MutexGuard<'_, BTreeMap<SecretKey, Cached>> {
-        self.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -14,7 +14,7 @@ mod volumes;
 use std::{
     collections::BTreeSet,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -41,7 +41,7 @@ use super::{
     Out, Services, Stopped, blocking, change,
     snapshot::{self, Extra},
 };
-use crate::{api, peers::AskError};
+use crate::{api, peers::AskError, sync::locked};
 
 /// Work that takes long says so often that it goes on, and counts as lost after so long without a word.
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
@@ -84,7 +84,7 @@ struct Claim(Arc<Mutex<BTreeSet<String>>>, String);
 
 impl State {
     fn claim(&self, what: &str) -> Result<Claim, Refusal> {
-        if self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(what.into()) {
+        if locked(&self.busy).insert(what.into()) {
             return Ok(Claim(self.busy.clone(), what.into()));
         }
         let message = "another backup, restore or move of it has not ended";
@@ -94,7 +94,7 @@ impl State {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        locked(&self.0).remove(&self.1);
     }
 }
 

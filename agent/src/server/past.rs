@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     future::pending,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -35,6 +35,7 @@ use super::{Services, change::key, invalid, member::find, request_limits::PerPri
 use crate::{
     peers::Peers,
     recording::{CANDIDATES, successors},
+    sync::locked,
 };
 
 /// The time for a node to read its files.
@@ -89,17 +90,14 @@ impl Queries {
         time: Duration,
         work: impl Future<Output = Result<Arc<Found>, Refusal>>,
     ) -> Result<Arc<Found>, Refusal> {
-        fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
-            kept.lock().unwrap_or_else(PoisonError::into_inner)
-        }
         let place = {
-            let mut kept = lock(&self.kept);
+            let mut kept = locked(&self.kept);
             let place = kept.get(&key).cloned().unwrap_or_default();
             if kept.len() < MAX_KEPT && kept.insert(key.clone(), place.clone()).is_none() {
                 let kept = self.kept.clone();
                 tokio::spawn(async move {
                     sleep(time).await;
-                    lock(&kept).remove(&key);
+                    locked(&kept).remove(&key);
                 });
             }
             place

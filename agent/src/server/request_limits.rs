@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use tokio::{
 use wire::{Call, MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, ReadCall, Request, parsed_bytes};
 
 use super::{Stopped, invalid};
+use crate::sync::locked;
 
 /// Minimum memory that is counted for a request: its stream, its task and its answer.
 const MIN_REQUEST_BYTES: usize = 16 << 10;
@@ -159,7 +160,7 @@ pub(super) struct PerPrincipal<const PERMITS: usize>(Mutex<BTreeMap<Principal, W
 impl<const PERMITS: usize> PerPrincipal<PERMITS> {
     pub(super) fn of(&self, principal: &Principal) -> Arc<Semaphore> {
         let principal = &principal.account();
-        let mut each = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut each = locked(&self.0);
         if let Some(known) = each.get(principal).and_then(Weak::upgrade) {
             return known;
         }

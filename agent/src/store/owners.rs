@@ -2,13 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use redb::{ReadableTable, ReadableTableMetadata, WriteTransaction};
 use serde_json::Value;
 
 use super::{OWNERS, TASKS};
+use crate::sync::locked;
 
 /// The number of ranges.
 pub const MAX_OWNERS: u32 = 0x0fff;
@@ -19,12 +20,12 @@ pub(super) struct KnownOwners(Arc<Mutex<BTreeMap<String, u32>>>);
 
 impl KnownOwners {
     pub(super) fn get(&self, owner: &str) -> Option<u32> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(owner).copied()
+        locked(&self.0).get(owner).copied()
     }
 
     /// Forgets who had the number before.
     pub(super) fn set(&self, owner: &str, number: u32) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = locked(&self.0);
         known.retain(|_, other| *other != number);
         known.insert(owner.to_owned(), number);
     }

@@ -4,7 +4,7 @@ use std::{
     io::ErrorKind,
     path::{Path, PathBuf},
     process::Stdio,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -21,7 +21,7 @@ use tokio::{
 use wire::upgrade::Switch;
 
 use super::{binary::inspect, files::Binaries, launch, level::KnownSince, transfer};
-use crate::{cell::Cell, journal::Journal};
+use crate::{cell::Cell, journal::Journal, sync::locked};
 
 /// For `covey --version` of a new binary.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,10 +86,6 @@ impl Upgrades {
         self.0.next.subscribe()
     }
 
-    fn progress(&self) -> MutexGuard<'_, Option<(u64, Switch)>> {
-        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores a binary that an admin sends.
     pub(crate) async fn receive(
         &self,
@@ -112,7 +108,7 @@ impl Upgrades {
 
     /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 260).
     pub(crate) fn switch(&self, id: u64) -> Switch {
-        let (ledger, mut progress) = (self.0.cell.state(), self.progress());
+        let (ledger, mut progress) = (self.0.cell.state(), locked(&self.0.progress));
         match &*progress {
             Some((of, answer)) if *of == id || *answer == Switch::Working => return answer.clone(),
             _ => {}
@@ -124,7 +120,7 @@ impl Upgrades {
             let this = self.clone();
             tokio::spawn(async move {
                 let answer = this.prepare(&upgrade).await.unwrap_or_else(Switch::Failed);
-                *this.progress() = Some((id, answer));
+                *locked(&this.0.progress) = Some((id, answer));
             });
         }
         Switch::Working
@@ -213,7 +209,7 @@ impl Upgrades {
         journal.node("upgraded", format!("covey {} is well on this node", trial.binary.version));
         let _alone = self.0.changing_files.lock().await;
         self.prune(0).await;
-        *self.progress() = Some((trial.upgrade, Switch::Well));
+        *locked(&self.0.progress) = Some((trial.upgrade, Switch::Well));
     }
 }
 

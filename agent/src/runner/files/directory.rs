@@ -13,7 +13,7 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use agent_core::event::{RunId, StartRun};
@@ -28,6 +28,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::Rendered;
+use crate::sync::locked;
 
 /// The first of these that is a tmpfs has the files.
 const PLACES: [&str; 2] = ["/run", "/dev/shm"];
@@ -110,7 +111,7 @@ impl Root {
     pub(super) fn create(&self, run: RunId) -> io::Result<Directory> {
         self.remove(run)?;
         let (root, directory) = (self.path()?, self.of(run)?);
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = locked(&self.changing);
         private_files::create_directory(root)?;
         if !self.is_ours() {
             return Err(io::Error::other(format!("{} belongs to another user; delete it", root.display())));
@@ -120,7 +121,7 @@ impl Root {
     }
 
     pub(super) fn remove(&self, run: RunId) -> io::Result<()> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = locked(&self.changing);
         if self.is_ours() && self.of(run)?.0.exists() {
             fs::remove_dir_all(self.of(run)?.0)?;
             // Fails while other runs have files.

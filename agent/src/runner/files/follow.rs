@@ -27,6 +27,7 @@ use super::{
 use crate::{
     own_thread::in_own_thread,
     runner::{Containers, arguments::expanded, prepare::signal_number, tell_when_heard},
+    sync::locked,
 };
 
 /// How long the command of a change may run.
@@ -64,12 +65,13 @@ impl Containers {
             ended: Default::default(),
         });
         let _ = followed.task.set(tokio::spawn(followed.clone().follow(self.clone())).abort_handle());
-        self.files.followed().insert(run, followed);
+        locked(&self.files.followed).insert(run, followed);
     }
 
     /// Gives a running container the files of another version of its job. After an error it gets the old ones again.
     pub(in crate::runner) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
-        let followed = self.files.followed().get(&run).cloned().ok_or("its files are not there any more")?;
+        let followed =
+            locked(&self.files.followed).get(&run).cloned().ok_or("its files are not there any more")?;
         let mut held = followed.state.lock().await;
         let old = held.0.replace_files(files);
         held.1 = None;

@@ -5,11 +5,13 @@ use std::{
     io,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use placement::ledger::Refusal;
 use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::sync::locked;
 
 /// The credentials of a run that are valid. Times are milliseconds since the boot, so they hold for the next agent too.
 pub(crate) struct Credential {
@@ -35,7 +37,7 @@ impl Credential {
     /// # Errors
     /// The file cannot be written. The earlier credential stays valid until it expires.
     pub(crate) fn renew(&self, now_ms: u64) -> io::Result<u64> {
-        let mut texts = self.texts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut texts = locked(&self.texts);
         let due_ms = expiry_ms(&texts[0]).saturating_sub(self.lifetime_ms / 2);
         if now_ms < due_ms {
             return Ok(due_ms - now_ms);
@@ -52,7 +54,7 @@ impl Credential {
     /// # Errors
     /// `unauthenticated`: it is not a credential of this run, or has expired.
     pub(crate) fn check(&self, given: &str, now_ms: u64) -> Result<(), Refusal> {
-        let texts = self.texts.lock().unwrap_or_else(PoisonError::into_inner);
+        let texts = locked(&self.texts);
         if texts.iter().any(|text| text == given && now_ms < expiry_ms(text)) {
             return Ok(());
         }

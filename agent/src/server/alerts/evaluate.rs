@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -35,6 +35,7 @@ use super::deliver::Deliveries;
 use crate::{
     journal::{of_cell, of_job, of_node},
     server::{Services, gather, survey},
+    sync::locked,
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,12 +53,8 @@ const MAX_HANDED_OVER: usize = 10_000;
 pub(crate) struct HandOver(Mutex<Option<BTreeMap<String, Alert>>>);
 
 impl HandOver {
-    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<String, Alert>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn take(&self, alerts: BTreeMap<String, Alert>) -> Result<(), Refusal> {
-        let mut taken = self.lock();
+        let mut taken = locked(&self.0);
         let taken = taken.as_mut().ok_or_else(|| Refusal::new("conflict", "it is not the placer", None))?;
         let room = MAX_HANDED_OVER.saturating_sub(taken.len());
         taken.extend(alerts.into_iter().take(room));
@@ -106,7 +103,7 @@ pub(crate) async fn run(services: Arc<Services>) {
             evaluator.round().await;
             tick(ROUND_INTERVAL).await;
         }
-        *services.hand_over.lock() = None;
+        *locked(&services.hand_over.0) = None;
     }
 }
 
@@ -118,7 +115,8 @@ impl Evaluator<'_> {
             true => services.placer.read(|core| core.activation()).await.flatten(),
             false => None,
         };
-        let handed = std::mem::replace(&mut *services.hand_over.lock(), activation.map(|_| BTreeMap::new()));
+        let handed =
+            std::mem::replace(&mut *locked(&services.hand_over.0), activation.map(|_| BTreeMap::new()));
         let from_ledger = || Tracker::new(AlertState::clone(&cell.state().alerts));
         if activation.is_some() && activation != self.activation {
             let own = self.tracker.take().map(|tracker| tracker.firing()).unwrap_or_default();

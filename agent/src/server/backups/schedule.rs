@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use tokio::{task::spawn_blocking, time::sleep};
 use wire::backup::{MissedBackup, Step};
 
 use super::{Index, blocking, process, snapshots, step, volumes::holders};
-use crate::{server::Services, volumes::Volumes};
+use crate::{server::Services, sync::locked, volumes::Volumes};
 
 /// The time between two looks, at least and at most.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,10 +66,6 @@ impl Status {
 pub(crate) struct Statuses {
     all: Mutex<BTreeMap<Target, Status>>,
     running: Mutex<BTreeSet<Target>>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Statuses {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -25,7 +25,7 @@ use wire::{
 };
 
 use super::resolve;
-use crate::{cell::Cell, peers::AskError, server::Services};
+use crate::{cell::Cell, peers::AskError, server::Services, sync::locked};
 
 /// Timeout for the answer of a node that membership sees alive.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,10 +65,6 @@ impl State {
     /// Notes a node with a certificate that is not in the roster. It may have joined after a recovery.
     pub(crate) fn met_stranger(&self, node: NodeId) {
         self.stranger.send_replace(Some(node));
-    }
-
-    fn claim(&self) -> MutexGuard<'_, Option<Claim>> {
-        self.claim.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -117,7 +113,7 @@ pub(super) async fn standing(services: &Services) -> Standing {
     let has_quorum = || cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS);
     let is_placer = has_quorum() && services.placer.read(|core| core.activation()).await.flatten().is_some();
     let promise = services.node.read(|core| core.promise()).await.unwrap_or_default();
-    let (ledger, claim) = (cell.state(), *services.recovery.claim());
+    let (ledger, claim) = (cell.state(), *locked(&services.recovery.claim));
     let (generation, (quorums, quorums_index)) = (ledger.cell_generation(), cell.ledger.quorums());
     let standing = Standing {
         generation,
@@ -167,7 +163,7 @@ pub(crate) async fn answer(
 ) -> Result<PeerResponse, Refusal> {
     match request {
         RecoveryRequest::Standing => return Ok(PeerResponse::Standing(standing(services).await)),
-        RecoveryRequest::Claim { number } => match &mut *services.recovery.claim() {
+        RecoveryRequest::Claim { number } => match &mut *locked(&services.recovery.claim) {
             Some(earlier) if earlier.number >= number => {
                 return Err(recovered_by(&services.cell.name(earlier.by)));
             }

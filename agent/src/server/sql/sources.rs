@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use wire::{
 use crate::{
     peers::{AskError, Peers},
     server::{Services, past},
+    sync::locked,
 };
 
 /// The files of which a scan fetches a page at a time.
@@ -53,10 +54,6 @@ struct Fetcher {
     silent: Mutex<BTreeSet<NodeId>>,
 }
 
-fn lock(nodes: &Mutex<BTreeSet<NodeId>>) -> MutexGuard<'_, BTreeSet<NodeId>> {
-    nodes.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The sources of one statement.
 pub(super) struct Sources<'a> {
     services: &'a Services,
@@ -77,7 +74,7 @@ impl<'a> Sources<'a> {
 
     /// By name.
     pub(super) fn missing(&self) -> Vec<String> {
-        let names = lock(&self.fetcher.missing).iter().map(|node| self.services.cell.name(*node)).collect();
+        let names = locked(&self.fetcher.missing).iter().map(|node| self.services.cell.name(*node)).collect();
         BTreeSet::<String>::into_iter(names).collect()
     }
 
@@ -87,7 +84,7 @@ impl<'a> Sources<'a> {
         let members: Vec<NodeId> = cell.state().roster.keys().copied().collect();
         let alive: Vec<NodeId> = members.iter().copied().filter(|node| cell.peers.is_alive(*node)).collect();
         let answer = past::answer_query(self.services, &Query::Files, &alive, None).await;
-        lock(&self.fetcher.missing).extend(members.into_iter().filter(|node| !answer.nodes.contains(node)));
+        locked(&self.fetcher.missing).extend(members.into_iter().filter(|node| !answer.nodes.contains(node)));
         let mut files: BTreeMap<FileId, Vec<NodeId>> =
             answer.files.iter().map(|id| (*id, vec![id.node])).collect();
         answer.copies.iter().for_each(|copy| files.entry(copy.file).or_default().push(copy.keeper));
@@ -156,12 +153,12 @@ impl Fetcher {
     /// A page from the first holder that sends one. Those before it are removed.
     async fn fetch(&self, holders: &mut Vec<NodeId>, request: PageRequest) -> Option<Page> {
         while let Some(&holder) = holders.first() {
-            let is_silent = lock(&self.silent).contains(&holder);
+            let is_silent = locked(&self.silent).contains(&holder);
             if !is_silent && let Some(page) = self.ask(holder, &request).await {
                 return Some(page);
             }
             // The next copy may lack the last minute.
-            lock(&self.missing).insert(request.file.map_or(holder, |file| file.node));
+            locked(&self.missing).insert(request.file.map_or(holder, |file| file.node));
             holders.remove(0);
         }
         None
@@ -188,8 +185,8 @@ impl Fetcher {
             },
             () = is_silent => {}
         }
-        lock(&self.silent).insert(node);
-        lock(&self.missing).insert(node);
+        locked(&self.silent).insert(node);
+        locked(&self.missing).insert(node);
         None
     }
 }

@@ -1,0 +1,21 @@
+//! Access to state that the parts of the agent share.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+
+/// Locks a mutex, also after a panic in another thread: none leaves a partial change under a lock.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Wakes the receivers only if the value differs from the last one.
+pub(crate) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
+    sender.send_if_modified(|value| {
+        let has_changed = *value != new;
+        if has_changed {
+            *value = new;
+        }
+        has_changed
+    });
+}
