@@ -9,11 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent_core::place::lease::MAX_QUORUM_AGE_MS;
 use host::clock;
-use ledger::{LedgerHandle, Role};
+use ledger::{LedgerHandle, ProposeError, Role};
 use placement::{
     ids::{Activation, NodeId},
-    ledger::{Ledger, Rotation},
+    ledger::{Answer, Command, Entry, Ledger, Refusal, Rotation},
 };
 use tokio::{
     sync::{Notify, watch},
@@ -100,6 +101,37 @@ impl Cell {
         self.ledger.state()
     }
 
+    /// Waits until a condition on this node's ledger holds. It is checked after each entry.
+    pub(crate) async fn wait_until(&self, holds: impl Fn() -> bool) {
+        let mut applied = self.ledger.applied_index();
+        while !holds() && applied.changed().await.is_ok() {}
+    }
+
+    /// Proposes an entry in covey's own name.
+    pub(crate) async fn propose(&self, command: Command) -> Result<Answer, ProposeError> {
+        self.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await
+    }
+
+    /// The same, for a caller that only needs to know whether the ledger has changed.
+    ///
+    /// # Errors
+    /// The ledger's refusal; or, if the entry may not be committed, what `failed` makes of the reason.
+    pub(crate) async fn commit(
+        &self,
+        command: Command,
+        failed: fn(String) -> Refusal,
+    ) -> Result<bool, Refusal> {
+        match self.propose(command).await.map_err(|error| failed(error.to_string()))? {
+            Answer::Done { changed, .. } => Ok(changed),
+            Answer::Refused(refusal) => Err(refusal),
+        }
+    }
+
+    /// Whether this node leads the ledger, and a majority has answered just now.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS)
+    }
+
     /// The nodes that are alive and no workers. This node may be one of them.
     pub fn full_nodes_alive(&self) -> BTreeSet<NodeId> {
         let mut alive = self.peers.alive();
@@ -150,9 +182,7 @@ impl Cell {
 
     /// Like [`Cell::is_admitted`], but waits a moment for a ledger that is behind.
     pub async fn await_member(&self, node: NodeId) -> bool {
-        let mut applied = self.ledger.applied_index();
-        let known = async { while !self.is_admitted(node) && applied.changed().await.is_ok() {} };
-        let _ = timeout(MAX_ROSTER_DELAY, known).await;
+        let _ = timeout(MAX_ROSTER_DELAY, self.wait_until(|| self.is_admitted(node))).await;
         self.is_admitted(node)
     }
 

@@ -15,7 +15,7 @@ use agent_core::{
 use host::clock;
 use placement::{
     ids::JobKey,
-    ledger::{Answer, Certificate, Command, DomainStep, Entry, Expect, OrderFailure, ROOT, Refusal},
+    ledger::{Certificate, Command, DomainStep, Expect, OrderFailure, ROOT, Refusal},
 };
 use rcgen::KeyPair;
 use tokio::{
@@ -203,16 +203,7 @@ impl Keeper {
     }
 
     async fn propose(&self, command: Command) -> Result<(), Refusal> {
-        match self
-            .cell
-            .ledger
-            .propose(&Entry::new(None, clock::now().wall_ms, command))
-            .await
-            .map_err(failed)?
-        {
-            Answer::Done { .. } => Ok(()),
-            Answer::Refused(refusal) => Err(refusal),
-        }
+        self.cell.commit(command, failed).await.map(drop)
     }
 }
 

@@ -72,10 +72,5 @@ pub(crate) fn roster_size(cell: &Cell) -> (usize, usize) {
 
 /// Returns when [`roster_size`] is no longer `known`. The removal of a dead node changes nothing in the membership.
 pub(crate) async fn roster_changed(cell: &Cell, known: (usize, usize)) {
-    let mut applied = cell.ledger.applied_index();
-    while roster_size(cell) == known {
-        if applied.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
+    cell.wait_until(|| roster_size(cell) != known).await
 }

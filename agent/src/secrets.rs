@@ -10,10 +10,9 @@ use std::{fmt::Display, sync::Arc};
 use age::x25519::{Identity, Recipient};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bech32::{Bech32, Hrp};
-use host::clock;
 use placement::{
     ids::{CellId, NodeId, TaskKey},
-    ledger::{Answer, Command, Entry, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
+    ledger::{Command, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
     view::NodeStatus,
 };
 use ring::hmac;
@@ -99,11 +98,7 @@ pub async fn store(
         return Ok(false);
     }
     let command = change(cell, who, SecretKey { owner: owner.into(), name: name.into() }, value)?;
-    match cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
-        Ok(Answer::Done { changed, .. }) => Ok(changed),
-        Ok(Answer::Refused(refusal)) => Err(refusal),
-        Err(error) => Err(Refusal::new("no_quorum", error, None)),
-    }
+    cell.commit(command, |why| Refusal::new("no_quorum", why, None)).await
 }
 
 /// The command that gives a secret this value. The same value keeps its ciphertext, so that the ledger sees no change.

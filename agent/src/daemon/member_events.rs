@@ -83,9 +83,7 @@ pub(super) async fn note(
 
 /// The name of a node. A node that has just joined is in the ledger of this one a moment later.
 async fn name_soon(cell: &Cell, node: NodeId) -> String {
-    let mut applied = cell.ledger.applied_index();
-    let known =
-        async { while !cell.state().roster.contains_key(&node) && applied.changed().await.is_ok() {} };
+    let known = cell.wait_until(|| cell.state().roster.contains_key(&node));
     // After the timeout its id has to do.
     let _ = timeout(NAME_TIMEOUT, known).await;
     cell.name(node)

@@ -55,12 +55,12 @@ pub(super) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentErro
 
 /// Notifies `restart` when the node has the certificate of another role. Never returns.
 pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, restart: Arc<Notify>) {
-    let (was_worker, mut applied) = (cell.peers.is_worker_here(), cell.ledger.applied_index());
+    let was_worker = cell.peers.is_worker_here();
     loop {
         let differs =
             || cell.state().roster.get(&cell.me()).is_some_and(|me| me.worker.is_some() != was_worker);
         tokio::select! {
-            () = async { while !differs() && applied.changed().await.is_ok() {} } => {}
+            () = cell.wait_until(differs) => {}
             () = cell.called_worker.notified() => {}
         }
         match renew(&cell, &held, was_worker).await {

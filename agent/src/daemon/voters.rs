@@ -10,7 +10,7 @@ use agent_core::{
 use host::{clock, ticks::tick};
 use placement::{
     ids::NodeId,
-    ledger::{Answer, Command, Entry, Ledger},
+    ledger::{Answer, Command, Ledger},
     voters::VoterStep,
 };
 use tokio::time::{Instant, sleep};
@@ -161,15 +161,13 @@ async fn note_addresses(cell: &Cell) {
     let moved: Vec<(NodeId, String)> = moved.collect();
     drop(state);
     for (node, addr) in moved {
-        let entry = Entry::new(None, clock::now().wall_ms, Command::Address { node, addr });
         // Tried again at the next check.
-        let _ = cell.ledger.propose(&entry).await;
+        let _ = cell.propose(Command::Address { node, addr }).await;
     }
 }
 
 async fn raise_level(cell: &Cell, journal: &Journal, level: u32) {
-    let entry = Entry::new(None, clock::now().wall_ms, Command::RaiseLevel { level });
-    match cell.ledger.propose(&entry).await {
+    match cell.propose(Command::RaiseLevel { level }).await {
         Ok(Answer::Done { .. }) => journal.node(
             "ledger_level",
             format!("the ledger has level {level} now: all nodes have known it for a day"),

@@ -13,7 +13,7 @@ use gossip::tls::Authority;
 use host::clock;
 use placement::{
     ids::{CellId, NodeId},
-    ledger::{Answer, Command, Entry, Ledger, NewAuthority, Refusal, Rotation, RotationStep},
+    ledger::{Command, Ledger, NewAuthority, Refusal, Rotation, RotationStep},
 };
 use tokio::{task::spawn_blocking, time::sleep};
 use wire::rotation::Authorities;
@@ -132,11 +132,7 @@ async fn take(
         }
         Step::Reseal(new) => reseal(cell.state(), who.clone(), rotation.old.clone(), new).await?,
     };
-    let entry = Entry::new(None, clock::now().wall_ms, Command::Rotation(step));
-    match cell.ledger.propose(&entry).await.map_err(failed)? {
-        Answer::Done { changed, .. } => Ok(changed),
-        Answer::Refused(refusal) => Err(refusal),
-    }
+    cell.commit(Command::Rotation(step), failed).await
 }
 
 async fn reseal(

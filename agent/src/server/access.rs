@@ -57,7 +57,6 @@ impl<'a> Access<'a> {
     /// `denied`, with who may.
     pub(super) async fn check(&self) -> Result<(), Refusal> {
         let (cell, Client { principal, key }) = (&self.services.cell, self.client);
-        let mut applied = cell.ledger.applied_index();
         let is_known = || {
             let ledger = cell.state();
             if principal.is_task() {
@@ -68,7 +67,7 @@ impl<'a> Access<'a> {
             })
         };
         let delay = if principal.is_task() { MAX_JOB_DELAY } else { MAX_LEDGER_DELAY };
-        let _ = timeout(delay, async { while !is_known() && applied.changed().await.is_ok() {} }).await;
+        let _ = timeout(delay, cell.wait_until(is_known)).await;
         self.check_now().and_then(|()| self.check_entry())
     }
 

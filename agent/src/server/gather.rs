@@ -3,7 +3,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use agent_core::place::{self, PlacerCore, lease::MAX_QUORUM_AGE_MS};
+use agent_core::place::{self, PlacerCore};
 use host::clock;
 use ledger::known_level;
 use placement::{
@@ -156,7 +156,7 @@ pub(super) async fn catch_up(services: &Services) {
 
 /// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
-    if services.cell.ledger.millis_since_quorum_ack().is_none_or(|age| age >= MAX_QUORUM_AGE_MS) {
+    if !services.cell.has_quorum() {
         return Err(ForwardError::NotPlacer(elsewhere(services)));
     }
     let applied = services.cell.ledger.state().applied;

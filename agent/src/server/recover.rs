@@ -112,9 +112,7 @@ async fn follow_first(services: &Services, source: NodeId, survey: &Survey) -> R
     let cell = &services.cell;
     let generation = survey.get(&source).map(|node| node.generation).unwrap_or_default();
     services.recovery.saw(cell, source, generation);
-    let mut applied = cell.ledger.applied_index();
-    let is_behind = || cell.state().cell_generation().number < generation.number;
-    let follows = async { while is_behind() && applied.changed().await.is_ok() {} };
+    let follows = cell.wait_until(|| cell.state().cell_generation().number >= generation.number);
     timeout(FOLLOW_TIMEOUT, follows).await.map_err(|_| {
         let message = format_args!("this node is still fetching the newer ledger of {}", cell.name(source));
         Refusal::new("conflict", message, Some("repeat the command"))
@@ -136,10 +134,8 @@ fn not_off(name: &str) -> Refusal {
 
 /// The ledger once this node is the placer and the nodes have returned, or after the timeout.
 async fn await_followers(services: &Services, nodes: BTreeSet<NodeId>) -> Arc<Ledger> {
-    let mut applied = services.cell.ledger.applied_index();
     let is_whole = |ledger: Arc<Ledger>| ledger.placer.is_some() && ledger.unheard().is_disjoint(&nodes);
-    let whole = async { while !is_whole(services.cell.state()) && applied.changed().await.is_ok() {} };
-    let _ = timeout(FOLLOW_TIMEOUT, whole).await;
+    let _ = timeout(FOLLOW_TIMEOUT, services.cell.wait_until(|| is_whole(services.cell.state()))).await;
     services.cell.state()
 }
 

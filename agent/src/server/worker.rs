@@ -11,7 +11,7 @@ use std::{
 use host::clock;
 use placement::{
     ids::{NodeId, RequestId},
-    ledger::{Answer, Command, Entry, Refusal, RequestStamp, WorkerStep},
+    ledger::{Command, Refusal, RequestStamp, WorkerStep},
 };
 use serde_json::{Value, json};
 use wire::{
@@ -104,13 +104,8 @@ pub(crate) async fn answer(
             (Command::Remove { node: from, proof }, "node_removed", "has left the cell")
         }
     };
-    match services.cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
-        Ok(Answer::Done { .. }) => {
-            services.journal.add(of_node(kind, &name, format!("the worker {name} {text}")))
-        }
-        Ok(Answer::Refused(refusal)) => return Err(refusal),
-        Err(error) => return Err(no_quorum(error.to_string())),
-    }
+    services.cell.commit(command, no_quorum).await?;
+    services.journal.add(of_node(kind, &name, format!("the worker {name} {text}")));
     Ok(PeerResponse::Done)
 }
 

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use host::clock;
 use placement::{
     ids::NodeId,
-    ledger::{Answer, Command, Entry, Upgrade, UpgradeStep},
+    ledger::{Answer, Command, Upgrade, UpgradeStep},
 };
 use tokio::time::sleep;
 use wire::{
@@ -94,7 +94,7 @@ async fn propose(cell: &Cell, journal: &Journal, upgrade: &Upgrade, step: Upgrad
         }
         _ => None,
     };
-    let answer = cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, Command::Upgrade(step))).await;
+    let answer = cell.propose(Command::Upgrade(step)).await;
     if let (Ok(Answer::Done { changed: true, .. }), Some(event)) = (answer, event) {
         journal.add(event);
     }

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::pending,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -13,13 +12,13 @@ use agent_core::{
         Observation, Tracker, messages,
         observe::{Affected, Figures, nodes_with, observe},
     },
-    place::{PlacerCore, lease::MAX_QUORUM_AGE_MS},
+    place::PlacerCore,
     summary::Survey,
 };
 use host::{clock, ticks::tick};
 use placement::{
     ids::{Activation, JobKey, NodeId},
-    ledger::{ActiveRule, Alert, AlertState, Command, Entry, Ledger, Refusal, RuleSource, Subject},
+    ledger::{ActiveRule, Alert, AlertState, Command, Ledger, Refusal, RuleSource, Subject},
 };
 use tokio::{
     task::JoinSet,
@@ -84,13 +83,9 @@ struct Evaluator<'a> {
 
 /// Never returns. It has no timer while the cell has no rule and no receiver.
 pub(crate) async fn run(services: Arc<Services>) {
-    let (cell, mut applied) = (&services.cell, services.cell.ledger.applied_index());
+    let cell = &services.cell;
     loop {
-        while !cell.state().uses_alerts() {
-            if applied.changed().await.is_err() {
-                return pending().await;
-            }
-        }
+        cell.wait_until(|| cell.state().uses_alerts()).await;
         let mut evaluator = Evaluator {
             services: &services,
             tracker: None,
@@ -110,8 +105,7 @@ pub(crate) async fn run(services: Arc<Services>) {
 impl Evaluator<'_> {
     async fn round(&mut self) {
         let (services, cell) = (self.services, &self.services.cell);
-        let has_quorum = cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS);
-        let activation = match has_quorum {
+        let activation = match cell.has_quorum() {
             true => services.placer.read(|core| core.activation()).await.flatten(),
             false => None,
         };
@@ -145,8 +139,7 @@ impl Evaluator<'_> {
         tracker.prune(&ledger.settings.alerts.receivers);
         // First the entry, so that the next placer resolves what was sent. If that fails, the alerts are sent all the same.
         if let Some(step) = activation.and_then(|_| tracker.step(&ledger.alerts)) {
-            let entry = Entry::new(None, clock::now().wall_ms, Command::Monitoring(step));
-            let _ = timeout(TIMEOUT, cell.ledger.propose(&entry)).await;
+            let _ = timeout(TIMEOUT, cell.propose(Command::Monitoring(step))).await;
         }
         self.deliveries.start(tracker, &ledger, &services.identity);
     }

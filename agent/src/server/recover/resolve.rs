@@ -6,10 +6,9 @@ use std::{
 };
 
 use agent_core::recovery::names;
-use host::clock;
 use placement::{
     ids::{JobKey, NodeId, Uid},
-    ledger::{Answer, CellGeneration, Command, Entry, Ledger, RecoveryStep, Refusal, RequestStamp},
+    ledger::{CellGeneration, Command, Ledger, RecoveryStep, Refusal, RequestStamp},
     view::NodeStatus,
 };
 use serde_json::{Value, json};
@@ -53,11 +52,7 @@ pub(super) async fn take_report(
         ReportPart::End => Command::Recovery(RecoveryStep::Returned(from)),
     };
     drop(ledger);
-    match services.cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
-        Ok(Answer::Done { .. }) => Ok(()),
-        Ok(Answer::Refused(refusal)) => Err(refusal),
-        Err(error) => Err(no_quorum(error.to_string())),
-    }
+    services.cell.commit(command, no_quorum).await.map(drop)
 }
 
 /// On the placer: the jobs whose tasks are held (PROTOCOL 28).

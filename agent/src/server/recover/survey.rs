@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::{
-    place::lease::MAX_QUORUM_AGE_MS,
-    recovery::{Survey, recovered_by},
-};
+use agent_core::recovery::{Survey, recovered_by};
 use placement::{
     ids::NodeId,
     ledger::{CellGeneration, Ledger, Refusal},
@@ -110,8 +107,8 @@ pub(super) fn patience(cell: &Cell, node: NodeId) -> Duration {
 /// This node's answer.
 pub(super) async fn standing(services: &Services) -> Standing {
     let cell = &services.cell;
-    let has_quorum = || cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS);
-    let is_placer = has_quorum() && services.placer.read(|core| core.activation()).await.flatten().is_some();
+    let is_placer =
+        cell.has_quorum() && services.placer.read(|core| core.activation()).await.flatten().is_some();
     let promise = services.node.read(|core| core.promise()).await.unwrap_or_default();
     let (ledger, claim) = (cell.state(), *locked(&services.recovery.claim));
     let (generation, (quorums, quorums_index)) = (ledger.cell_generation(), cell.ledger.quorums());
