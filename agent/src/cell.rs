@@ -26,7 +26,7 @@ use wire::{
 };
 
 use crate::{
-    peers::Peers,
+    peers::{Asked, Peers},
     standby::{KeptReports, OwnReport},
     sync::locked,
 };
@@ -161,6 +161,15 @@ impl Cell {
             }
         };
         let _ = timeout(MAX_CATCH_UP, caught_up).await;
+    }
+
+    /// Asks all other members that are alive. Also returns the names of those that are not.
+    pub(crate) fn ask_members(&self, question: &PeerRequest, within: Duration) -> (Asked, Vec<String>) {
+        let ledger = self.state();
+        let others = ledger.roster.iter().filter(|(node, _)| **node != self.me());
+        let (alive, dead): (Vec<_>, Vec<_>) = others.partition(|(node, _)| self.peers.is_alive(**node));
+        let asked = self.peers.ask_each(alive.into_iter().map(|(node, _)| *node), question, within);
+        (asked, dead.into_iter().map(|(_, member)| member.name.clone()).collect())
     }
 
     /// What another node has of the ledger. None: it has not answered within the time.

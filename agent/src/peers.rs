@@ -18,6 +18,7 @@ use ledger::LedgerView;
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::watch,
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use wire::{
@@ -28,7 +29,7 @@ use wire::{
 use crate::sync::locked;
 
 /// Timeout of a request that is answered at once.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest text of a whole ledger that is taken from another node.
 const MAX_LEDGER_BYTES: usize = 4 << 30;
 /// A third of the time after which an unused connection is closed.
@@ -253,6 +254,28 @@ impl Peers {
         Ok(answer)
     }
 
+    /// Sends the same request to all these nodes at once. `after`: the timeout.
+    pub(crate) fn ask_each(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+        question: &PeerRequest,
+        after: Duration,
+    ) -> Asked {
+        let ask = |node| {
+            let (peers, question) = (self.clone(), question.clone());
+            async move { (node, peers.ask_within(node, &question, after).await) }
+        };
+        Asked(nodes.into_iter().map(ask).collect())
+    }
+
+    /// Returns if `node` does not answer a ping, which is sent after `delay`. It ends the wait for an answer that may take long.
+    pub(crate) async fn fails_ping(&self, node: NodeId, delay: Duration, within: Duration) {
+        sleep(delay).await;
+        if self.ask_within(node, &PeerRequest::Ping, within).await.is_ok() {
+            std::future::pending().await
+        }
+    }
+
     /// Sends a request that is answered in parts. The caller sets a timeout of its own.
     pub async fn begin(&self, node: NodeId, question: &PeerRequest) -> Result<Answers, AskError> {
         let mut stream = self.open(node, StreamKind::PeerRequest).await?;
@@ -260,6 +283,21 @@ impl Peers {
         self.check_passage(node, question.passage(), why)?;
         stream.write(question).await.map_err(|source| AskError::Frame { node, source })?;
         Ok(Answers { node, stream })
+    }
+}
+
+/// Requests to several nodes. Dropping it cancels those that are open.
+pub(crate) struct Asked(JoinSet<(NodeId, Result<PeerResponse, AskError>)>);
+
+impl Asked {
+    /// The next answer that arrives. None after the last.
+    pub(crate) async fn next(&mut self) -> Option<(NodeId, Result<PeerResponse, AskError>)> {
+        loop {
+            match self.0.join_next().await? {
+                Ok(answer) => return Some(answer),
+                Err(error) => tracing::debug!("a request to another node was interrupted: {error}"),
+            }
+        }
     }
 }
 

@@ -18,7 +18,6 @@ use placement::{
     resources::{CPU, MEMORY},
 };
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use wire::{
     documents::{
         Coverage,
@@ -56,27 +55,17 @@ pub(super) async fn advise(
     let ledger = services.cell.ledger.state();
     let placer = cell.placer();
     let mut stale = placer != Some(cell.me());
-    let mut missing: BTreeSet<String> = BTreeSet::new();
-    let mut asked = JoinSet::new();
-    for (node, member) in ledger.roster.iter().filter(|(node, _)| **node != cell.me()) {
-        if !cell.peers.is_alive(*node) {
-            missing.insert(member.name.clone());
-            continue;
-        }
-        let (peers, node, name) = (cell.peers.clone(), *node, member.name.clone());
-        let question = PeerRequest::History { job: only.clone() };
-        let places = placer == Some(node);
-        asked.spawn(async move { (name, places, peers.ask_within(node, &question, SNAPSHOT_TIMEOUT).await) });
-    }
+    let (mut asked, missing) =
+        cell.ask_members(&PeerRequest::History { job: only.clone() }, SNAPSHOT_TIMEOUT);
+    let mut missing = BTreeSet::from_iter(missing);
     let mut jobs = own(services, only.clone()).await?;
-    while let Some(answer) = asked.join_next().await {
+    while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok((_, places, Ok(PeerResponse::History { jobs: more }))) => {
-                stale &= !places;
+            Ok(PeerResponse::History { jobs: more }) => {
+                stale &= placer != Some(node);
                 merge(&mut jobs, more);
             }
-            Ok((name, ..)) => drop(missing.insert(name)),
-            Err(_) => {}
+            _ => drop(missing.insert(cell.name(node))),
         }
     }
     let now = clock::now();

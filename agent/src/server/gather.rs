@@ -13,7 +13,7 @@ use placement::{
 };
 use serde_json::Value;
 use tokio::{
-    task::{JoinSet, spawn_blocking},
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use wire::{
@@ -215,21 +215,14 @@ pub(super) async fn parts_within(
     services: &Services,
     within: Duration,
 ) -> Result<Vec<NodeSnapshot>, Refusal> {
-    let cell = &services.cell;
-    let ledger = services.cell.ledger.state();
-    let mut asked = JoinSet::new();
-    for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && cell.peers.is_alive(*node))
-    {
-        let peers = cell.peers.clone();
-        asked.spawn(async move { peers.ask_within(node, &PeerRequest::Snapshot, within).await });
-    }
+    let (mut asked, _) = services.cell.ask_members(&PeerRequest::Snapshot, within);
     let mut parts = vec![own(services).await?];
-    while let Some(answer) = asked.join_next().await {
+    while let Some((_, answer)) = asked.next().await {
         match answer {
-            Ok(Ok(PeerResponse::Snapshot(part))) => parts.push(*part),
+            Ok(PeerResponse::Snapshot(part)) => parts.push(*part),
             // A node that does not answer is listed as missing.
-            Ok(Ok(_)) | Err(_) => {}
-            Ok(Err(error)) => tracing::debug!("a part of an answer: {error}"),
+            Ok(_) => {}
+            Err(error) => tracing::debug!("a part of an answer: {error}"),
         }
     }
     Ok(parts)

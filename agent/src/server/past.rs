@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeMap,
-    future::pending,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -250,19 +249,13 @@ async fn ask(
 ) -> Option<Answer> {
     let levels = others.len().checked_ilog(FAN_OUT).map_or(1, |below| below + 2);
     let request = PeerRequest::ReadHistory { query: Box::new(query), others, copy };
-    let is_silent = async {
-        sleep(PING_AFTER).await;
-        if peers.ask_within(node, &PeerRequest::Ping, PING_TIMEOUT).await.is_ok() {
-            pending::<()>().await;
-        }
-    };
     tokio::select! {
         biased;
         answer = peers.ask_within(node, &request, READ_TIMEOUT * levels) => match answer {
             Ok(PeerResponse::HistoryRead(answer)) => Some(*answer),
             _ => None,
         },
-        () = is_silent => None,
+        () = peers.fails_ping(node, PING_AFTER, PING_TIMEOUT) => None,
     }
 }
 

@@ -9,7 +9,6 @@ use placement::{
     job::{Job, Kind},
 };
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use wire::{
     diagnosis::NodeDiagnosis,
     documents::why::NameProblem,
@@ -18,6 +17,7 @@ use wire::{
 };
 
 use super::{Services, doctor::examine};
+use crate::peers::REQUEST_TIMEOUT;
 
 /// In a larger cell, only the job's own nodes are examined, at most as many.
 const MAX_EXAMINED: usize = 32;
@@ -118,15 +118,12 @@ async fn examine_nodes(services: &Services, service: &Service) -> Vec<NodeDiagno
         let own: BTreeSet<NodeId> = service.endpoints.values().map(|endpoint| endpoint.node).collect();
         nodes.retain(|node| own.contains(node));
     }
-    let mut asked = JoinSet::new();
-    for node in nodes.into_iter().filter(|node| *node != me).take(MAX_EXAMINED) {
-        let peers = cell.peers.clone();
-        asked.spawn(async move { peers.ask(node, &PeerRequest::Diagnose).await });
-    }
+    let others = nodes.into_iter().filter(|node| *node != me).take(MAX_EXAMINED);
+    let mut asked = cell.peers.ask_each(others, &PeerRequest::Diagnose, REQUEST_TIMEOUT);
     let mut examined = vec![examine(services).await];
-    while let Some(answer) = asked.join_next().await {
+    while let Some((_, answer)) = asked.next().await {
         // `covey doctor` says who does not answer.
-        if let Ok(Ok(PeerResponse::Diagnosis(node))) = answer {
+        if let Ok(PeerResponse::Diagnosis(node)) = answer {
             examined.push(*node);
         }
     }

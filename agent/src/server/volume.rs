@@ -10,7 +10,7 @@ use placement::{
 };
 use serde_json::{Value, json};
 use tokio::{
-    task::{JoinSet, spawn_blocking},
+    task::spawn_blocking,
     time::{Instant, sleep},
 };
 use wire::{
@@ -101,32 +101,23 @@ async fn ask(
     of: &VolumeSelector,
     remove: bool,
 ) -> Result<Answers, Refusal> {
-    let (mut answers, mut asked) = (Answers::default(), JoinSet::new());
-    let me = services.cell.me();
-    for node in nodes.iter().copied().filter(|node| *node != me) {
-        if !services.cell.peers.is_alive(node) {
-            answers.missing.push((services.cell.name(node), "it is not here".into()));
-            continue;
-        }
-        let (peers, question) =
-            (services.cell.peers.clone(), PeerRequest::Volumes { of: of.clone(), remove });
-        let patience = if remove { DELETE_TIMEOUT } else { SEARCH_TIMEOUT };
-        asked.spawn(async move { (node, peers.ask_within(node, &question, patience).await) });
-    }
+    let (cell, me, mut answers) = (&services.cell, services.cell.me(), Answers::default());
+    let (alive, dead): (Vec<_>, Vec<_>) =
+        nodes.iter().copied().filter(|node| *node != me).partition(|node| cell.peers.is_alive(*node));
+    answers.missing.extend(dead.into_iter().map(|node| (cell.name(node), "it is not here".into())));
+    let patience = if remove { DELETE_TIMEOUT } else { SEARCH_TIMEOUT };
+    let mut asked = cell.peers.ask_each(alive, &PeerRequest::Volumes { of: of.clone(), remove }, patience);
     if nodes.contains(&me) {
         answers.found.push((me, here(services, of, remove).await?));
     }
-    while let Some(answer) = asked.join_next().await {
+    while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok((node, Ok(PeerResponse::Volumes { names, bytes }))) => {
+            Ok(PeerResponse::Volumes { names, bytes }) => {
                 answers.found.push((node, VolumeList { names, bytes }))
             }
-            Ok((_, Err(crate::peers::AskError::Refused { refusal, .. }))) => return Err(refusal),
-            Ok((node, Err(error))) => answers.missing.push((services.cell.name(node), error.of_it())),
-            Ok((node, Ok(_))) => {
-                answers.missing.push((services.cell.name(node), "it answered something else".into()))
-            }
-            Err(_) => {}
+            Ok(_) => answers.missing.push((cell.name(node), "it answered something else".into())),
+            Err(crate::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
+            Err(error) => answers.missing.push((cell.name(node), error.of_it())),
         }
     }
     answers.found.sort_by_key(|(node, _)| *node);

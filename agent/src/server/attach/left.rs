@@ -7,7 +7,7 @@ use placement::{
     ids::{JobKey, NodeId, TaskKey},
     ledger::Refusal,
 };
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 use super::Services;
@@ -25,25 +25,17 @@ pub(super) async fn find(
     nothing: Refusal,
 ) -> Result<(RunId, NodeId), Refusal> {
     let me = services.cell.me();
-    let (mut asked, mut missing) = (JoinSet::new(), Vec::new());
-    for node in services.cell.ledger.state().roster.keys().copied().filter(|node| *node != me) {
-        if !services.cell.peers.is_alive(node) {
-            missing.push(services.cell.name(node));
-            continue;
-        }
-        let peers = services.cell.peers.clone();
-        let question = PeerRequest::Runs { task, job: earlier.cloned() };
-        asked.spawn(async move { (node, peers.ask_within(node, &question, LIST_TIMEOUT).await) });
-    }
+    let question = PeerRequest::Runs { task, job: earlier.cloned() };
+    let (mut asked, mut missing) = services.cell.ask_members(&question, LIST_TIMEOUT);
     let mut kept: BTreeMap<RunId, NodeId> =
         newest(services, task, earlier.cloned()).await.map(|run| (run, me)).into_iter().collect();
-    while let Some(answer) = asked.join_next().await {
+    while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok((node, Ok(PeerResponse::Runs { left: Some(run), .. }))) => {
+            Ok(PeerResponse::Runs { left: Some(run), .. }) => {
                 kept.extend(run.parse().ok().map(|run: RunId| (run, node)));
             }
-            Ok((node, Err(_))) => missing.push(services.cell.name(node)),
-            Ok(_) | Err(_) => {}
+            Ok(_) => {}
+            Err(_) => missing.push(services.cell.name(node)),
         }
     }
     missing.sort();

@@ -7,7 +7,6 @@ use placement::{
     ids::{JobKey, NodeId, TaskKey},
     ledger::Refusal,
 };
-use tokio::task::JoinSet;
 use wire::peer_request::{PeerRequest, PeerResponse};
 
 use super::{
@@ -76,24 +75,14 @@ pub(super) async fn find(
             None => found.newest_missing = true,
         }
     }
-    let me = services.cell.me();
-    let mut asked = JoinSet::new();
-    for node in services.cell.ledger.state().roster.keys().copied().filter(|node| *node != me) {
-        if !services.cell.peers.is_alive(node) {
-            found.missing.push(services.cell.name(node));
-            continue;
-        }
-        let (peers, question) =
-            (services.cell.peers.clone(), PeerRequest::Runs { task, job: earlier.cloned() });
-        asked.spawn(async move { (node, peers.ask_within(node, &question, LIST_TIMEOUT).await) });
-    }
-    let here = log::names(services, task, earlier.cloned()).await?;
-    found.add(me, here);
-    while let Some(answer) = asked.join_next().await {
+    let question = PeerRequest::Runs { task, job: earlier.cloned() };
+    let (mut asked, missing) = services.cell.ask_members(&question, LIST_TIMEOUT);
+    found.missing = missing;
+    found.add(services.cell.me(), log::names(services, task, earlier.cloned()).await?);
+    while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok((node, Ok(told))) => found.add(node, told_runs(told)),
-            Ok((node, Err(_))) => found.missing.push(services.cell.name(node)),
-            Err(_) => {}
+            Ok(told) => found.add(node, told_runs(told)),
+            Err(_) => found.missing.push(services.cell.name(node)),
         }
     }
     found.missing.sort();

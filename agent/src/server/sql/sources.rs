@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::pending,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -11,10 +10,7 @@ use std::{
 use history::History;
 use placement::{ids::NodeId, ledger::Refusal};
 use query::{message::NextPage, tables::Table};
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::{task::JoinSet, time::timeout};
 use wire::{
     history::{FileId, Query},
     peer_request::{PeerRequest, PeerResponse},
@@ -168,12 +164,6 @@ impl Fetcher {
         if node == self.peers.me() {
             return timeout(PAGE_TIMEOUT, self.history.page(request.clone())).await.ok()?.ok();
         }
-        let is_silent = async {
-            sleep(PING_AFTER).await;
-            if self.peers.ask_within(node, &PeerRequest::Ping, PING_TIMEOUT).await.is_ok() {
-                pending::<()>().await;
-            }
-        };
         let question = PeerRequest::ReadPage(Box::new(request.clone()));
         tokio::select! {
             biased;
@@ -183,7 +173,7 @@ impl Fetcher {
                 Ok(_) | Err(AskError::Refused { .. }) => return None,
                 Err(error) => tracing::debug!("a page of the history: {error}"),
             },
-            () = is_silent => {}
+            () = self.peers.fails_ping(node, PING_AFTER, PING_TIMEOUT) => {}
         }
         locked(&self.silent).insert(node);
         locked(&self.missing).insert(node);
