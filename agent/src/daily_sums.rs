@@ -79,7 +79,12 @@ async fn send(history: &History, cell: &Cell, origin: NodeId, to: NodeId) -> boo
 }
 
 /// Stores sums that the node `from` has sent. It cannot change those of another node that is alive, and a worker those of no other.
-pub(crate) async fn store(history: &History, cell: &Cell, from: NodeId, sums: Vec<DailySum>) -> PeerResponse {
+pub(crate) async fn store(
+    history: &History,
+    cell: &Cell,
+    from: NodeId,
+    sums: Vec<DailySum>,
+) -> Result<PeerResponse, Refusal> {
     let may_send = |sum: &DailySum| {
         sum.file.node == from || !cell.peers.is_alive(sum.file.node) && !cell.peers.is_worker(from)
     };
@@ -87,7 +92,6 @@ pub(crate) async fn store(history: &History, cell: &Cell, from: NodeId, sums: Ve
         true => history.store_sums(sums).await,
         false => Err(history::Error::Refused("a node that is alive sends its sums itself")),
     };
-    let refusal =
-        |error: history::Error| Refusal::new("invalid", format!("cannot store daily sums: {error}"), None);
-    stored.map_or_else(|error| PeerResponse::Refused(refusal(error)), |()| PeerResponse::Done)
+    stored.map_err(|error| Refusal::new("invalid", format!("cannot store daily sums: {error}"), None))?;
+    Ok(PeerResponse::Done)
 }

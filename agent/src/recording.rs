@@ -146,16 +146,17 @@ async fn copy(history: &History, cell: &Cell, to: NodeId, keeper: &mut Keeper) -
 }
 
 /// Stores a batch that the node `from` has sent. A node can write only to the copies of its own files.
-pub(crate) async fn store(history: &History, cell: &Cell, from: NodeId, batch: Batch) -> PeerResponse {
+pub(crate) async fn store(
+    history: &History,
+    cell: &Cell,
+    from: NodeId,
+    batch: Batch,
+) -> Result<PeerResponse, Refusal> {
     let name = cell.state().roster.get(&from).map(|member| member.name.clone());
     let stored = match name {
         Some(name) => history.store(from, name, batch, cell.peers.alive()).await,
         None => Err(history::Error::Refused("the sender is not in its roster")),
     };
-    stored.map_or_else(
-        |error| {
-            PeerResponse::Refused(Refusal::new("invalid", format!("cannot store history: {error}"), None))
-        },
-        PeerResponse::HistoryStored,
-    )
+    let refused = |error| Refusal::new("invalid", format!("cannot store history: {error}"), None);
+    stored.map(PeerResponse::HistoryStored).map_err(refused)
 }

@@ -138,80 +138,64 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
 }
 
 async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: &Services) {
-    match request {
+    let Services { cell, identity, upgrades, .. } = services;
+    let (images, history) = (&services.storage.images, services.journal.history());
+    let answer = match request {
+        // These write to the stream themselves.
         PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }) => {
-            ledger_copy::answer_part(stream, &services.cell, from, (generation, after), wait_ms).await
-        }
-        PeerRequest::Worker(request) => {
-            tell(stream, worker::answer(services, from, request).await.unwrap_or_else(PeerResponse::Refused))
-                .await
-        }
-        PeerRequest::Image(request) if services.cell.peers.is_worker(from) => {
-            images::handle_for_worker(from, request, stream, &services.storage.images).await
+            return ledger_copy::answer_part(stream, cell, from, (generation, after), wait_ms).await;
         }
         PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
-            services.recovery.saw(&services.cell, from, generation);
+            services.recovery.saw(cell, from, generation);
             let copy =
                 changed_ms.map(|changed_ms| NewerCopy { node: from, generation, applied: after, changed_ms });
             if let Err(refusal) = check_copy(services, copy) {
                 return tell(stream, PeerResponse::Refused(refusal)).await;
             }
-            ledger_copy::answer(stream, &services.cell, (generation, after), wait_ms, level).await
+            return ledger_copy::answer(stream, cell, (generation, after), wait_ms, level).await;
+        }
+        PeerRequest::Recovery(RecoveryRequest::Ledger) => {
+            return ledger_copy::answer_whole(stream, cell, from).await;
         }
         PeerRequest::KeepReport(report) => {
             // Else the stream is dropped, and the node sends it again if this one is a voter by then.
-            if services.cell.ledger.voters().contains(&services.cell.me()) {
-                services.cell.kept_reports.keep(from, report, stream).await
+            if cell.ledger.voters().contains(&cell.me()) {
+                cell.kept_reports.keep(from, report, stream).await;
             }
+            return;
         }
-        PeerRequest::Recovery(RecoveryRequest::Ledger) => {
-            ledger_copy::answer_whole(stream, &services.cell, from).await
+        PeerRequest::Image(request) if cell.peers.is_worker(from) => {
+            return images::handle_for_worker(from, request, stream, images).await;
         }
-        PeerRequest::Recovery(request) => {
-            let answer = server::recover::answer(services, from, request).await;
-            tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
-        }
-        PeerRequest::Image(request) => {
-            images::handle_request(request, stream, &services.storage.images).await
-        }
+        PeerRequest::Image(request) => return images::handle_request(request, stream, images).await,
         PeerRequest::Upgrade(UpgradeRequest::Binary { digest }) => {
-            transfer::send(services.upgrades.binaries(), &digest, stream).await
+            return transfer::send(upgrades.binaries(), &digest, stream).await;
         }
-        PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => {
-            tell(stream, PeerResponse::Switch(services.upgrades.switch(id))).await
-        }
+        PeerRequest::Backup(request) => return server::backups::serve(services, from, request, stream).await,
+        // These are answered with one message.
+        PeerRequest::Worker(request) => worker::answer(services, from, request).await,
+        PeerRequest::Recovery(request) => server::recover::answer(services, from, request).await,
+        PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),
         PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {
-            tell(stream, PeerResponse::KnownLevel(services.upgrades.known_since().now())).await
+            Ok(PeerResponse::KnownLevel(upgrades.known_since().now()))
         }
-        PeerRequest::Backup(request) => server::backups::serve(services, from, request, stream).await,
         PeerRequest::Secret { task, name, recipient, have } => {
-            let parts = (&services.cell, &services.identity, &services.placer);
-            let answer = crate::secrets::answer(parts, (from, task), name, (&recipient, have)).await;
-            tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
+            let parts = (cell, identity, &services.placer);
+            crate::secrets::answer(parts, (from, task), name, (&recipient, have)).await
         }
-        PeerRequest::StoreDailySums(sums) => {
-            tell(
-                stream,
-                crate::daily_sums::store(services.journal.history(), &services.cell, from, sums).await,
-            )
-            .await
-        }
-        PeerRequest::StoreHistory(batch) => {
-            tell(stream, recording::store(services.journal.history(), &services.cell, from, *batch).await)
-                .await
-        }
+        PeerRequest::StoreDailySums(sums) => crate::daily_sums::store(history, cell, from, sums).await,
+        PeerRequest::StoreHistory(batch) => recording::store(history, cell, from, *batch).await,
         request => {
-            let told = match join::asked(&services.cell, &services.identity, from, &request).await {
-                Some(told) => Some(told),
+            let answer = match join::asked(cell, identity, from, &request).await {
+                Some(answer) => Some(Ok(answer)),
                 None => server::answer_peer_request(&request, services).await,
             };
-            match told {
-                Some(told) => tell(stream, told).await,
-                // The stream is dropped, so the other node receives an error.
-                None => tracing::debug!("node {from} asks what nobody answers"),
-            }
+            // The stream is dropped, so the other node receives an error.
+            let Some(answer) = answer else { return tracing::debug!("node {from} asks what nobody answers") };
+            answer
         }
-    }
+    };
+    tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
 }
 
 /// A ledger that has lost entries must not continue or replace a copy that has them (PROTOCOL 143).

@@ -30,14 +30,12 @@ use super::{Services, invalid};
 use crate::{api, server::gather::SNAPSHOT_TIMEOUT};
 
 /// Answers another node: the usage history of this node's jobs, or of one job.
-pub(super) async fn answer_history(services: &Services, only: Option<JobKey>) -> PeerResponse {
-    match own(services, only).await {
-        Ok(jobs) => {
-            let one = |(job, history): (JobKey, JobProfile)| (job.to_string(), json!(history));
-            PeerResponse::History { jobs: jobs.into_iter().map(one).collect() }
-        }
-        Err(refusal) => PeerResponse::Refused(refusal),
-    }
+pub(super) async fn answer_history(
+    services: &Services,
+    only: Option<JobKey>,
+) -> Result<PeerResponse, Refusal> {
+    let one = |(job, history): (JobKey, JobProfile)| (job.to_string(), json!(history));
+    Ok(PeerResponse::History { jobs: own(services, only).await?.into_iter().map(one).collect() })
 }
 
 async fn own(services: &Services, only: Option<JobKey>) -> Result<BTreeMap<JobKey, JobProfile>, Refusal> {

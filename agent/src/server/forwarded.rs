@@ -133,46 +133,43 @@ async fn as_node(
 }
 
 /// Answers another node's query about this node. Returns `None` if the query is of another kind.
-pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Services) -> Option<PeerResponse> {
-    match request {
-        PeerRequest::Snapshot => Some(match gather::own(services).await {
-            Ok(part) => PeerResponse::Snapshot(Box::new(part)),
-            Err(refusal) => PeerResponse::Refused(refusal),
-        }),
-        PeerRequest::Runs { task, job } => Some(follow::runs(services, *task, job.clone()).await),
-        PeerRequest::LastLine { task } => Some(match log::last_line(services, *task).await {
-            Ok(text) => PeerResponse::LastLine { text },
-            Err(refusal) => PeerResponse::Refused(refusal),
-        }),
-        PeerRequest::Volumes { of, remove } => Some(volume::answer_volumes(services, of, *remove).await),
-        PeerRequest::History { job } => Some(advise::answer_history(services, job.clone()).await),
-        PeerRequest::StoreAudit { entries } => Some(match services.audit.store(entries.clone()).await {
-            Ok(positions) => PeerResponse::AuditStored { positions },
-            Err(refusal) => PeerResponse::Refused(refusal),
-        }),
+pub(crate) async fn answer_peer_request(
+    request: &PeerRequest,
+    services: &Services,
+) -> Option<Result<PeerResponse, Refusal>> {
+    Some(match request {
+        PeerRequest::Snapshot => {
+            gather::own(services).await.map(|part| PeerResponse::Snapshot(Box::new(part)))
+        }
+        PeerRequest::Runs { task, job } => Ok(follow::runs(services, *task, job.clone()).await),
+        PeerRequest::LastLine { task } => {
+            log::last_line(services, *task).await.map(|text| PeerResponse::LastLine { text })
+        }
+        PeerRequest::Volumes { of, remove } => Ok(volume::answer_volumes(services, of, *remove).await),
+        PeerRequest::History { job } => advise::answer_history(services, job.clone()).await,
+        PeerRequest::StoreAudit { entries } => {
+            let stored = services.audit.store(entries.clone()).await;
+            stored.map(|positions| PeerResponse::AuditStored { positions })
+        }
         PeerRequest::Audit { filter, after } => {
-            Some(match services.audit.read(filter.clone(), after.clone()).await {
-                Ok((entries, positions)) => PeerResponse::Audit { entries, positions },
-                Err(refusal) => PeerResponse::Refused(refusal),
-            })
+            let read = services.audit.read(filter.clone(), after.clone()).await;
+            read.map(|(entries, positions)| PeerResponse::Audit { entries, positions })
         }
-        PeerRequest::ReadPage(request) => Some(super::sql::answer_page(services, (**request).clone()).await),
-        PeerRequest::ReadHistory { query, others, copy } => Some(PeerResponse::HistoryRead(Box::new(
-            past::answer_query(services, query, others, *copy).await,
-        ))),
+        PeerRequest::ReadPage(request) => {
+            super::sql::answer_page(services, (**request).clone()).await.map(PeerResponse::Page)
+        }
+        PeerRequest::ReadHistory { query, others, copy } => {
+            Ok(PeerResponse::HistoryRead(Box::new(past::answer_query(services, query, others, *copy).await)))
+        }
         PeerRequest::Monitoring(request) => {
-            let answer = super::alerts::answer(services, request.clone()).await;
-            Some(answer.map_or_else(PeerResponse::Refused, PeerResponse::Monitoring))
+            super::alerts::answer(services, request.clone()).await.map(PeerResponse::Monitoring)
         }
-        PeerRequest::Ping => Some(PeerResponse::Pong {
+        PeerRequest::Ping => Ok(PeerResponse::Pong {
             wall_ms: clock::now().wall_ms,
             applied: Some(services.cell.state().applied),
         }),
-        PeerRequest::EndOrphans => Some(match orphans::here(services).await {
-            Ok(ended) => PeerResponse::Orphans(ended),
-            Err(refusal) => PeerResponse::Refused(refusal),
-        }),
-        PeerRequest::Diagnose => Some(PeerResponse::Diagnosis(Box::new(doctor::examine(services).await))),
-        _ => None,
-    }
+        PeerRequest::EndOrphans => orphans::here(services).await.map(PeerResponse::Orphans),
+        PeerRequest::Diagnose => Ok(PeerResponse::Diagnosis(Box::new(doctor::examine(services).await))),
+        _ => return None,
+    })
 }

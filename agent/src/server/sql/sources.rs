@@ -182,9 +182,10 @@ impl Fetcher {
 }
 
 /// Answers another node.
-pub(in crate::server) async fn answer_page(services: &Services, request: PageRequest) -> PeerResponse {
-    let refusal =
-        |error: history::Error| Refusal::new("failed", format!("cannot read the history: {error}"), None);
+pub(in crate::server) async fn answer_page(
+    services: &Services,
+    request: PageRequest,
+) -> Result<Page, Refusal> {
     let page = services.journal.history().page(request).await;
-    page.map_or_else(|error| PeerResponse::Refused(refusal(error)), PeerResponse::Page)
+    page.map_err(|error| Refusal::new("failed", format!("cannot read the history: {error}"), None))
 }
