@@ -19,7 +19,7 @@ use wire::{
 pub(crate) use self::evaluate::{HandOver, run};
 use super::{
     Services,
-    change::{owner_of, propose},
+    change::{commit, owner_of},
     forward::ForwardError,
     invalid,
 };
@@ -95,15 +95,12 @@ async fn change(
 ) -> Result<Value, ForwardError> {
     let is_set = matches!(command, Monitoring::Set { .. });
     let (kind, verb) = if is_set { ("alerts_set", "set") } else { ("alerts_removed", "removed") };
-    let owner = command.owner().cloned();
-    let (_, changed) = propose(services, stamp, Command::Monitoring(command)).await?;
-    if changed {
-        let named = rules.iter().map(|name| format!("the rule {name}"));
-        let named: Vec<String> =
-            named.chain(receivers.iter().map(|name| format!("the receiver {name}"))).collect();
-        let event = of_cell(kind, format!("{} {verb} {}", stamp.principal.0, named.join(", ")));
-        services.journal.by(&stamp.principal, EventRecord { owner, ..event });
-    }
+    let named = rules.iter().map(|name| format!("the rule {name}"));
+    let named: Vec<String> =
+        named.chain(receivers.iter().map(|name| format!("the receiver {name}"))).collect();
+    let text = format!("{} {verb} {}", stamp.principal.0, named.join(", "));
+    let event = EventRecord { owner: command.owner().cloned(), ..of_cell(kind, text) };
+    let changed = commit(services, stamp, Command::Monitoring(command), event).await?;
     let has_receiver = !services.cell.state().settings.alerts.receivers.is_empty();
     Ok(json!(AlertsChanged { rules, receivers, changed, has_receiver }))
 }

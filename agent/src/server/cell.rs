@@ -11,7 +11,12 @@ use placement::{
 use serde_json::{Value, json};
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
 
-use super::{Services, change::propose, forward::ForwardError, quota};
+use super::{
+    Services,
+    change::{commit, propose},
+    forward::ForwardError,
+    quota,
+};
 use crate::journal::of_cell;
 
 /// `covey cell`.
@@ -56,17 +61,10 @@ pub(super) async fn grant(
     take: &BTreeSet<String>,
 ) -> Result<Value, ForwardError> {
     let command = Command::Grant { principal: whom.clone(), give: give.clone(), take: take.clone() };
-    let (_, changed) = propose(services, stamp, command).await?;
-    if changed {
-        let signed = |sign: &str, rights: &BTreeSet<String>| -> Vec<String> {
-            rights.iter().map(|right| format!("{sign}{right}")).collect()
-        };
-        let rights = [signed("+", give), signed("-", take)].concat().join(" ");
-        services.journal.by(
-            &stamp.principal,
-            of_cell("granted", format!("{} changed the rights of {}: {rights}", stamp.principal.0, whom.0)),
-        );
-    }
+    let given = give.iter().map(|right| format!("+{right}"));
+    let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();
+    let text = format!("{} changed the rights of {}: {}", stamp.principal.0, whom.0, signed.join(" "));
+    let changed = commit(services, stamp, command, of_cell("granted", text)).await?;
     let ledger = services.cell.ledger.state();
     let rights = ledger.principals.get(whom).map(rights);
     Ok(json!(User { name: whom.0.clone(), rights, changed: Some(changed) }))

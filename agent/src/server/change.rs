@@ -27,7 +27,7 @@ use wire::{
 pub(super) use self::digests::{digests_of, images};
 use super::{
     Services, access, alerts, cell, forward::ForwardError, freeze, invalid, member, metrics, quota, recover,
-    remark::remark,
+    remark::remark, secret,
 };
 use crate::journal::of_job;
 
@@ -65,23 +65,25 @@ async fn execute(
     call: &ChangeCall,
     images: Option<&BTreeMap<String, String>>,
 ) -> Result<Value, ForwardError> {
+    let images = images.cloned().unwrap_or_default();
     match call {
-        ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
-            let (owner, read, keep_images) = (owner.as_ref(), *read, *keep_images);
-            let (keep_origin, again, force) = (*keep_origin, *again, *force);
-            let wish = Wish { owner, create: *create, read, keep_images, keep_origin, again, force };
-            run(services, stamp, document, wish, images.cloned().unwrap_or_default()).await
+        &ChangeCall::Run {
+            ref document,
+            ref owner,
+            create,
+            read,
+            keep_images,
+            keep_origin,
+            again,
+            force,
+        } => {
+            let wish = Wish { owner: owner.as_ref(), create, read, keep_images, keep_origin, again, force };
+            run(services, stamp, document, wish, images).await
         }
         ChangeCall::RunAll { jobs, owner, again, force } => {
-            let images = images.cloned().unwrap_or_default();
             run_all(services, stamp, (jobs, owner.as_ref()), images, (*again, *force)).await
         }
-        ChangeCall::Update { job, verb } => {
-            let job = key(stamp, job);
-            let command = Command::ControlUpdate { job: job.clone(), verb: *verb };
-            let (kind, text) = update_event(*verb, has_schedule(services, &job));
-            change(services, stamp, command, job, kind, &text).await
-        }
+        ChangeCall::Update { job, verb } => update(services, stamp, key(stamp, job), *verb).await,
         ChangeCall::Stop { job, index } => {
             let job = key(stamp, job);
             let command = Command::Stop { job: job.clone(), index: *index };
@@ -98,12 +100,7 @@ async fn execute(
             change(services, stamp, command, job, "restarted", &which("restarted", *index)).await
         }
         ChangeCall::Scale { job, count, read } => {
-            check_count(*count)?;
-            let job = key(stamp, job);
-            let version = |ReadVersion { uid, version, revision }| Expect::Version { uid, version, revision };
-            let expect = read.map_or(Expect::Any, version);
-            let command = Command::Scale { job: job.clone(), count: *count, expect };
-            change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
+            scale(services, stamp, key(stamp, job), *count, *read).await
         }
         &ChangeCall::CellSet { lost_after_ms, host_network, node_loss, ref domains } => {
             let domains = domains.clone();
@@ -113,11 +110,9 @@ async fn execute(
         ChangeCall::Thaw => freeze::change(services, stamp, Command::Thaw { until_ms: None }).await,
         ChangeCall::Rotate(call) => super::rotation::change(services, stamp, *call).await,
         ChangeCall::SetSecret { secret, value } => {
-            super::secret::set(services, stamp, key(stamp, secret), value).await
+            secret::set(services, stamp, key(stamp, secret), value).await
         }
-        ChangeCall::RemoveSecret { secret } => {
-            super::secret::remove(services, stamp, key(stamp, secret)).await
-        }
+        ChangeCall::RemoveSecret { secret } => secret::remove(services, stamp, key(stamp, secret)).await,
         ChangeCall::Backup(change) => super::backups::store::change(services, stamp, change).await,
         ChangeCall::SetAlerts { owner, document } => {
             alerts::set(services, stamp, owner.as_ref(), document).await
@@ -197,12 +192,7 @@ async fn run(
     check_count(job.count)?;
     alerts::check_rules(&job.alerts)?;
     let key = JobKey { owner: owner_of(stamp, wish.owner)?, name: job.name.clone() };
-    let expect = match wish.read {
-        Some(ReadVersion { uid, version, revision }) if !wish.create => {
-            Expect::Version { uid, version, revision }
-        }
-        _ => Expect::Absent,
-    };
+    let expect = wish.read.filter(|_| !wish.create).map_or(Expect::Absent, as_read);
     let ledger = services.cell.ledger.state();
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
@@ -287,12 +277,7 @@ async fn run_all(
         let job = Job::from_document(document)?;
         check_count(job.count)?;
         alerts::check_rules(&job.alerts)?;
-        let expect = match read {
-            Some(ReadVersion { uid, version, revision }) => {
-                Expect::Version { uid: *uid, version: *version, revision: *revision }
-            }
-            None => Expect::Absent,
-        };
+        let expect = read.map_or(Expect::Absent, as_read);
         let (document, images, origin) = (document.clone(), digests_of(&job, &images), origin.clone());
         let job = JobKey { owner: owner.clone(), name: job.name };
         Ok(Submission { job, document, images, expect, origin })
@@ -343,9 +328,14 @@ pub(super) fn key(stamp: &RequestStamp, job: &JobName) -> JobKey {
     JobKey { owner, name: job.name.clone() }
 }
 
-/// The kind and text of the event.
-fn update_event(verb: UpdateVerb, has_schedule: bool) -> (&'static str, String) {
-    match verb {
+async fn update(
+    services: &Services,
+    stamp: &RequestStamp,
+    job: JobKey,
+    verb: UpdateVerb,
+) -> Result<Value, ForwardError> {
+    let has_schedule = has_schedule(services, &job);
+    let (kind, text) = match verb {
         UpdateVerb::Pause if has_schedule => ("schedule_paused", "paused its schedule".to_string()),
         UpdateVerb::Resume if has_schedule => ("schedule_resumed", "resumed its schedule".to_string()),
         UpdateVerb::Pause => ("update_paused", "paused its update".to_string()),
@@ -355,7 +345,8 @@ fn update_event(verb: UpdateVerb, has_schedule: bool) -> (&'static str, String) 
             ("taken_back", "took back its version".to_string())
         }
         UpdateVerb::Rollback { to: Some(to) } => ("taken_back", format!("went back to version {to}")),
-    }
+    };
+    change(services, stamp, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
 }
 
 fn which(done: &str, index: Option<u32>) -> String {
@@ -388,6 +379,23 @@ async fn change(
     Ok(json!(Changed { name: key.name, owner: key.owner, version, scheduled, changed }))
 }
 
+async fn scale(
+    services: &Services,
+    stamp: &RequestStamp,
+    job: JobKey,
+    count: u32,
+    read: Option<ReadVersion>,
+) -> Result<Value, ForwardError> {
+    check_count(count)?;
+    let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
+    change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
+}
+
+/// The job must still be as the client has read it.
+fn as_read(ReadVersion { uid, version, revision }: ReadVersion) -> Expect {
+    Expect::Version { uid, version, revision }
+}
+
 fn has_schedule(services: &Services, job: &JobKey) -> bool {
     services.cell.state().jobs.get(job).is_some_and(|record| record.schedule.is_some())
 }
@@ -407,6 +415,20 @@ async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Resu
 }
 
 pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);
+
+/// Like [`propose`], and records the event if the command has changed something. Returns whether it has.
+pub(super) async fn commit(
+    services: &Services,
+    stamp: &RequestStamp,
+    command: Command,
+    event: EventRecord,
+) -> Result<bool, ForwardError> {
+    let (_, changed) = propose(services, stamp, command).await?;
+    if changed {
+        services.journal.by(&stamp.principal, event);
+    }
+    Ok(changed)
+}
 
 /// Commits the command if the principal is authorized for it.
 pub(super) async fn propose(

@@ -17,7 +17,14 @@ use wire::{
     documents::node::{Drained, Labelled, Removed},
 };
 
-use super::{Services, change::propose, forward::ForwardError, invalid, leave::hand_over, remark::remark};
+use super::{
+    Services,
+    change::{commit, propose},
+    forward::ForwardError,
+    invalid,
+    leave::hand_over,
+    remark::remark,
+};
 use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
@@ -155,13 +162,8 @@ pub(super) async fn remove(
     let signer = services.identity.authority_of(&signer.unwrap_or_else(|| services.identity.identity().cell));
     drop(ledger);
     let proof = signer.and_then(|authority| authority.prove_removal(id).ok());
-    let (_, changed) = propose(services, stamp, Command::Remove { node: id, proof }).await?;
-    if changed {
-        services.journal.by(
-            &stamp.principal,
-            of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell")),
-        );
-    }
+    let event = of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell"));
+    let changed = commit(services, stamp, Command::Remove { node: id, proof }, event).await?;
     Ok(json!(Removed { id: Some(id), name, changed, had_key }))
 }
 
@@ -182,9 +184,19 @@ async fn take_vote(services: &Services, stamp: &RequestStamp, node: NodeId) -> R
         return Ok(());
     }
     check_leave(&cell.state(), node, &alive)?;
+    give_up_vote(services, stamp, node, Command::Drain { node, on: true, leaves: true }).await
+}
+
+/// Commits the command by which `node` gives up its vote, as a request of its own, and waits until it has handed over.
+pub(super) async fn give_up_vote(
+    services: &Services,
+    stamp: &RequestStamp,
+    node: NodeId,
+    command: Command,
+) -> Result<(), ForwardError> {
     let stamp = RequestStamp { id: RequestId(format!("{:.59}-vote", stamp.id.0)), ..stamp.clone() };
-    propose(services, &stamp, Command::Drain { node, on: true, leaves: true }).await?;
-    let mut role = cell.ledger.role();
+    propose(services, &stamp, command).await?;
+    let mut role = services.cell.ledger.role();
     tokio::select! {
         done = hand_over(services, node) => Ok(done?),
         // The request is repeated at the next placer.

@@ -13,7 +13,12 @@ use placement::{
 use serde_json::{Value, json};
 use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 
-use super::{Services, change::propose, forward::ForwardError, invalid};
+use super::{
+    Services,
+    change::{commit, propose},
+    forward::ForwardError,
+    invalid,
+};
 use crate::journal::of_cell;
 
 /// The capacity of all nodes that are not gone.
@@ -163,13 +168,10 @@ pub(super) async fn set(
     let Some(capacity) = seen.flatten() else {
         return Err(ForwardError::Broken("no placer acts that knows the cell's capacity".into()));
     };
-    let quota = NewQuota { limits: limits.clone(), until_ms, force, capacity };
-    let (_, changed) =
-        propose(services, stamp, Command::SetQuota { owner: owner.into(), band, quota }).await?;
-    if changed {
-        let text = format!("{} set the {band} quota of {owner} to {}", stamp.principal.0, json!(limits));
-        services.journal.by(&stamp.principal, of_cell("quota_set", text));
-    }
+    let text = format!("{} set the {band} quota of {owner} to {}", stamp.principal.0, json!(limits));
+    let quota = NewQuota { limits, until_ms, force, capacity };
+    let command = Command::SetQuota { owner: owner.into(), band, quota };
+    let changed = commit(services, stamp, command, of_cell("quota_set", text)).await?;
     Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
 }
 

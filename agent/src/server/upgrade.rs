@@ -10,7 +10,7 @@ use wire::{
     upgrade::UpgradeCall,
 };
 
-use super::{Out, Services, Stopped, change::propose, forward::ForwardError, invalid};
+use super::{Out, Services, Stopped, change::commit, forward::ForwardError, invalid};
 use crate::{journal::of_cell, upgrade::roll::members};
 
 /// Stores a binary. It runs nowhere until the ledger names its digest.
@@ -70,10 +70,8 @@ pub(super) async fn decide(
         }
     };
     drop(ledger);
-    let (_, changed) = propose(services, stamp, command).await?;
-    if changed {
-        services.journal.by(&stamp.principal, of_cell(kind, format!("{} {text}", stamp.principal.0)));
-    }
+    let event = of_cell(kind, format!("{} {text}", stamp.principal.0));
+    let changed = commit(services, stamp, command, event).await?;
     Ok(json!(Upgrade { changed, ..status(&services.cell.state()) }))
 }
 

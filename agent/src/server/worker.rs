@@ -10,7 +10,7 @@ use std::{
 
 use host::clock;
 use placement::{
-    ids::{NodeId, RequestId},
+    ids::NodeId,
     ledger::{Command, Refusal, RequestStamp, WorkerStep},
 };
 use serde_json::{Value, json};
@@ -23,7 +23,11 @@ use wire::{
 pub(crate) use self::local::send_on;
 pub(super) use self::local::{admits, ask_placer, read, way_back};
 use super::{
-    Services, change::propose, forward::ForwardError, gather, invalid, leave::hand_over, member::find,
+    Services,
+    change::commit,
+    forward::ForwardError,
+    gather, invalid,
+    member::{find, give_up_vote},
     no_quorum,
 };
 use crate::journal::of_node;
@@ -136,10 +140,8 @@ pub(super) async fn change(
             format!("changed the capacity of {name}: {}", json!(capacity)),
         ),
     };
-    let (_, changed) = propose(services, stamp, Command::Worker(id, step)).await?;
-    if changed {
-        services.journal.by(&stamp.principal, of_node(kind, &name, format!("{} {text}", stamp.principal.0)));
-    }
+    let event = of_node(kind, &name, format!("{} {text}", stamp.principal.0));
+    let changed = commit(services, stamp, Command::Worker(id, step), event).await?;
     let worker = services.cell.state().roster.get(&id).and_then(|member| member.worker.clone());
     Ok(json!(RoleChanged {
         id,
@@ -173,14 +175,7 @@ async fn demotion(
         .into());
     }
     // From now on it is not chosen as a voter either.
-    let vote = RequestStamp { id: RequestId(format!("{:.59}-vote", stamp.id.0)), ..stamp.clone() };
-    propose(services, &vote, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
-    let mut role = cell.ledger.role();
-    tokio::select! {
-        done = hand_over(services, node) => done?,
-        // The request is repeated at the next placer.
-        () = async { drop(role.wait_for(|role| !role.is_leader()).await) } => return Err(ForwardError::NotPlacer(None)),
-    }
+    give_up_vote(services, stamp, node, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
     with_tasks(services, node).await
 }
 

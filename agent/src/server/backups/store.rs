@@ -12,7 +12,7 @@ use super::{ask_authority, detached, failed, process, unexpected, with_progress}
 use crate::{
     journal::of_cell,
     secrets,
-    server::{Out, Services, Stopped, change::propose, forward::ForwardError, invalid},
+    server::{Out, Services, Stopped, change::commit, forward::ForwardError, invalid},
 };
 
 const MIN_PASSWORD_BYTES: usize = 8;
@@ -115,10 +115,8 @@ pub(in crate::server) async fn change(
             )
         }
     };
-    let (_, changed) = propose(services, stamp, Command::Backup(step)).await?;
-    if changed {
-        services.journal.by(&stamp.principal, of_cell(kind, format!("{} {text}", stamp.principal.0)));
-    }
+    let event = of_cell(kind, format!("{} {text}", stamp.principal.0));
+    let changed = commit(services, stamp, Command::Backup(step), event).await?;
     Ok(match change {
         BackupChange::Restore(part) => {
             json!(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })

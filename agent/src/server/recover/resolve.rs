@@ -21,7 +21,7 @@ use wire::{
 use crate::{
     cell::Cell,
     journal::of_cell,
-    server::{Services, change::propose, forward::ForwardError, member, no_quorum},
+    server::{Services, change::commit, forward::ForwardError, member, no_quorum},
 };
 
 /// Timeout for a node that is said to be off.
@@ -115,16 +115,13 @@ pub(in crate::server) async fn resolve(
         }
     };
     drop(ledger);
-    let changed = !decided.is_empty() && propose(services, stamp, Command::Recovery(step)).await?.1;
-    if changed {
-        let (kind, did) = match verb {
-            Resolution::Off => ("declared_off", "declared these nodes off"),
-            Resolution::Adopt => ("adopted", "adopted these held changes"),
-            Resolution::Drop => ("dropped", "dropped these held changes"),
-        };
-        let text = format!("{} {did}: {}", stamp.principal.0, decided.join(", "));
-        services.journal.by(&stamp.principal, of_cell(kind, text));
-    }
+    let (kind, did) = match verb {
+        Resolution::Off => ("declared_off", "declared these nodes off"),
+        Resolution::Adopt => ("adopted", "adopted these held changes"),
+        Resolution::Drop => ("dropped", "dropped these held changes"),
+    };
+    let event = of_cell(kind, format!("{} {did}: {}", stamp.principal.0, decided.join(", ")));
+    let changed = !decided.is_empty() && commit(services, stamp, Command::Recovery(step), event).await?;
     let ledger = services.cell.state();
     Ok(json!(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed }))
 }
