@@ -1,8 +1,12 @@
 //! The second phase of an agent's start: it creates all parts and connects them. No part runs yet.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
-use agent_core::{event::Action, history::History, node::NodeCore};
+use agent_core::{
+    event::{Action, FoundRun, RunId},
+    history::History,
+    node::NodeCore,
+};
 use host::{clock, private_files};
 use ledger::LedgerCopy;
 use oci::{
@@ -21,7 +25,7 @@ use tokio::{
     },
 };
 
-use super::{AgentError, node::NodeLoop, open::Opened, placer::PlacerLoop};
+use super::{AgentError, Ready, node::NodeLoop, open::Opened, placer::PlacerLoop};
 use crate::{
     audit::Audit,
     cell::Cell,
@@ -39,7 +43,7 @@ use crate::{
     retained::RetainedFiles,
     runner::{Containers, Runner, Storage},
     server::{Intake, Services},
-    store::Store,
+    store::{Store, StoredState},
     task_dns::TaskDns,
     upgrade::{self, Upgrades},
     volumes::{Volumes, anonymous::AnonymousVolumes},
@@ -54,10 +58,6 @@ pub(super) struct Agent {
     pub(super) listener: UnixListener,
     pub(super) https_port: Option<https::Port>,
     pub(super) driver: gossip::driver::Driver,
-    pub(super) info: NodeInfo,
-    pub(super) cell_name: String,
-    /// The cell has removed this node.
-    pub(super) is_removed: bool,
     pub(super) node: NodeLoop,
     /// Runs that are about to be stopped.
     pub(super) withdrawals: UnboundedReceiver<Withdrawal>,
@@ -66,9 +66,8 @@ pub(super) struct Agent {
     pub(super) first: Vec<Action>,
     pub(super) placer: PlacerLoop,
     pub(super) copy: LedgerCopy,
-    pub(super) store: Store,
     pub(super) services: Arc<Services>,
-    pub(super) warnings: Vec<String>,
+    pub(super) report: Ready,
 }
 
 pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentError> {
@@ -89,34 +88,14 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
     info.failures = std::mem::take(&mut state.failures);
 
     let runner = Runner::new(containers.clone(), node.clone());
-    let found = runner.scan()?;
-    let is_removed = identity.removed.is_some();
-    if is_removed {
-        removed::stop_all(&mut state.records);
-    }
-    let about = agent_core::node::NodeConfig {
-        node: info.clone(),
-        cell: identity.cell_name.clone(),
-        epoch: state.epoch,
-        promise: state.promise.max(identity.admitted.unwrap_or_default()),
-        ports: PORTS,
-        first_port: first_port(identity.node),
-        restored_from_backup: state.restored,
-        after_boot: state.after_boot,
-        devices: Sources::of(config).find(&mut warnings),
-        estimator: measure::learned::read(config.estimate, state.learned, &mut warnings),
-        services: discovery::read(dir.path()),
-    };
-    let (mut core, first) = NodeCore::restore(about, state.records, found, clock::now());
-    core.restore_history(History::from_records(state.history, state.endings, &mut warnings));
-
+    let (epoch, found) = (state.epoch, runner.scan()?);
+    let (core, first) = restore_core(config, &dir, &identity, info.clone(), (state, found), &mut warnings);
     let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
     let recorder = crate::decisions::Recorder::start(dir.path(), &identity.name, journal.clone());
     let placer = placer.with_recorder(recorder.clone());
-    let cell_name = identity.cell_name.clone();
     publish.send_replace(core.local_services());
     let exe = (!config.dev).then(|| config.exe.clone());
-    let upgrades = Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), state.epoch);
+    let upgrades = Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch);
     warnings.extend(quarantine::warnings(dir.path()));
     let services = Arc::new(Services {
         node,
@@ -146,25 +125,52 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         left: Arc::new(Notify::new()),
     });
     let (withdraw, withdrawals) = unbounded_channel();
-    let node = NodeLoop::new(core, store.clone(), runner, journal, publish, withdraw);
+    let node = NodeLoop::new(core, store, runner, journal, publish, withdraw);
+    let report = Ready { node: info, cell: identity.cell_name, socket: config.socket.clone(), warnings };
     Ok(Agent {
         dir,
         listener,
         https_port,
         driver,
-        info,
-        cell_name,
-        is_removed,
         node,
         withdrawals,
         inbox,
         first,
         placer,
         copy,
-        store,
         services,
-        warnings,
+        report,
     })
+}
+
+/// The node's core and its first actions, from what an earlier agent has stored and the runs that were found.
+fn restore_core(
+    config: &Config,
+    dir: &DataDir,
+    identity: &Identity,
+    node: NodeInfo,
+    (mut state, found): (StoredState, BTreeMap<RunId, FoundRun>),
+    warnings: &mut Vec<String>,
+) -> (NodeCore, Vec<Action>) {
+    if identity.removed.is_some() {
+        removed::stop_all(&mut state.records);
+    }
+    let about = agent_core::node::NodeConfig {
+        node,
+        cell: identity.cell_name.clone(),
+        epoch: state.epoch,
+        promise: state.promise.max(identity.admitted.unwrap_or_default()),
+        ports: PORTS,
+        first_port: first_port(identity.node),
+        restored_from_backup: state.restored,
+        after_boot: state.after_boot,
+        devices: Sources::of(config).find(warnings),
+        estimator: measure::learned::read(config.estimate, state.learned, warnings),
+        services: discovery::read(dir.path()),
+    };
+    let (mut core, first) = NodeCore::restore(about, state.records, found, clock::now());
+    core.restore_history(History::from_records(state.history, state.endings, warnings));
+    (core, first)
 }
 
 /// The first port that this node allocates. Nodes that share a machine's network start at different ports.

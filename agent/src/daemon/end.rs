@@ -3,8 +3,6 @@
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use gossip::driver::Driver;
-use ledger::LedgerHandle;
-use placement::ids::NodeId;
 use tokio::{
     task::{AbortHandle, spawn_blocking},
     time::timeout,
@@ -16,10 +14,8 @@ use crate::{
     discovery, history_file,
     journal::Journal,
     measure,
-    node_handle::NodeHandle,
     orphans::record::{self, Record},
-    runner::Containers,
-    store::Store,
+    server::Services,
 };
 
 /// Time from SIGTERM to SIGKILL for the containers of a throw-away cell.
@@ -44,18 +40,13 @@ pub(super) enum End {
 
 /// The parts of a running agent that must be closed.
 pub(super) struct Running {
-    pub(super) me: NodeId,
     pub(super) dir: DataDir,
     /// Says that this agent runs.
     pub(super) record: Option<Record>,
     /// Service discovery, which would install again what the end removes.
     pub(super) discovery: AbortHandle,
     pub(super) driver: Driver,
-    pub(super) containers: Arc<Containers>,
-    pub(super) node: NodeHandle,
-    pub(super) store: Store,
-    pub(super) journal: Journal,
-    pub(super) ledger: LedgerHandle,
+    pub(super) services: Arc<Services>,
     /// A throw-away cell: no later agent manages its containers.
     pub(super) dev: bool,
 }
@@ -81,22 +72,12 @@ impl End {
 
 impl Running {
     pub(super) async fn end(self, end: End) -> Result<(), AgentError> {
-        let Running {
-            me,
-            dir,
-            record: _locked,
-            discovery: service_discovery,
-            driver,
-            containers,
-            node,
-            store,
-            journal,
-            ledger,
-            dev,
-        } = self;
-        end.record(&journal);
-        measure::learned::keep_now(&node, &store).await;
-        history_file::store_now(&node, &store).await;
+        let Running { dir, record: _locked, discovery: service_discovery, driver, services, dev } = self;
+        let Services { node, cell, journal, containers, .. } = &*services;
+        let (me, store, ledger) = (cell.me(), &containers.store, &cell.ledger);
+        end.record(journal);
+        measure::learned::keep_now(node, store).await;
+        history_file::store_now(node, store).await;
         // Each of these parts may be the one that has failed, so they have a timeout.
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;

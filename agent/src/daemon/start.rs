@@ -46,11 +46,10 @@ pub(super) struct Started {
 
 impl Agent {
     pub(super) fn start(self, config: &Config, supervisor: &Supervisor) -> Started {
-        let Agent { dir, listener, mut driver, info, cell_name, is_removed, .. } = self;
-        let Agent {
-            node: node_loop, withdrawals, inbox, first, placer, copy, store, services, warnings, ..
-        } = self;
+        let Agent { dir, listener, mut driver, services, report, .. } = self;
+        let Agent { node: node_loop, withdrawals, inbox, first, placer, copy, .. } = self;
         let Services { node, cell, journal, identity, containers, .. } = &*services;
+        let is_removed = identity.identity().removed.is_some();
         let record = orphans::record::write(cell.me(), dir.path());
         let record = record.map_err(|error| {
             journal.warn(format!("cannot record in /run where this node's data is: {error}; if the directory is deleted while the agent is down, its packet rules stay"));
@@ -83,7 +82,7 @@ impl Agent {
         start_monitoring(supervisor, &services, tasks.clone());
         start_evictors(supervisor, &services, tasks, config);
 
-        let (node, store, journal) = (node.clone(), store.clone(), journal.clone());
+        let store = &containers.store;
         supervisor.spawn("estimates", measure::learned::keep(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
@@ -102,26 +101,12 @@ impl Agent {
 
         journal.node("agent_started", format!("covey {} started", upgrade::version()));
         if is_removed {
-            removed::begin(identity, &node, &journal);
+            removed::begin(identity, node, journal);
         }
-        warnings.iter().for_each(|warning| journal.warn(warning.clone()));
-        let report = Ready { node: info, cell: cell_name, socket: config.socket.clone(), warnings };
-        let (containers, ledger) = (containers.clone(), cell.ledger.clone());
-        let (me, record, discovery) = (cell.me(), record.ok(), discovery.abort_handle());
-        let running = Running {
-            me,
-            dir,
-            record,
-            discovery,
-            driver,
-            containers,
-            node,
-            store,
-            journal,
-            ledger,
-            dev: config.dev,
-        };
-        Started { running, report, requests, left: services.left.clone(), new_role, duplicate, next_binary }
+        report.warnings.iter().for_each(|warning| journal.warn(warning.clone()));
+        let (left, record, discovery) = (services.left.clone(), record.ok(), discovery.abort_handle());
+        let running = Running { dir, record, discovery, driver, services, dev: config.dev };
+        Started { running, report, requests, left, new_role, duplicate, next_binary }
     }
 }
 
