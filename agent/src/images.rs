@@ -29,7 +29,7 @@ use std::{
 
 use agent_core::event::Event;
 use oci::{content::Store, digest::Digest};
-use placement::ids::NodeId;
+use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::{Semaphore, watch},
     task::spawn_blocking,
@@ -228,6 +228,10 @@ fn format_bytes(n: u64) -> String {
         unit if whole < 10 => format!("{whole}.{} {}", ((n * 10) >> (10 * unit)) % 10, UNITS[unit]),
         unit => format!("{whole} {}", UNITS[unit]),
     }
+}
+
+fn invalid(error: impl std::fmt::Display) -> Refusal {
+    Refusal::new("invalid", error, None)
 }
 
 #[cfg(test)]

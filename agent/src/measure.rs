@@ -21,10 +21,7 @@ use agent_core::{
     node::NodeCore,
 };
 use host::{clock, ticks::tick};
-use oci::{
-    bundle::Bundle,
-    cgroup::{KernelLog, Placement, Tree},
-};
+use oci::cgroup::{KernelLog, Placement, Tree};
 use placement::{
     job::Band,
     resources::{CPU, DISK, MEMORY, Resources},
@@ -172,7 +169,7 @@ impl Known {
                 let cause = oom_cause(cgroup.out_of_memory_with(&log));
                 round.killed.push((run, RunEvent::OomKills { count: now.oom_kills, cause }));
             }
-            let bundle = Bundle::at(containers.bundles.join(run.to_string()));
+            let bundle = containers.bundle(run);
             self.marks.update(run, &bundle.log(), now.cpu_us, clock::now());
             self.runs.insert(run, now);
         }

@@ -106,6 +106,16 @@ pub(crate) async fn run_command(
     if ok { Ok(()) } else { Err(text) }
 }
 
+/// The variables of a container's program.
+pub(crate) fn environment(bundle: &Bundle) -> Result<BTreeMap<String, String>, String> {
+    let spec = bundle.spec().map_err(|error| error.to_string())?;
+    let pairs = spec.process().iter().flat_map(|process| process.env().iter().flatten());
+    Ok(pairs
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect())
+}
+
 /// A command that is run in the container repeatedly.
 struct Command {
     exe: PathBuf,
@@ -121,10 +131,7 @@ impl Command {
         let shown = words.join(" ");
         let of = bundle.clone();
         let args = spawn_blocking(move || {
-            let spec = of.spec().map_err(|e| e.to_string())?;
-            let env = spec.process().as_ref().and_then(|p| p.env().clone()).unwrap_or_default();
-            let env = env.iter().filter_map(|pair| pair.split_once('='));
-            let env: BTreeMap<String, String> = env.map(|(n, v)| (n.to_string(), v.to_string())).collect();
+            let env = environment(&of)?;
             let mut left = MAX_COMMAND_BYTES;
             let expanded = |word: &String| -> Result<String, String> {
                 let word = expand(word, &env).map_err(|e| e.to_string())?;

@@ -185,25 +185,24 @@ impl Runner {
     /// Monitors a shim that an earlier agent started. That agent received the start announcement; the pidfd
     /// reports the end.
     fn watch(&self, run: RunId, bundle: Bundle, shim: OwnedFd, started: bool) {
-        let watched = Watched {
+        let watched = self.watched(run);
+        tokio::spawn(async move { watched.adopted(bundle, shim, started).await });
+    }
+
+    fn watched(&self, run: RunId) -> Watched {
+        Watched {
             containers: self.containers.clone(),
             node: self.node.clone(),
             inits: self.inits.clone(),
             run,
-        };
-        tokio::spawn(async move { watched.adopted(bundle, shim, started).await });
+        }
     }
 
     pub fn start(&mut self, start: StartRun) {
         if let Some(kill_at_ms) = start.kill_at_ms {
             self.containers.deadlines.set(start.run, kill_at_ms);
         }
-        let watched = Watched {
-            containers: self.containers.clone(),
-            node: self.node.clone(),
-            inits: self.inits.clone(),
-            run: start.run,
-        };
+        let watched = self.watched(start.run);
         let (call_off, called_off) = oneshot::channel();
         // Forget the starts that can no longer be cancelled: they have dropped their receivers.
         self.starts.retain(|_, start| !start.is_closed());
@@ -233,7 +232,7 @@ impl Runner {
     /// Signals the container's init process. The signal never reaches a later process with the same PID.
     pub fn signal(&self, run: RunId, signal: Signal) {
         let number = match signal {
-            Signal::Term => prepare::stop_signal(&Bundle::at(self.containers.bundles.join(run.to_string()))),
+            Signal::Term => prepare::stop_signal(&self.containers.bundle(run)),
             Signal::Kill => libc::SIGKILL,
         };
         let init = locked(&self.inits).get(&run).copied();
@@ -283,10 +282,9 @@ impl Runner {
         let node = self.node.clone();
         let of = match port {
             Some(port) => Target::Port(SocketAddr::from((self.containers.reach(run), port))),
-            None => Target::Container {
-                exe: self.containers.exe.clone(),
-                bundle: Bundle::at(self.containers.bundles.join(run.to_string())),
-            },
+            None => {
+                Target::Container { exe: self.containers.exe.clone(), bundle: self.containers.bundle(run) }
+            }
         };
         let (containers, length) = (self.containers.clone(), Duration::from_millis(health.timeout_ms));
         let task = tokio::spawn(probe::watch(check, health, of, good, move |ok, text| {

@@ -289,11 +289,7 @@ async fn whole(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip::frame
     let text = serde_json::to_string(ledger).map_err(gossip::frame::FrameError::Malformed)?;
     let mut rest = text.as_str();
     loop {
-        let mut end = rest.len().min(MAX_PART_BYTES);
-        while !rest.is_char_boundary(end) {
-            end -= 1;
-        }
-        let (part, more) = rest.split_at(end);
+        let (part, more) = rest.split_at(rest.floor_char_boundary(MAX_PART_BYTES));
         rest = more;
         stream.write(&PeerResponse::LedgerPart { text: part.to_string(), last: rest.is_empty() }).await?;
         if rest.is_empty() {

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use wire::image::{ImageName, ImageRequest, ImageResponse};
 
 use super::{
-    Images, join_names,
+    Images, invalid, join_names,
     peer_requests::RequestError,
     pull::FILE_SCHEME,
     registry::Resolved,
@@ -50,10 +50,6 @@ pub struct RemovedImage {
     /// Names of the nodes that removed it, and of those that did not answer.
     pub nodes: Vec<String>,
     pub unanswered: Vec<String>,
-}
-
-fn invalid(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new("invalid", error, None)
 }
 
 fn not_found(message: impl std::fmt::Display, hint: &str) -> Refusal {
@@ -121,7 +117,7 @@ impl Images {
                 self.0.journal.node("image_resolved", text);
                 Ok(image)
             }
-            Err(error) if error.code() == "invalid" => Err(Refusal::new("invalid", error, None)),
+            Err(error) if error.code() == "invalid" => Err(invalid(error)),
             Err(error) => {
                 let code = match error.code() {
                     "unreachable" => "not_found",

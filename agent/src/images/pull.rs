@@ -13,7 +13,7 @@ use tokio::{
 use wire::image::ImageName;
 
 use super::{
-    FetchPhase, Fetched, Images,
+    FetchPhase, Fetched, Images, invalid,
     names::{RUN_NAME_MS, name_of_user},
     registry::Resolved,
     variants::{own_manifest, pin_index, variants_of},
@@ -31,10 +31,6 @@ pub struct PulledImage {
     pub name: Option<ImageName>,
     pub digest: Digest,
     pub fetched: Fetched,
-}
-
-fn invalid(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new("invalid", error, None)
 }
 
 impl Images {

@@ -16,7 +16,7 @@ use wire::{
     peer_request::PeerResponse,
 };
 
-use super::{Images, pull_claims::Readable};
+use super::{Images, invalid, pull_claims::Readable};
 
 /// The code of a refusal because this node sends too many blobs already.
 pub(super) const BUSY: &str = "busy";
@@ -82,10 +82,6 @@ pub async fn handle_request(request: ImageRequest, mut stream: Stream, images: &
 async fn respond(stream: &mut Stream, response: Result<ImageResponse, Refusal>) -> Result<(), FrameError> {
     let response = response.map_or_else(PeerResponse::Refused, PeerResponse::Image);
     stream.write(&response).await
-}
-
-fn invalid(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new("invalid", error, None)
 }
 
 impl Images {

@@ -10,7 +10,7 @@ use placement::{
 };
 use tokio::time::timeout;
 
-use super::Images;
+use super::{Images, invalid};
 
 /// For the manifest and the config of an image. `covey run` waits for them.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,9 +23,9 @@ pub fn own_manifest(name: &str, image: Pinned<'_>) -> Result<Digest, Refusal> {
     let Some((_, manifest)) = image.manifests().find(|(of, _)| of.name() == ARCHITECTURE) else {
         let message =
             format!("image {name} has no variant for {ARCHITECTURE}, the architecture of this node");
-        return Err(Refusal::new("invalid", message, None));
+        return Err(invalid(message));
     };
-    manifest.parse().map_err(|error| Refusal::new("invalid", error, None))
+    manifest.parse().map_err(invalid)
 }
 
 /// The index of an image, as the store keeps it with a name.
@@ -62,7 +62,7 @@ impl Images {
     pub(super) async fn pin_manifest(&self, name: &str, digest: Digest) -> Result<String, Refusal> {
         let image = match timeout(DESCRIBE_TIMEOUT, self.describe(name, digest)).await {
             Ok(Ok(image)) => image,
-            Ok(Err(error)) if error.is_permanent() => return Err(Refusal::new("invalid", error, None)),
+            Ok(Err(error)) if error.is_permanent() => return Err(invalid(error)),
             Ok(Err(error)) => return Err(Refusal::new("unreachable", error, None)),
             Err(_) => {
                 let seconds = DESCRIBE_TIMEOUT.as_secs();

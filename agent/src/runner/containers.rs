@@ -78,6 +78,11 @@ pub struct Storage {
 }
 
 impl Containers {
+    /// The bundle of a run. It may not exist.
+    pub(crate) fn bundle(&self, run: RunId) -> Bundle {
+        Bundle::at(self.bundles.join(run.to_string()))
+    }
+
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
     /// `own`: also removes the data that belongs to this copy alone.
     pub(super) fn remove(&self, run: RunId, own: bool) -> Result<(), String> {
@@ -110,7 +115,7 @@ impl Containers {
     }
 
     fn remove_run(&self, run: RunId) -> Result<(), String> {
-        let bundle = Bundle::at(self.bundles.join(run.to_string()));
+        let bundle = self.bundle(run);
         let name = run.to_string();
         // Detach before the bundle is removed: if the agent restarts in between, the new agent finds the
         // attachment in the bundle.

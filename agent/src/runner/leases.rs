@@ -6,7 +6,7 @@ use std::{
 };
 
 use agent_core::event::RunId;
-use oci::bundle::{self, Bundle};
+use oci::bundle;
 use tokio::task::spawn_blocking;
 
 use super::Containers;
@@ -36,7 +36,7 @@ impl Deadlines {
 pub(super) fn renew(containers: Arc<Containers>, run: RunId, kill_at_ms: u64) {
     containers.deadlines.set(run, kill_at_ms);
     spawn_blocking(move || {
-        let bundle = Bundle::at(containers.bundles.join(run.to_string()));
+        let bundle = containers.bundle(run);
         match bundle.renew_lease(containers.deadlines.get(run)) {
             Ok(()) => {}
             // It has not started yet, or has ended.

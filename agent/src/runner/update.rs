@@ -1,7 +1,6 @@
 //! Changes the limits and the files of a running container.
 
 use agent_core::event::{Event, RunEvent, UpdateRun};
-use oci::bundle::Bundle;
 use placement::{job::Kind, resources::CPU, task::TaskSpec};
 use tokio::task::spawn_blocking;
 
@@ -36,7 +35,7 @@ impl Runner {
                 // limit can be set or removed.
                 let disk = from.io.disk.or(to_limits.io.disk);
                 (from.io.disk, to_limits.io.disk) = (disk, disk);
-                let bundle = Bundle::at(containers.bundles.join(run.to_string()));
+                let bundle = containers.bundle(run);
                 let config = bundle.config().map_err(|e| e.to_string())?;
                 let cgroup = containers.tree.with_io(config.cgroup, &to_limits);
                 cgroup.change_limits(&from, &to_limits).map_err(|e| e.to_string())?;

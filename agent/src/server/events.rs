@@ -16,7 +16,10 @@ use placement::{
 };
 use serde_json::json;
 use tokio::{
-    sync::{broadcast::error::RecvError, mpsc},
+    sync::{
+        broadcast::{Receiver, error::RecvError},
+        mpsc,
+    },
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
@@ -73,6 +76,11 @@ impl EventFilter {
         history::selects(&self.call, self.owners.as_ref(), event)
     }
 
+    /// This node's past events, and a receiver of all later ones.
+    async fn read(&self, journal: &Journal) -> (Vec<EventRecord>, Receiver<Arc<EventRecord>>) {
+        journal.read(self.call.clone(), self.owners.clone()).await
+    }
+
     /// The past events of the whole cell.
     async fn gather(&self, services: &Services) -> Result<Arc<Found>, Refusal> {
         let _turn = services.queries.turn(&self.reader).await;
@@ -86,21 +94,9 @@ impl EventFilter {
     }
 }
 
-/// This node's events: the past ones as a list, then each new event.
-struct Own {
-    journal: Journal,
-    filter: EventFilter,
-}
-
-impl Own {
-    async fn past(&self) -> (Vec<EventRecord>, tokio::sync::broadcast::Receiver<Arc<EventRecord>>) {
-        self.journal.read(self.filter.call.clone(), self.filter.owners.clone()).await
-    }
-}
-
 /// The next event that the filter selects, or `None` if the agent is stopping.
 async fn next(
-    live: &mut tokio::sync::broadcast::Receiver<Arc<EventRecord>>,
+    live: &mut Receiver<Arc<EventRecord>>,
     filter: &EventFilter,
 ) -> Result<Option<Arc<EventRecord>>, Refusal> {
     loop {
@@ -121,11 +117,10 @@ async fn next(
 
 /// Answers another node: sends one list and, with `follow`, one item for each new event.
 pub(super) async fn here(services: &Services, filter: EventFilter, out: &mut Out) -> Result<(), Stopped> {
-    let own = Own { journal: services.journal.clone(), filter };
-    let (past, mut live) = own.past().await;
+    let (past, mut live) = filter.read(&services.journal).await;
     out.item(json!(past)).await?;
-    while own.filter.call.follow
-        && let Some(event) = next(&mut live, &own.filter).await?
+    while filter.call.follow
+        && let Some(event) = next(&mut live, &filter).await?
     {
         out.item(json!(*event)).await?;
     }
@@ -330,8 +325,7 @@ impl<'a> Following<'a> {
             }
             let tell = self.tell.clone();
             let task = if node == cell.me() {
-                let own = Own { journal: self.services.journal.clone(), filter: self.filter.clone() };
-                tokio::spawn(follow_own(own, node, tell))
+                tokio::spawn(follow_own(self.services.journal.clone(), self.filter.clone(), node, tell))
             } else {
                 tokio::spawn(follow_other(cell.clone(), node, self.forwarded.clone(), tell))
             };
@@ -340,12 +334,17 @@ impl<'a> Following<'a> {
     }
 }
 
-async fn follow_own(own: Own, node: NodeId, tell: mpsc::Sender<(NodeId, Heard)>) {
-    let (past, mut live) = own.past().await;
+async fn follow_own(
+    journal: Journal,
+    filter: EventFilter,
+    node: NodeId,
+    tell: mpsc::Sender<(NodeId, Heard)>,
+) {
+    let (past, mut live) = filter.read(&journal).await;
     let mut heard = Heard::Past(past);
     // Sending fails when the reader has disconnected.
     while tell.send((node, heard)).await.is_ok() {
-        heard = match next(&mut live, &own.filter).await {
+        heard = match next(&mut live, &filter).await {
             Ok(Some(event)) => Heard::Live(Box::new(EventRecord::clone(&event))),
             Ok(None) => return,
             Err(refusal) => Heard::Refused(refusal),

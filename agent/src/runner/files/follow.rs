@@ -1,7 +1,6 @@
 //! Keeps the files of a running container up to date, and tells its program of each change at least once.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -57,7 +56,7 @@ impl Containers {
         let followed = Arc::new(Followed {
             run,
             init,
-            bundle: Bundle::at(self.bundles.join(run.to_string())),
+            bundle: self.bundle(run),
             directory,
             state: Mutex::new((state, None)),
             wake: Notify::new(),
@@ -200,12 +199,7 @@ impl Followed {
 /// Runs a command in the container. Its output is dropped, since it may quote a secret. An error continues a sentence about it.
 fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> Result<(), String> {
     let not_run = |why: &dyn std::fmt::Display| format!("was not run: {why}");
-    let spec = bundle.spec().map_err(|error| not_run(&error))?;
-    let pairs = spec.process().iter().flat_map(|process| process.env().iter().flatten());
-    let env: BTreeMap<String, String> = pairs
-        .filter_map(|pair| pair.split_once('='))
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect();
+    let env = crate::probe::environment(bundle).map_err(|why| not_run(&why))?;
     let args = expanded(words, &env).map_err(|failure| not_run(&failure.why))?;
     let ran = exec::run(exe, bundle, &Exec { args, ..Exec::default() }, COMMAND_TIMEOUT, 0);
     match ran.map_err(|error| not_run(&error))?.status {

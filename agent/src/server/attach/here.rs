@@ -34,7 +34,7 @@ impl Here {
         let seen = services.node.read(move |core| (core.running_container(task), core.report(task))).await;
         match seen {
             Some((Some((run, _)), _)) => {
-                let bundle = Bundle::at(services.containers.bundles.join(run.to_string()));
+                let bundle = services.containers.bundle(run);
                 Ok(Here { about, run, bundle, over: false, exe: services.containers.exe.clone(), node })
             }
             Some((None, Some(report))) if report.kind == placement::job::Kind::Alloc => Err(Refusal {

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use backup::{Outcome, Request, Restore, Save, Work};
 use host::private_files;
-use oci::{bundle::Bundle, container::delete_tree};
+use oci::container::delete_tree;
 use placement::{
     ids::{Generation, Principal, TaskKey},
     job::backup::BackupPolicy,
@@ -185,7 +185,7 @@ impl Here {
         let Some((run, _)) = node.read(move |core| core.running_container(task)).await.flatten() else {
             return Ok(());
         };
-        let bundle = Bundle::at(containers.bundles.join(run.to_string()));
+        let bundle = containers.bundle(run);
         let ran = probe::run_command(containers.exe.clone(), bundle, command, COMMAND_TIMEOUT_MS).await;
         ran.map_err(|why| failed(format_args!("before_backup has failed: {why}")))
     }
