@@ -50,7 +50,7 @@ pub(super) async fn advise(
     wish: AdviceOptions,
 ) -> Result<Value, Refusal> {
     let cell = &services.cell;
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let placer = cell.placer();
     let mut stale = placer != Some(cell.me());
     let (mut asked, missing) =

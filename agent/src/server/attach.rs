@@ -98,7 +98,7 @@ pub(super) async fn passed_on(
     let about = admitted(services, &call, stamp)?;
     let task = match forwarded.task {
         Some(task) => task,
-        None => task_key(&services.cell.ledger.state(), &about.job, about.index)?,
+        None => task_key(&services.cell.state(), &about.job, about.index)?,
     };
     let here = find(services, &forwarded, &call, about, task).await?;
     begin(services, call, stamp, here, read, out).await

@@ -65,7 +65,7 @@ pub(super) async fn grant(
     let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();
     let text = format!("{} changed the rights of {}: {}", stamp.principal.0, whom.0, signed.join(" "));
     let changed = commit(services, stamp, command, of_cell("granted", text)).await?;
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let rights = ledger.principals.get(whom).map(rights);
     Ok(json!(User { name: whom.0.clone(), rights, changed: Some(changed) }))
 }
@@ -91,12 +91,12 @@ pub(super) async fn set(
     let by = stamp.principal.0.clone();
     let (_, changed) = propose(services, stamp, command).await?;
     if changed {
-        let now = json!(settings(&services.cell.ledger.state()));
+        let now = json!(settings(&services.cell.state()));
         services
             .journal
             .by(&stamp.principal, of_cell("cell_set", format!("{by} changed the cell's settings to {now}")));
     }
-    let cell = cell(&services.cell.ledger.state(), &services.cell.ledger.voters());
+    let cell = cell(&services.cell.state(), &services.cell.ledger.voters());
     Ok(json!(Cell { changed: Some(changed), ..cell }))
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn token(
     let by = stamp.principal.0.clone();
     let command = Command::Token { hash: hash.clone(), role, name: name.clone(), uses, ttl_ms };
     let (_, changed) = propose(services, stamp, command).await?;
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let expires = match ledger.tokens.get(&hash) {
         Some(record) => record.expires_ms,
         // This node's copy of the ledger does not contain the token yet.

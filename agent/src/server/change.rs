@@ -193,7 +193,7 @@ async fn run(
     alerts::check_rules(&job.alerts)?;
     let key = JobKey { owner: owner_of(stamp, wish.owner)?, name: job.name.clone() };
     let expect = wish.read.filter(|_| !wish.create).map_or(Expect::Absent, as_read);
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
         Some(record) if wish.keep_images => record.images.clone(),
@@ -215,7 +215,7 @@ async fn run(
     drop(ledger);
     let remark = remark(services, stamp);
     let (done, changed) = propose(services, stamp, command).await?;
-    let done = done.or_else(|| services.cell.ledger.state().jobs.get(&key).map(|now| (now.uid, now.version)));
+    let done = done.or_else(|| services.cell.state().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
         return Err(invalid(format!("the ledger did not say which version of {key} counts now")).into());
     };
@@ -283,10 +283,10 @@ async fn run_all(
         Ok(Submission { job, document, images, expect, origin })
     };
     let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;
-    let before = services.cell.ledger.state();
+    let before = services.cell.state();
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
     propose(services, stamp, command).await?;
-    let now = services.cell.ledger.state();
+    let now = services.cell.state();
     let submitted = |Submission { job, .. }: &Submission| {
         let record = now.jobs.get(job);
         let was = before.jobs.get(job).filter(|was| record.is_some_and(|now| now.uid == was.uid));

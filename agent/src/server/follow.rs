@@ -82,8 +82,7 @@ pub(super) async fn logs(
                     .jobs
                     .get(about.job)
                     .map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
-                let count =
-                    services.cell.ledger.state().jobs.get(about.job).map_or(0, |record| record.count());
+                let count = services.cell.state().jobs.get(about.job).map_or(0, |record| record.count());
                 let why = match found.newest_missing {
                     false if about.index >= count => {
                         format!("does not exist: the job has {}{}", task_count(count), found.but())

@@ -54,7 +54,7 @@ pub(crate) async fn answer_forwarded(
 
 /// Refuses a removed node: its certificate remains valid for some time after the removal.
 fn member(services: &Services, from: NodeId) -> Result<(), Refusal> {
-    if !services.cell.ledger.state().removed.contains(&from) {
+    if !services.cell.state().removed.contains(&from) {
         return Ok(());
     }
     Err(Refusal {
@@ -119,7 +119,7 @@ async fn as_node(
             let job = change::key(&stamp, &job);
             let task = match forwarded.task {
                 Some(task) => task,
-                None => read::task_key(&services.cell.ledger.state(), &job, index)?,
+                None => read::task_key(&services.cell.state(), &job, index)?,
             };
             let run = forwarded.run.and_then(|run| run.parse().ok());
             let wanted = log::Wanted { follow, previous, tail, from, since_ms, run };

@@ -132,7 +132,7 @@ async fn of_placer(services: &Services, forwarded: &ForwardedRequest, read: &Rea
 
 /// Waits a moment until this node's placer has seen all entries and all live nodes.
 pub(super) async fn catch_up(services: &Services) {
-    let applied = services.cell.ledger.state().applied;
+    let applied = services.cell.state().applied;
     let caught_up = async {
         let mut changed = services.placer.changed();
         loop {
@@ -159,10 +159,10 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
     if !services.cell.has_quorum() {
         return Err(ForwardError::NotPlacer(elsewhere(services)));
     }
-    let applied = services.cell.ledger.state().applied;
+    let applied = services.cell.state().applied;
     catch_up(services).await;
     if let Read::Survey(part, reader) = read {
-        let seen = || view_of(services, services.cell.ledger.state(), false);
+        let seen = || view_of(services, services.cell.state(), false);
         let answer = survey::as_placer(services, (part, reader), seen).await;
         return Ok(answer.ok_or_else(|| ForwardError::NotPlacer(elsewhere(services)))??);
     }
@@ -200,7 +200,7 @@ pub(super) fn view_of(services: &Services, ledger: Arc<Ledger>, stale: bool) -> 
 
 /// This node's snapshot of itself.
 pub(super) async fn own(services: &Services) -> Result<NodeSnapshot, Refusal> {
-    let applied = services.cell.ledger.state().applied;
+    let applied = services.cell.state().applied;
     let voter = services.cell.ledger.voters().contains(&services.cell.me());
     let part = services.node.read(move |core| place::self_report(core, applied, voter)).await;
     part.ok_or_else(|| invalid("the agent is ending".to_string()))
@@ -230,7 +230,7 @@ pub(super) async fn parts_within(
 
 /// An answer that is merged from the snapshots of all nodes.
 async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let parts = parts(services).await?;
     let ledger = newest(services, ledger, &parts, SNAPSHOT_TIMEOUT).await;
     let mut seen = view_of(services, ledger.clone(), true);

@@ -49,6 +49,6 @@ pub(super) async fn locate(
     let uid = document.job.uid.ok_or_else(|| invalid("the job's document has no uid".to_string()))?;
     let row = document.tasks.into_iter().find(|row| row.index == index);
     let name = row.as_ref().and_then(|row| row.node.as_deref());
-    let node = name.and_then(|name| find(&services.cell.ledger.state(), name).ok());
+    let node = name.and_then(|name| find(&services.cell.state(), name).ok());
     Ok(Located { task: TaskKey { uid, index }, row, node })
 }

@@ -34,7 +34,7 @@ pub(super) async fn label(
     node: &str,
     labels: BTreeMap<String, Option<String>>,
 ) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.ledger.state(), node)?;
+    let id = find(&services.cell.state(), node)?;
     check_labels(&labels)?;
     if labels.get(placement::image::ARCH).is_some_and(Option::is_some) {
         let message = "the label `arch` cannot be set: it decides which images the node can run";
@@ -53,7 +53,7 @@ pub(super) async fn label(
         })
         .collect();
     let (_, changed) = propose(services, stamp, Command::Label { node: id, labels }).await?;
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let member = ledger.roster.get(&id);
     let name = member.map_or(node, |member| &member.name).to_owned();
     if changed {
@@ -81,7 +81,7 @@ pub(super) async fn drain(
     (on, leaves): (bool, bool),
     deadline_ms: Option<u64>,
 ) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.ledger.state(), node)?;
+    let id = find(&services.cell.state(), node)?;
     let command = match deadline_ms {
         Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
         _ => Command::Drain { node: id, on, leaves },
@@ -130,16 +130,16 @@ pub(super) async fn remove(
     node: &str,
     (leaves, force): (bool, bool),
 ) -> Result<Value, ForwardError> {
-    let id = match find(&services.cell.ledger.state(), node) {
+    let id = match find(&services.cell.state(), node) {
         Ok(id) => id,
         // A retry of a request that was already executed.
-        Err(_) if was_done(&services.cell.ledger.state(), stamp) => {
+        Err(_) if was_done(&services.cell.state(), stamp) => {
             return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true, had_key: false }));
         }
         Err(refusal) => return Err(refusal.into()),
     };
     let rows = services.placer.read(|core| core.nodes()).await.unwrap_or_default();
-    let draining = services.cell.ledger.state().roster.get(&id).is_some_and(|member| member.draining);
+    let draining = services.cell.state().roster.get(&id).is_some_and(|member| member.draining);
     // `None`: this node is not the placer; `propose` returns that error.
     let row = rows.iter().find(|row| row.id == id);
     if row.is_none() && services.cell.ledger.role().borrow().is_leader() {
@@ -154,7 +154,7 @@ pub(super) async fn remove(
     if force {
         take_vote(services, stamp, id).await?;
     }
-    let name = services.cell.ledger.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
+    let name = services.cell.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
     let by = stamp.principal.0.clone();
     // The placer is a voter, so it has the certificate authority's key.
     let ledger = services.cell.state();

@@ -18,7 +18,7 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `node`: `None` selects the node that received the request.
 pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Value, Refusal> {
-    let (cell, ledger) = (&services.cell, services.cell.ledger.state());
+    let (cell, ledger) = (&services.cell, services.cell.state());
     let id = node.map_or(Ok(cell.me()), |name| find(&ledger, name))?;
     let ended = if id == cell.me() {
         here(services).await?

@@ -217,7 +217,7 @@ pub(super) async fn remove_token(
     stamp: &RequestStamp,
     id: &str,
 ) -> Result<Value, ForwardError> {
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let mut named = token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
     let hash = match (named.next(), named.next()) {
         (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),

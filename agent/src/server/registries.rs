@@ -12,7 +12,7 @@ use super::Services;
 
 /// Refuses a call that would make this node ask a registry from which the principal may not pull.
 pub(super) async fn check(services: &Services, principal: &Principal, call: &Call) -> Result<(), Refusal> {
-    if services.cell.ledger.state().role(principal) == Some(Role::Admin) {
+    if services.cell.state().role(principal) == Some(Role::Admin) {
         return Ok(());
     }
     let images = &services.storage.images;

@@ -145,7 +145,7 @@ async fn read(
             document = reach::add(services, &job, stamp.principal.owner(), document).await;
         }
         ReadCall::Job { job } => {
-            let (ledger, owner) = (services.cell.ledger.state(), change::key(stamp, job).owner);
+            let (ledger, owner) = (services.cell.state(), change::key(stamp, job).owner);
             document = access::redact(&ledger, &stamp.principal, &owner, document);
         }
         _ => {}

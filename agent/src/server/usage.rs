@@ -51,7 +51,7 @@ struct Seen {
 impl Seen {
     async fn look(services: &Services) -> Result<Seen, Refusal> {
         let parts = gather::parts(services).await?;
-        Ok(Seen::new(parts, &services.cell.ledger.state(), services.cell.placer()))
+        Ok(Seen::new(parts, &services.cell.state(), services.cell.placer()))
     }
 
     fn new(parts: Vec<NodeSnapshot>, ledger: &Ledger, placer: Option<NodeId>) -> Seen {

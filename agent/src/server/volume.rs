@@ -46,7 +46,7 @@ pub(super) async fn remove(
     of: VolumeSelector,
     on: Option<&str>,
 ) -> Result<Value, Refusal> {
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let nodes: Vec<NodeId> = match on {
         Some(name) => vec![find(&ledger, name)?],
         None => ledger.roster.keys().copied().collect(),
