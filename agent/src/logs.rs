@@ -24,14 +24,14 @@ const MAX_RUNS_PER_TASK: usize = 2;
 /// A log directory that could not be moved, listed or deleted.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {what} the logs in {path}: {source}")]
-pub struct LogsError {
+pub(crate) struct LogsError {
     what: &'static str,
     path: PathBuf,
     source: io::Error,
 }
 
 /// Moves a run's logs to the retained ones, and deletes those beyond the limits.
-pub fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), LogsError> {
+pub(crate) fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), LogsError> {
     let failed = |what, path: &Path| {
         let path = path.to_path_buf();
         move |source| LogsError { what, path, source }
@@ -60,7 +60,7 @@ pub fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), LogsError> {
 }
 
 /// Deletes the logs of runs that ended longer ago than `after`.
-pub fn delete_older_than(kept: &Path, after: Duration) -> Result<(), LogsError> {
+pub(crate) fn delete_older_than(kept: &Path, after: Duration) -> Result<(), LogsError> {
     let failed = |what, path: &Path| {
         let path = path.to_path_buf();
         move |source| LogsError { what, path, source }
@@ -89,7 +89,7 @@ fn delete(kept: &Path, run: RunId) -> Result<(), LogsError> {
 const JOB: &str = "job";
 
 /// Records the job that the log belongs to.
-pub fn record_job(log: &Path, job: &JobKey) -> Result<(), LogsError> {
+pub(crate) fn record_job(log: &Path, job: &JobKey) -> Result<(), LogsError> {
     let path = log.join(JOB);
     let made = serde_json::to_vec(job).map_err(io::Error::from).and_then(|text| {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(log)?;
@@ -100,7 +100,7 @@ pub fn record_job(log: &Path, job: &JobKey) -> Result<(), LogsError> {
 
 /// Runs of earlier jobs with this name and of the same index that have logs on this node. Sorted as in
 /// `runs_of_task`.
-pub fn runs_of_earlier_jobs(
+pub(crate) fn runs_of_earlier_jobs(
     bundles: &Path,
     kept: &Path,
     key: TaskKey,
@@ -113,7 +113,11 @@ pub fn runs_of_earlier_jobs(
 }
 
 /// Runs of a task that have logs on this node, the oldest first, with their log directories.
-pub fn runs_of_task(bundles: &Path, kept: &Path, key: TaskKey) -> Result<Vec<(RunId, PathBuf)>, LogsError> {
+pub(crate) fn runs_of_task(
+    bundles: &Path,
+    kept: &Path,
+    key: TaskKey,
+) -> Result<Vec<(RunId, PathBuf)>, LogsError> {
     runs_where(bundles, kept, |other| other == key)
 }
 

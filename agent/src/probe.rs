@@ -25,7 +25,7 @@ use crate::own_thread::in_own_thread;
 
 /// The target of a check.
 #[derive(Debug, Clone)]
-pub enum Target {
+pub(crate) enum Target {
     Port(SocketAddr),
     /// The container of this bundle. The covey binary `exe` runs commands in it.
     Container {
@@ -52,7 +52,7 @@ const MAX_SHOWN_CHARS: usize = 100;
 /// Runs a check repeatedly, with `interval` between the starts; a startup check only until its first success.
 /// `tell` receives each failure, and the first of consecutive successes. It returns false to end the checks.
 /// `good`: the last check before was a success, so that another one is not reported.
-pub async fn watch(
+pub(crate) async fn watch(
     check: Check,
     health: Health,
     of: Target,
@@ -173,7 +173,7 @@ impl Command {
 
 /// Waits until all these ports accept connections. After [`ALL_PORTS_TIMEOUT`] one is enough, also one for UDP. A program that took
 /// long to start is seen soon after it listens: the pause between attempts is a share of the time so far. `pid`: of the container.
-pub async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
+pub(crate) async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
     let begun = Instant::now();
     let pause = || (begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, MAX_CONNECT_INTERVAL);
     let accepts = async |port: u16| {
@@ -200,7 +200,7 @@ pub async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> 
 }
 
 /// Waits until one of these ports is in use, but no longer than [`ALL_PORTS_TIMEOUT`].
-pub async fn until_one_listens(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
+pub(crate) async fn until_one_listens(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
     let begun = Instant::now();
     let one = async {
         loop {
