@@ -22,20 +22,9 @@ fn well() -> CellFacts {
         applied: 40,
         voter: true,
         is_placer: id.0 == 1,
-        ledger_failed: false,
-        newer_copy: None,
-        duplicate: false,
         disk: Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(true) }),
-        min_free_disk: None,
-        slow: None,
         certificate_begins_ms: Some(NOW - 2 * 24 * 3_600_000),
         certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
-        not_reporting: Vec::new(),
-        brake: None,
-        held_jobs: Vec::new(),
-        warnings: Vec::new(),
-        oom_killed: Vec::new(),
-        missed_backups: Vec::new(),
         peers: ids
             .into_iter()
             .filter(|other| *other != id)
@@ -46,23 +35,16 @@ fn well() -> CellFacts {
                 ..Default::default()
             })
             .collect(),
-        removed: false,
-        orphans: Vec::new(),
-        services: None,
+        ..NodeDiagnosis::default()
     };
     CellFacts {
-        known_index: 0,
         this_node: NodeId(1),
         ledger_level: 1,
-        promised: Resources::default(),
         now_ms: NOW,
         roster: ids.map(|id| (id, format!("n{}", id.0))).into(),
         alive: ids.into(),
         voters: ids.into(),
-        drained: BTreeSet::new(),
         examined: ids.map(|id| (id, node(id))).into(),
-        unresponsive: BTreeMap::new(),
-        clock_conflicts: BTreeSet::new(),
         ..CellFacts::default()
     }
 }
