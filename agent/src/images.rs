@@ -23,13 +23,13 @@ mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use agent_core::event::Event;
 use oci::{content::Store, digest::Digest};
-use placement::ids::NodeId;
+use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::{Semaphore, watch},
     task::spawn_blocking,
@@ -49,7 +49,7 @@ pub use self::{
     variants::own_manifest,
     workers::handle_for_worker,
 };
-use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle};
+use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle, sync::locked};
 
 /// Blobs that are downloaded at the same time. Their stream windows take at most half of the connection's
 /// receive window (an eighth each). The other half is left for urgent messages.
@@ -209,11 +209,6 @@ pub async fn report(images: Images, node: NodeHandle) {
     }
 }
 
-/// Locks a map. It is never held across an await. A panic elsewhere leaves the maps consistent.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Joins names: `h1, h2 and h3`.
 fn join_names(names: &[String]) -> String {
     match names {
@@ -233,6 +228,10 @@ fn format_bytes(n: u64) -> String {
         unit if whole < 10 => format!("{whole}.{} {}", ((n * 10) >> (10 * unit)) % 10, UNITS[unit]),
         unit => format!("{whole} {}", UNITS[unit]),
     }
+}
+
+fn invalid(error: impl std::fmt::Display) -> Refusal {
+    Refusal::new("invalid", error, None)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use std::{
     net::SocketAddr,
     os::fd::OwnedFd,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -49,6 +49,7 @@ use crate::{
     accept_queue::AcceptQueue,
     node_handle::NodeHandle,
     probe::{self, Target},
+    sync::locked,
 };
 
 /// The state of the existing containers is unknown. The agent does not start in this case, because it would
@@ -184,25 +185,24 @@ impl Runner {
     /// Monitors a shim that an earlier agent started. That agent received the start announcement; the pidfd
     /// reports the end.
     fn watch(&self, run: RunId, bundle: Bundle, shim: OwnedFd, started: bool) {
-        let watched = Watched {
+        let watched = self.watched(run);
+        tokio::spawn(async move { watched.adopted(bundle, shim, started).await });
+    }
+
+    fn watched(&self, run: RunId) -> Watched {
+        Watched {
             containers: self.containers.clone(),
             node: self.node.clone(),
             inits: self.inits.clone(),
             run,
-        };
-        tokio::spawn(async move { watched.adopted(bundle, shim, started).await });
+        }
     }
 
     pub fn start(&mut self, start: StartRun) {
         if let Some(kill_at_ms) = start.kill_at_ms {
             self.containers.deadlines.set(start.run, kill_at_ms);
         }
-        let watched = Watched {
-            containers: self.containers.clone(),
-            node: self.node.clone(),
-            inits: self.inits.clone(),
-            run: start.run,
-        };
+        let watched = self.watched(start.run);
         let (call_off, called_off) = oneshot::channel();
         // Forget the starts that can no longer be cancelled: they have dropped their receivers.
         self.starts.retain(|_, start| !start.is_closed());
@@ -217,7 +217,7 @@ impl Runner {
 
     /// Kills a run without a record before the node reports, since the placer then takes its lease for ended (PROTOCOL 122).
     pub fn kill_orphan(&self, run: RunId) {
-        if let Some(init) = self.inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run) {
+        if let Some(init) = locked(&self.inits).get(&run) {
             tell(run, init, libc::SIGKILL);
         }
     }
@@ -232,10 +232,10 @@ impl Runner {
     /// Signals the container's init process. The signal never reaches a later process with the same PID.
     pub fn signal(&self, run: RunId, signal: Signal) {
         let number = match signal {
-            Signal::Term => prepare::stop_signal(&Bundle::at(self.containers.bundles.join(run.to_string()))),
+            Signal::Term => prepare::stop_signal(&self.containers.bundle(run)),
             Signal::Kill => libc::SIGKILL,
         };
-        let init = self.inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run).copied();
+        let init = locked(&self.inits).get(&run).copied();
         match init {
             Some(init) if container::accepts_signal(&init, number) => tell(run, &init, number),
             Some(init) => _ = tokio::spawn(tell_when_heard(run, init, number)),
@@ -254,7 +254,7 @@ impl Runner {
 
     /// The connections that wait for the run's program at these ports.
     pub(crate) fn accept_queue(&self, run: RunId, ports: Vec<u16>) -> AcceptQueue {
-        let inits = self.inits.lock().unwrap_or_else(PoisonError::into_inner);
+        let inits = locked(&self.inits);
         AcceptQueue { pid: inits.get(&run).map(|init| init.pid), ports }
     }
 
@@ -262,7 +262,7 @@ impl Runner {
     /// remains.
     pub fn remove(&mut self, run: RunId, own: bool) {
         self.unprobe(run);
-        self.inits.lock().unwrap_or_else(PoisonError::into_inner).remove(&run);
+        locked(&self.inits).remove(&run);
         let (containers, node) = (self.containers.clone(), self.node.clone());
         tokio::spawn(async move {
             loop {
@@ -282,10 +282,9 @@ impl Runner {
         let node = self.node.clone();
         let of = match port {
             Some(port) => Target::Port(SocketAddr::from((self.containers.reach(run), port))),
-            None => Target::Container {
-                exe: self.containers.exe.clone(),
-                bundle: Bundle::at(self.containers.bundles.join(run.to_string())),
-            },
+            None => {
+                Target::Container { exe: self.containers.exe.clone(), bundle: self.containers.bundle(run) }
+            }
         };
         let (containers, length) = (self.containers.clone(), Duration::from_millis(health.timeout_ms));
         let task = tokio::spawn(probe::watch(check, health, of, good, move |ok, text| {
@@ -303,7 +302,7 @@ impl Runner {
     pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, optional: bool) {
         let (node, addr) = (self.node.clone(), self.containers.reach(run));
         let inits = self.inits.clone();
-        let pid = move || Some(inits.lock().unwrap_or_else(PoisonError::into_inner).get(&run)?.pid);
+        let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = tokio::spawn(async move {
             match optional {
                 true => probe::until_one_listens(addr, ports, pid).await,
@@ -327,6 +326,6 @@ impl Runner {
     }
 
     fn remember(&self, run: RunId, init: Process) {
-        self.inits.lock().unwrap_or_else(PoisonError::into_inner).insert(run, init);
+        locked(&self.inits).insert(run, init);
     }
 }

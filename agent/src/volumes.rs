@@ -20,7 +20,7 @@ use std::{
     fmt::Write as _,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -37,7 +37,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::node_handle::NodeHandle;
+use crate::{node_handle::NodeHandle, sync::locked};
 pub(crate) use copies::relative_path;
 pub(crate) use remove::VolumeList;
 pub(crate) use retention::remove_expired;
@@ -113,7 +113,7 @@ impl Volumes {
 
     /// All volumes, without those that are being created or deleted.
     pub fn list(&self) -> VolumesByJob {
-        let sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sizes = locked(&self.sizes).clone();
         let mut all = VolumesByJob::new();
         for (job, dir) in self.jobs() {
             for (name, dir) in subdirectories(&dir) {
@@ -146,7 +146,7 @@ impl Volumes {
     fn measure(&self) {
         let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
         let sizes = indexes.map(|(_, dir)| (dir.clone(), oci::disk::used(&[&dir]))).collect();
-        *self.sizes.lock().unwrap_or_else(PoisonError::into_inner) = sizes;
+        *locked(&self.sizes) = sizes;
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use agent_core::place::{self, PlacerCore, lease::MAX_QUORUM_AGE_MS};
+use agent_core::place::{self, PlacerCore};
 use host::clock;
 use ledger::known_level;
 use placement::{
@@ -13,7 +13,7 @@ use placement::{
 };
 use serde_json::Value;
 use tokio::{
-    task::{JoinSet, spawn_blocking},
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use wire::{
@@ -132,7 +132,7 @@ async fn of_placer(services: &Services, forwarded: &ForwardedRequest, read: &Rea
 
 /// Waits a moment until this node's placer has seen all entries and all live nodes.
 pub(super) async fn catch_up(services: &Services) {
-    let applied = services.cell.ledger.state().applied;
+    let applied = services.cell.state().applied;
     let caught_up = async {
         let mut changed = services.placer.changed();
         loop {
@@ -156,13 +156,13 @@ pub(super) async fn catch_up(services: &Services) {
 
 /// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
-    if services.cell.ledger.millis_since_quorum_ack().is_none_or(|age| age >= MAX_QUORUM_AGE_MS) {
+    if !services.cell.has_quorum() {
         return Err(ForwardError::NotPlacer(elsewhere(services)));
     }
-    let applied = services.cell.ledger.state().applied;
+    let applied = services.cell.state().applied;
     catch_up(services).await;
     if let Read::Survey(part, reader) = read {
-        let seen = || view_of(services, services.cell.ledger.state(), false);
+        let seen = || view_of(services, services.cell.state(), false);
         let answer = survey::as_placer(services, (part, reader), seen).await;
         return Ok(answer.ok_or_else(|| ForwardError::NotPlacer(elsewhere(services)))??);
     }
@@ -200,7 +200,7 @@ pub(super) fn view_of(services: &Services, ledger: Arc<Ledger>, stale: bool) -> 
 
 /// This node's snapshot of itself.
 pub(super) async fn own(services: &Services) -> Result<NodeSnapshot, Refusal> {
-    let applied = services.cell.ledger.state().applied;
+    let applied = services.cell.state().applied;
     let voter = services.cell.ledger.voters().contains(&services.cell.me());
     let part = services.node.read(move |core| place::self_report(core, applied, voter)).await;
     part.ok_or_else(|| invalid("the agent is ending".to_string()))
@@ -215,21 +215,14 @@ pub(super) async fn parts_within(
     services: &Services,
     within: Duration,
 ) -> Result<Vec<NodeSnapshot>, Refusal> {
-    let cell = &services.cell;
-    let ledger = services.cell.ledger.state();
-    let mut asked = JoinSet::new();
-    for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && cell.peers.is_alive(*node))
-    {
-        let peers = cell.peers.clone();
-        asked.spawn(async move { peers.ask_within(node, &PeerRequest::Snapshot, within).await });
-    }
+    let (mut asked, _) = services.cell.ask_members(&PeerRequest::Snapshot, within);
     let mut parts = vec![own(services).await?];
-    while let Some(answer) = asked.join_next().await {
+    while let Some((_, answer)) = asked.next().await {
         match answer {
-            Ok(Ok(PeerResponse::Snapshot(part))) => parts.push(*part),
+            Ok(PeerResponse::Snapshot(part)) => parts.push(*part),
             // A node that does not answer is listed as missing.
-            Ok(Ok(_)) | Err(_) => {}
-            Ok(Err(error)) => tracing::debug!("a part of an answer: {error}"),
+            Ok(_) => {}
+            Err(error) => tracing::debug!("a part of an answer: {error}"),
         }
     }
     Ok(parts)
@@ -237,7 +230,7 @@ pub(super) async fn parts_within(
 
 /// An answer that is merged from the snapshots of all nodes.
 async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let parts = parts(services).await?;
     let ledger = newest(services, ledger, &parts, SNAPSHOT_TIMEOUT).await;
     let mut seen = view_of(services, ledger.clone(), true);

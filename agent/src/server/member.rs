@@ -17,7 +17,14 @@ use wire::{
     documents::node::{Drained, Labelled, Removed},
 };
 
-use super::{Services, change::propose, forward::ForwardError, invalid, leave::hand_over, remark::remark};
+use super::{
+    Services,
+    change::{commit, propose},
+    forward::ForwardError,
+    invalid,
+    leave::hand_over,
+    remark::remark,
+};
 use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
@@ -27,7 +34,7 @@ pub(super) async fn label(
     node: &str,
     labels: BTreeMap<String, Option<String>>,
 ) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.ledger.state(), node)?;
+    let id = find(&services.cell.state(), node)?;
     check_labels(&labels)?;
     if labels.get(placement::image::ARCH).is_some_and(Option::is_some) {
         let message = "the label `arch` cannot be set: it decides which images the node can run";
@@ -46,7 +53,7 @@ pub(super) async fn label(
         })
         .collect();
     let (_, changed) = propose(services, stamp, Command::Label { node: id, labels }).await?;
-    let ledger = services.cell.ledger.state();
+    let ledger = services.cell.state();
     let member = ledger.roster.get(&id);
     let name = member.map_or(node, |member| &member.name).to_owned();
     if changed {
@@ -74,7 +81,7 @@ pub(super) async fn drain(
     (on, leaves): (bool, bool),
     deadline_ms: Option<u64>,
 ) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.ledger.state(), node)?;
+    let id = find(&services.cell.state(), node)?;
     let command = match deadline_ms {
         Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
         _ => Command::Drain { node: id, on, leaves },
@@ -123,16 +130,16 @@ pub(super) async fn remove(
     node: &str,
     (leaves, force): (bool, bool),
 ) -> Result<Value, ForwardError> {
-    let id = match find(&services.cell.ledger.state(), node) {
+    let id = match find(&services.cell.state(), node) {
         Ok(id) => id,
         // A retry of a request that was already executed.
-        Err(_) if was_done(&services.cell.ledger.state(), stamp) => {
+        Err(_) if was_done(&services.cell.state(), stamp) => {
             return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true, had_key: false }));
         }
         Err(refusal) => return Err(refusal.into()),
     };
     let rows = services.placer.read(|core| core.nodes()).await.unwrap_or_default();
-    let draining = services.cell.ledger.state().roster.get(&id).is_some_and(|member| member.draining);
+    let draining = services.cell.state().roster.get(&id).is_some_and(|member| member.draining);
     // `None`: this node is not the placer; `propose` returns that error.
     let row = rows.iter().find(|row| row.id == id);
     if row.is_none() && services.cell.ledger.role().borrow().is_leader() {
@@ -147,7 +154,7 @@ pub(super) async fn remove(
     if force {
         take_vote(services, stamp, id).await?;
     }
-    let name = services.cell.ledger.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
+    let name = services.cell.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
     let by = stamp.principal.0.clone();
     // The placer is a voter, so it has the certificate authority's key.
     let ledger = services.cell.state();
@@ -155,13 +162,8 @@ pub(super) async fn remove(
     let signer = services.identity.authority_of(&signer.unwrap_or_else(|| services.identity.identity().cell));
     drop(ledger);
     let proof = signer.and_then(|authority| authority.prove_removal(id).ok());
-    let (_, changed) = propose(services, stamp, Command::Remove { node: id, proof }).await?;
-    if changed {
-        services.journal.by(
-            &stamp.principal,
-            of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell")),
-        );
-    }
+    let event = of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell"));
+    let changed = commit(services, stamp, Command::Remove { node: id, proof }, event).await?;
     Ok(json!(Removed { id: Some(id), name, changed, had_key }))
 }
 
@@ -182,9 +184,19 @@ async fn take_vote(services: &Services, stamp: &RequestStamp, node: NodeId) -> R
         return Ok(());
     }
     check_leave(&cell.state(), node, &alive)?;
+    give_up_vote(services, stamp, node, Command::Drain { node, on: true, leaves: true }).await
+}
+
+/// Commits the command by which `node` gives up its vote, as a request of its own, and waits until it has handed over.
+pub(super) async fn give_up_vote(
+    services: &Services,
+    stamp: &RequestStamp,
+    node: NodeId,
+    command: Command,
+) -> Result<(), ForwardError> {
     let stamp = RequestStamp { id: RequestId(format!("{:.59}-vote", stamp.id.0)), ..stamp.clone() };
-    propose(services, &stamp, Command::Drain { node, on: true, leaves: true }).await?;
-    let mut role = cell.ledger.role();
+    propose(services, &stamp, command).await?;
+    let mut role = services.cell.ledger.role();
     tokio::select! {
         done = hand_over(services, node) => Ok(done?),
         // The request is repeated at the next placer.

@@ -1,7 +1,6 @@
 //! Keeps the files of a running container up to date, and tells its program of each change at least once.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -27,6 +26,7 @@ use super::{
 use crate::{
     own_thread::in_own_thread,
     runner::{Containers, arguments::expanded, prepare::signal_number, tell_when_heard},
+    sync::locked,
 };
 
 /// How long the command of a change may run.
@@ -56,7 +56,7 @@ impl Containers {
         let followed = Arc::new(Followed {
             run,
             init,
-            bundle: Bundle::at(self.bundles.join(run.to_string())),
+            bundle: self.bundle(run),
             directory,
             state: Mutex::new((state, None)),
             wake: Notify::new(),
@@ -64,12 +64,13 @@ impl Containers {
             ended: Default::default(),
         });
         let _ = followed.task.set(tokio::spawn(followed.clone().follow(self.clone())).abort_handle());
-        self.files.followed().insert(run, followed);
+        locked(&self.files.followed).insert(run, followed);
     }
 
     /// Gives a running container the files of another version of its job. After an error it gets the old ones again.
     pub(in crate::runner) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
-        let followed = self.files.followed().get(&run).cloned().ok_or("its files are not there any more")?;
+        let followed =
+            locked(&self.files.followed).get(&run).cloned().ok_or("its files are not there any more")?;
         let mut held = followed.state.lock().await;
         let old = held.0.replace_files(files);
         held.1 = None;
@@ -198,12 +199,7 @@ impl Followed {
 /// Runs a command in the container. Its output is dropped, since it may quote a secret. An error continues a sentence about it.
 fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> Result<(), String> {
     let not_run = |why: &dyn std::fmt::Display| format!("was not run: {why}");
-    let spec = bundle.spec().map_err(|error| not_run(&error))?;
-    let pairs = spec.process().iter().flat_map(|process| process.env().iter().flatten());
-    let env: BTreeMap<String, String> = pairs
-        .filter_map(|pair| pair.split_once('='))
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect();
+    let env = crate::probe::environment(bundle).map_err(|why| not_run(&why))?;
     let args = expanded(words, &env).map_err(|failure| not_run(&failure.why))?;
     let ran = exec::run(exe, bundle, &Exec { args, ..Exec::default() }, COMMAND_TIMEOUT, 0);
     match ran.map_err(|error| not_run(&error))?.status {

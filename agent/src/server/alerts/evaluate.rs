@@ -3,8 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::pending,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -13,13 +12,13 @@ use agent_core::{
         Observation, Tracker, messages,
         observe::{Affected, Figures, nodes_with, observe},
     },
-    place::{PlacerCore, lease::MAX_QUORUM_AGE_MS},
+    place::PlacerCore,
     summary::Survey,
 };
 use host::{clock, ticks::tick};
 use placement::{
     ids::{Activation, JobKey, NodeId},
-    ledger::{ActiveRule, Alert, AlertState, Command, Entry, Ledger, Refusal, RuleSource, Subject},
+    ledger::{ActiveRule, Alert, AlertState, Command, Ledger, Refusal, RuleSource, Subject},
 };
 use tokio::{
     task::JoinSet,
@@ -35,6 +34,7 @@ use super::deliver::Deliveries;
 use crate::{
     journal::{of_cell, of_job, of_node},
     server::{Services, gather, survey},
+    sync::locked,
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,12 +52,8 @@ const MAX_HANDED_OVER: usize = 10_000;
 pub(crate) struct HandOver(Mutex<Option<BTreeMap<String, Alert>>>);
 
 impl HandOver {
-    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<String, Alert>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn take(&self, alerts: BTreeMap<String, Alert>) -> Result<(), Refusal> {
-        let mut taken = self.lock();
+        let mut taken = locked(&self.0);
         let taken = taken.as_mut().ok_or_else(|| Refusal::new("conflict", "it is not the placer", None))?;
         let room = MAX_HANDED_OVER.saturating_sub(taken.len());
         taken.extend(alerts.into_iter().take(room));
@@ -87,13 +83,9 @@ struct Evaluator<'a> {
 
 /// Never returns. It has no timer while the cell has no rule and no receiver.
 pub(crate) async fn run(services: Arc<Services>) {
-    let (cell, mut applied) = (&services.cell, services.cell.ledger.applied_index());
+    let cell = &services.cell;
     loop {
-        while !cell.state().uses_alerts() {
-            if applied.changed().await.is_err() {
-                return pending().await;
-            }
-        }
+        cell.wait_until(|| cell.state().uses_alerts()).await;
         let mut evaluator = Evaluator {
             services: &services,
             tracker: None,
@@ -106,19 +98,19 @@ pub(crate) async fn run(services: Arc<Services>) {
             evaluator.round().await;
             tick(ROUND_INTERVAL).await;
         }
-        *services.hand_over.lock() = None;
+        *locked(&services.hand_over.0) = None;
     }
 }
 
 impl Evaluator<'_> {
     async fn round(&mut self) {
         let (services, cell) = (self.services, &self.services.cell);
-        let has_quorum = cell.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS);
-        let activation = match has_quorum {
+        let activation = match cell.has_quorum() {
             true => services.placer.read(|core| core.activation()).await.flatten(),
             false => None,
         };
-        let handed = std::mem::replace(&mut *services.hand_over.lock(), activation.map(|_| BTreeMap::new()));
+        let handed =
+            std::mem::replace(&mut *locked(&services.hand_over.0), activation.map(|_| BTreeMap::new()));
         let from_ledger = || Tracker::new(AlertState::clone(&cell.state().alerts));
         if activation.is_some() && activation != self.activation {
             let own = self.tracker.take().map(|tracker| tracker.firing()).unwrap_or_default();
@@ -147,8 +139,7 @@ impl Evaluator<'_> {
         tracker.prune(&ledger.settings.alerts.receivers);
         // First the entry, so that the next placer resolves what was sent. If that fails, the alerts are sent all the same.
         if let Some(step) = activation.and_then(|_| tracker.step(&ledger.alerts)) {
-            let entry = Entry::new(None, clock::now().wall_ms, Command::Monitoring(step));
-            let _ = timeout(TIMEOUT, cell.ledger.propose(&entry)).await;
+            let _ = timeout(TIMEOUT, cell.propose(Command::Monitoring(step))).await;
         }
         self.deliveries.start(tracker, &ledger, &services.identity);
     }

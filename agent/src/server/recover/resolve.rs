@@ -6,10 +6,9 @@ use std::{
 };
 
 use agent_core::recovery::names;
-use host::clock;
 use placement::{
     ids::{JobKey, NodeId, Uid},
-    ledger::{Answer, CellGeneration, Command, Entry, Ledger, RecoveryStep, Refusal, RequestStamp},
+    ledger::{CellGeneration, Command, Ledger, RecoveryStep, Refusal, RequestStamp},
     view::NodeStatus,
 };
 use serde_json::{Value, json};
@@ -22,7 +21,7 @@ use wire::{
 use crate::{
     cell::Cell,
     journal::of_cell,
-    server::{Services, change::propose, forward::ForwardError, member, no_quorum},
+    server::{Services, change::commit, forward::ForwardError, member, no_quorum},
 };
 
 /// Timeout for a node that is said to be off.
@@ -53,11 +52,7 @@ pub(super) async fn take_report(
         ReportPart::End => Command::Recovery(RecoveryStep::Returned(from)),
     };
     drop(ledger);
-    match services.cell.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await {
-        Ok(Answer::Done { .. }) => Ok(()),
-        Ok(Answer::Refused(refusal)) => Err(refusal),
-        Err(error) => Err(no_quorum(error.to_string())),
-    }
+    services.cell.commit(command, no_quorum).await.map(drop)
 }
 
 /// On the placer: the jobs whose tasks are held (PROTOCOL 28).
@@ -120,16 +115,13 @@ pub(in crate::server) async fn resolve(
         }
     };
     drop(ledger);
-    let changed = !decided.is_empty() && propose(services, stamp, Command::Recovery(step)).await?.1;
-    if changed {
-        let (kind, did) = match verb {
-            Resolution::Off => ("declared_off", "declared these nodes off"),
-            Resolution::Adopt => ("adopted", "adopted these held changes"),
-            Resolution::Drop => ("dropped", "dropped these held changes"),
-        };
-        let text = format!("{} {did}: {}", stamp.principal.0, decided.join(", "));
-        services.journal.by(&stamp.principal, of_cell(kind, text));
-    }
+    let (kind, did) = match verb {
+        Resolution::Off => ("declared_off", "declared these nodes off"),
+        Resolution::Adopt => ("adopted", "adopted these held changes"),
+        Resolution::Drop => ("dropped", "dropped these held changes"),
+    };
+    let event = of_cell(kind, format!("{} {did}: {}", stamp.principal.0, decided.join(", ")));
+    let changed = !decided.is_empty() && commit(services, stamp, Command::Recovery(step), event).await?;
     let ledger = services.cell.state();
     Ok(json!(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed }))
 }
