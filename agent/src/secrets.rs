@@ -13,6 +13,7 @@ use bech32::{Bech32, Hrp};
 use host::clock;
 use placement::{
     ids::{CellId, NodeId, TaskKey},
+    job::document::MAX_ARGUMENT_BYTES,
     ledger::{Answer, Command, Entry, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
     view::NodeStatus,
 };
@@ -121,6 +122,23 @@ pub(crate) fn change(
         find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
     let sealed = old.map_or_else(|| seal(who, value), |old| Ok(old.sealed.clone()))?;
     Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64 })
+}
+
+/// Without the line break that `echo` and editors add.
+pub(crate) fn one_line(value: &[u8]) -> &[u8] {
+    value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(value)
+}
+
+/// `NAME=value` for a process.
+///
+/// # Errors
+/// Why no variable can have this value.
+pub(crate) fn as_variable(name: &str, value: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let pair = [name.as_bytes(), b"=", one_line(value)].concat();
+    if pair.contains(&0) || pair.len() > MAX_ARGUMENT_BYTES || str::from_utf8(&pair).is_err() {
+        return Err("it is not text, or has 128 KiB or more");
+    }
+    Ok(pair)
 }
 
 /// Whether the secret was sealed for an authority that the cell has replaced.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use host::clock;
 use placement::{
     ids::Principal,
-    ledger::{Command, Refusal, RequestStamp, SecretKey},
+    ledger::{Command, Ledger, Refusal, RequestStamp, SecretKey},
 };
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -27,10 +27,38 @@ pub(super) async fn set(
     value: &Secret,
 ) -> Result<Value, ForwardError> {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64".into()))?;
+    check_variables(&services.cell.state(), &key, &value)?;
     // Also if the value is the same here: this node may not be the placer any more.
     let command = secrets::change(&services.cell, &services.identity, key.clone(), &value)?;
     let (_, changed) = propose(services, stamp, command).await?;
     Ok(done(services, stamp, key, changed))
+}
+
+/// Refuses a new value that a job cannot get as its variable: the tasks would be stopped for it, and could not start again.
+fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
+    // The first value restarts nothing.
+    if ledger.secrets.get(key).is_none() {
+        return Ok(());
+    }
+    let needing =
+        ledger.jobs_of(&key.owner).filter(|(_, record)| record.needed_secrets().contains(&key.name));
+    for (name, record) in needing {
+        let Ok(job) = record.job() else { continue };
+        let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
+        let variables = tasks.flat_map(|task| &task.container.files.variables);
+        // Many indexes may have the same variable, and the value may be large.
+        let variables: BTreeSet<_> =
+            variables.filter(|v| v.secret == key.name).map(|v| &v.variable).collect();
+        for variable in variables {
+            if let Err(why) = secrets::as_variable(variable, value) {
+                let message =
+                    format!("this value cannot be the variable {variable} of the job {name}: {why}");
+                let hint = "encode it, for example with base64, or first make the secret a file of that job";
+                return Err(Refusal::new("invalid", message, Some(hint)));
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn remove(

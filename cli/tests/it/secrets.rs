@@ -85,6 +85,9 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
     set(&node, "pw", b"hunter2-pw3");
     assert_eq!(after_signals(&node, 2)["pid"], first["pid"]);
 
+    // The task would be stopped for this value, and could not start with it.
+    let refused = text(set(&node, "key", b"\xff"));
+    assert!(refused.contains("cannot be the variable KEY of the job root/app"), "{refused}");
     set(&node, "key", b"hunter2-key2");
     let second = node.until("app/0", |task| task["state"] == "running" && task["pid"] != first["pid"]);
     let variables = fs::read_to_string(format!("/proc/{}/environ", second["pid"])).unwrap();

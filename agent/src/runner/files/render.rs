@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use placement::job::{
-    document::MAX_ARGUMENT_BYTES,
-    files::{Content, File, Files, Piece, SecretVariable},
-};
+use placement::job::files::{Content, File, Files, Piece, SecretVariable};
 
-use crate::secrets::Value;
+use crate::secrets::{Value, as_variable, one_line};
 
 /// The most bytes in all files and secret variables of a task. They are in the node's memory.
 const MAX_TASK_BYTES: usize = 4 << 20;
@@ -82,21 +79,13 @@ pub(super) fn render(
         rendered.files.push(((*file).clone(), bytes));
     }
     for SecretVariable { variable, secret: name, .. } in &all.variables {
-        let pair = [variable.as_bytes(), b"=", one_line(secret(name)?)].concat();
-        if pair.contains(&0) || pair.len() > MAX_ARGUMENT_BYTES || str::from_utf8(&pair).is_err() {
-            return Err(format!(
-                "the secret {name} cannot be the variable {variable}: it is not text, or has 128 KiB or more; make it a file"
-            ));
-        }
+        let pair = as_variable(variable, secret(name)?).map_err(|why| {
+            format!("the secret {name} cannot be the variable {variable}: {why}; make it a file")
+        })?;
         add(&mut rendered.variables, &pair)?;
         rendered.variables.push(0);
     }
     Ok(rendered)
-}
-
-/// Without the line break that `echo` and editors add.
-fn one_line(value: &[u8]) -> &[u8] {
-    value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(value)
 }
 
 #[cfg(test)]
