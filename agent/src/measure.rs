@@ -165,7 +165,7 @@ impl Known {
                     Err(_) => {}
                 }
             }
-            used.set(DISK, self.disks.used(run, disk, now.cpu_us, now.at_ms));
+            used.set(DISK, self.disks.used((run, &cgroup), disk, now.cpu_us, now.at_ms));
             round.usage.insert(run, used);
             round.strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
             if now.oom_kills > last.map_or(0, |last| last.oom_kills) {

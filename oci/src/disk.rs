@@ -2,18 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
-use std::io;
 use std::os::fd::AsRawFd as _;
+use std::os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _};
 use std::path::Path;
+use std::{fs, io};
 
 use nix::dir::{Dir, Type};
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{Mode, fstatat};
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 
 /// Maximum depth of directories; each level holds a file descriptor.
 const MAX_DEPTH: usize = 512;
 /// An empty file counts as one block, because it takes an inode.
 const MIN_FILE_BYTES: u64 = 4096;
+/// Maximum number of file descriptors of a run that are looked at.
+const MAX_DESCRIPTORS: usize = 20_000;
 
 /// Disk usage in bytes of everything below these directories; a file with several hard links counts once. A missing
 /// directory is empty. Follows no symbolic links: the container owns these directories and may change them meanwhile,
@@ -21,6 +25,24 @@ const MIN_FILE_BYTES: u64 = 4096;
 pub fn used(dirs: &[&Path]) -> u64 {
     let mut seen = BTreeSet::new();
     dirs.iter().map(|dir| below(dir, &mut seen)).sum()
+}
+
+/// Disk usage in bytes of the deleted files of a container's root file system that these processes keep open. [`used`] cannot
+/// find them. Files that are only mapped, and those in volumes, do not count.
+pub fn used_by_deleted(pids: &BTreeSet<i32>) -> u64 {
+    let tables = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
+    let descriptors = tables.flatten().flatten().take(MAX_DESCRIPTORS).map(|entry| entry.path());
+    // The name is asked first: other calls wait for the file's file system, which may be a server that does not answer.
+    let is_deleted = |fd: &Path| {
+        fs::read_link(fd).is_ok_and(|name| name.as_os_str().as_bytes().ends_with(b" (deleted)"))
+            && statfs(fd).is_ok_and(|of| of.filesystem_type() == OVERLAYFS_SUPER_MAGIC)
+    };
+    let mut seen = BTreeSet::new();
+    let files = descriptors.filter(|fd| is_deleted(fd)).filter_map(|fd| fs::metadata(fd).ok());
+    files
+        .filter(|file| file.nlink() == 0 && seen.insert((file.dev(), file.ino())))
+        .map(|file| file.blocks() * 512)
+        .sum()
 }
 
 /// Free space of the file system of `path`, in bytes. A cheap way to notice a change before walking a tree.
@@ -122,8 +144,6 @@ pub(crate) fn hint(error: &io::Error) -> &'static str {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::fs;
-
     use super::*;
 
     #[test]

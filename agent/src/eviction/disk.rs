@@ -2,7 +2,7 @@
 //! old logs first, then evicts the batch and free tasks that have written most.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 
 use super::Snapshots;
 use crate::{
-    machine::{disk, is_disk_short},
+    machine::{cgroup_band, disk, is_disk_short},
     node_handle::NodeHandle,
     runner::Containers,
     volumes::anonymous::AnonymousVolumes,
@@ -114,8 +114,11 @@ impl DiskEvictor {
             self.tasks.borrow().preemptible.iter().map(|task| task.disk_candidate()).collect();
         let ended = |run: &RunId| !candidates.iter().any(|candidate| candidate.run == *run);
         let deleting: Vec<Candidate> = self.evicted.values().filter(|t| ended(&t.run)).cloned().collect();
+        let tree = self.containers.tree.clone();
         let measured = spawn_blocking(move || {
-            measure(&bundles, &anonymous, &mut candidates);
+            let processes =
+                |task: &Candidate| tree.placement(cgroup_band(task.band), &task.run.to_string()).processes();
+            measure(&bundles, &anonymous, processes, &mut candidates);
             candidates
         });
         let mut candidates = measured.await.unwrap_or_default();
@@ -131,13 +134,19 @@ impl DiskEvictor {
 
 /// Measures what each task has written that is deleted with it: its root file system, its log and anonymous volumes. Volumes
 /// that the job names stay.
-fn measure(bundles: &Path, anonymous: &AnonymousVolumes, candidates: &mut [Candidate]) {
+fn measure(
+    bundles: &Path,
+    anonymous: &AnonymousVolumes,
+    processes: impl Fn(&Candidate) -> BTreeSet<i32>,
+    candidates: &mut [Candidate],
+) {
     let until = Instant::now() + MEASURE_TIMEOUT;
     for candidate in candidates {
         if Instant::now() < until {
             let bundle = Bundle::at(bundles.join(candidate.run.to_string()));
             candidate.used =
-                oci::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(candidate.run)]);
+                oci::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(candidate.run)])
+                    + oci::disk::used_by_deleted(&processes(candidate));
         }
         if candidate.used < MIN_WRITTEN {
             candidate.used = 0;
@@ -178,7 +187,7 @@ mod tests {
             since_ms: 0,
         };
         let mut candidates = runs.map(candidate);
-        measure(&bundles, &anonymous, &mut candidates);
+        measure(&bundles, &anonymous, |_| BTreeSet::new(), &mut candidates);
         assert_eq!(candidates.map(|candidate| candidate.used >> 20), [7, 0]);
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use agent_core::event::RunId;
-use oci::bundle::Bundle;
+use oci::{bundle::Bundle, cgroup::Placement};
 
 use crate::volumes::anonymous::AnonymousVolumes;
 
@@ -58,8 +58,14 @@ impl Disks {
         self.free = oci::disk::free(&self.bundles).unwrap_or(0);
     }
 
-    /// Bytes that a run has written and not removed, as of the last walk. `most`: its limit.
-    pub(super) fn used(&mut self, run: RunId, most: Option<u64>, cpu_us: Option<u64>, now_ms: u64) -> u64 {
+    /// Bytes that a run has written and not freed, as of the last walk. `most`: its limit.
+    pub(super) fn used(
+        &mut self,
+        (run, cgroup): (RunId, &Placement),
+        most: Option<u64>,
+        cpu_us: Option<u64>,
+        now_ms: u64,
+    ) -> u64 {
         if let Some(last) = self.runs.get(&run)
             && !last.is_due(most, cpu_us, now_ms, self.free)
         {
@@ -67,7 +73,8 @@ impl Disks {
         }
         let bundle = Bundle::at(self.bundles.join(run.to_string()));
         let began = Instant::now();
-        let used = oci::disk::used(&[&bundle.upper(), &bundle.log(), &self.anonymous.copy_dir(run)]);
+        let used = oci::disk::used(&[&bundle.upper(), &bundle.log(), &self.anonymous.copy_dir(run)])
+            + oci::disk::used_by_deleted(&cgroup.processes());
         let took = began.elapsed().as_millis() as u64;
         let pause = match most {
             Some(_) => MIN_LIMITED_INTERVAL_MS.max(took * LIMITED_PAUSE_FACTOR),

@@ -113,6 +113,17 @@ fn a_task_that_exceeds_its_disk_limit_is_stopped() {
     node.until("web/0", |task| task["state"] == "running");
 }
 
+#[test]
+fn a_deleted_file_that_is_open_counts_for_the_disk_limit() {
+    let node = Node::start("cpu=2,memory=1GiB,disk=4GiB");
+    // The file has no name while it grows.
+    let script = "exec 3>/f; /busybox rm /f; /busybox dd if=/dev/zero bs=1M count=4 >&3; /busybox sleep 600";
+    let task = "image = 'file:///bin/busybox'\ndisk = '2MiB'\ngrace = '0s'";
+    let job = format!("name = 'a'\nkind = 'batch'\nretries = 0\n[task]\n{task}");
+    let run = node.run(&format!("{job}\ncommand = ['/busybox', 'sh', '-c', '{script}']"));
+    assert_eq!(node.task("a/0")["exit"]["cause"], "disk", "{run:?}");
+}
+
 /// A task that reaches its limit, and a limit that is lowered below the current usage.
 #[test]
 fn a_task_is_killed_at_its_memory_limit_but_never_by_a_lower_limit() {
