@@ -19,7 +19,12 @@ const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 /// Whether [`Decompressed`] would decompress a file that begins with these bytes.
 pub(crate) fn is_compressed(start: &[u8]) -> bool {
-    start.starts_with(&GZIP) || start.starts_with(&ZSTD)
+    start.starts_with(&GZIP) || is_zstd(start)
+}
+
+/// A stream may also begin with a skippable frame (RFC 8878, 3.1.2), as those of `pzstd` do.
+fn is_zstd(start: &[u8]) -> bool {
+    start.starts_with(&ZSTD) || matches!(start, [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
 }
 
 /// The archive in a blob: plain, gzip or zstd. The format is detected by the first bytes, since media types are often
@@ -56,7 +61,7 @@ impl<'a> Decompressed<'a> {
         let mut blob = BufReader::with_capacity(BUFFER_BYTES, hashed);
         let decoder = match blob.fill_buf()? {
             start if start.starts_with(&GZIP) => Decoder::Gzip(Box::new(MultiGzDecoder::new(blob))),
-            start if start.starts_with(&ZSTD) => Decoder::Zstd(zstd::Decoder::with_buffer(blob)?),
+            start if is_zstd(start) => Decoder::Zstd(zstd::Decoder::with_buffer(blob)?),
             _ => Decoder::Plain(blob),
         };
         Ok(Self { decoder, hasher: Hasher::default(), limit, left: limit, target: None })

@@ -16,6 +16,8 @@ pub enum Error {
     NotAFile { path: PathBuf },
     #[error("{} is not an image: it has neither index.json (OCI layout) nor manifest.json (docker save)", path.display())]
     NotAnImage { path: PathBuf },
+    #[error("{} is compressed with {program}, and covey reads only gzip and zstd: first run `{program} -d` on it", path.display())]
+    Compression { path: PathBuf, program: &'static str },
     #[error("{}: {fault}", path.display())]
     Archive { path: PathBuf, fault: Fault },
     #[error("{}, entry {entry}: {fault}", path.display())]

@@ -20,6 +20,9 @@ const MAX_MEMBERS: u64 = 100_000;
 /// Maximum size of a decompressed archive.
 const MAX_ARCHIVE_BYTES: u64 = 256 << 30;
 const MAX_LINKS: usize = 8;
+/// The magic numbers of formats that covey does not decompress, each with the program that does.
+const OTHER_COMPRESSIONS: [(&[u8], &str); 3] =
+    [(b"\xfd7zX", "xz"), (b"BZh", "bzip2"), (b"\x04\x22\x4d\x18", "lz4")];
 
 pub(super) struct Files {
     pub(super) path: PathBuf,
@@ -71,7 +74,10 @@ impl Files {
             file = decompress(path, file, plain.path())?;
             temp = Some(plain);
         }
-        let members = members(path, &file)?;
+        let members = members(path, &file).map_err(|error| {
+            let other = OTHER_COMPRESSIONS.iter().find(|(start, _)| magic.starts_with(start));
+            other.map_or(error, |&(_, program)| Error::Compression { path: path.to_owned(), program })
+        })?;
         Ok(Self { path: path.to_owned(), kind: Kinds::Archive { file, members, _temp: temp } })
     }
 

@@ -32,7 +32,8 @@ fn from_every_form_of_a_layout() {
     let files = sound("hello:1").files();
     let mut digests = Vec::new();
     let tar = files.tar();
-    for bytes in [tar.clone(), gzip(&tar), zstd(&tar)] {
+    let after_skippable_frame = [&b"\x50\x2a\x4d\x18\x01\0\0\0x"[..], &zstd(&tar)].concat();
+    for bytes in [tar.clone(), gzip(&tar), zstd(&tar), after_skippable_frame] {
         let world = World::new();
         let mut progress = Vec::new();
         let path = world.dir.path().join("image");
@@ -50,6 +51,15 @@ fn from_every_form_of_a_layout() {
     let images = layout::load(&world.store, &dir, None, &mut |_, _| {}).unwrap();
     digests.push(images[0].digest);
     assert!(digests.iter().all(|digest| *digest == digests[0]));
+}
+
+#[test]
+fn a_compression_that_is_not_supported_is_named() {
+    let world = World::new();
+    let path = world.dir.path().join("image");
+    fs::write(&path, [&b"\xfd7zXZ\0"[..], &[7; 1024]].concat()).unwrap();
+    let error = layout::load(&world.store, &path, None, &mut |_, _| {}).unwrap_err().to_string();
+    assert!(error.ends_with("first run `xz -d` on it"), "{error}");
 }
 
 fn check(store: &Store, digest: &Digest) {
