@@ -346,11 +346,18 @@ pub(crate) fn valid_name(name: &str) -> Result<String, IdentityError> {
     if is_node(name) { Ok(name.to_string()) } else { Err(IdentityError::Name(name.to_string())) }
 }
 
-/// The host's name up to the first dot, or `node` if that is not a valid node name.
+/// The default name of this node.
 pub(crate) fn host_name() -> String {
     let host = nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
-    let first = host.split('.').next().unwrap_or_default();
-    valid_name(first).unwrap_or_else(|_| "node".to_string())
+    name_of_host(&host)
+}
+
+/// A host's name up to the first dot, with `-` for other characters than letters and digits, and after `node-` if it begins with
+/// a digit. `node` if that is no valid name either.
+fn name_of_host(host: &str) -> String {
+    let first = host.split('.').next().unwrap_or_default().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let first = first.trim_matches('-');
+    valid_name(first).or_else(|_| valid_name(&format!("node-{first}"))).unwrap_or_else(|_| "node".to_string())
 }
 
 #[cfg(test)]

@@ -183,3 +183,9 @@ fn the_file_is_as_it_was() {
     let added = r#""certificate":"C","authority":"A","admitted":{"cell":1,"index":9},"members":["10.0.0.1:7411"],"removed":"30"}"#;
     assert!(text.ends_with(added), "{text}");
 }
+
+#[test]
+fn hosts_whose_names_are_no_node_names_still_get_different_ones() {
+    let hosts = ["Web1.example.org", "rpi_node1", "_rpi_node2_", "10-0-0-5.example.org", ""];
+    assert_eq!(hosts.map(name_of_host), ["Web1", "rpi-node1", "rpi-node2", "node-10-0-0-5", "node"]);
+}
