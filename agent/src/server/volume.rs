@@ -105,7 +105,7 @@ async fn ask(
     let me = services.cell.me();
     for node in nodes.iter().copied().filter(|node| *node != me) {
         if !services.cell.peers.is_alive(node) {
-            answers.missing.push((services.cell.name(node), "it is not here".into()));
+            answers.missing.push((services.cell.name(node), "it is gone".into()));
             continue;
         }
         let (peers, question) =
@@ -208,7 +208,8 @@ fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) 
                 of.index,
                 silent.join("; ")
             );
-            Refusal::new("unreachable", message, hint)
+            let hint = "repeat it when all nodes answer; `covey node rm NODE` forgets one that never returns, with its volumes";
+            Refusal::new("unreachable", message, Some(hint))
         }
     }
 }
