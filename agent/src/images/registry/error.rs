@@ -1,6 +1,6 @@
 //! Errors of registries. No message contains a URL (some include keys) or a secret.
 
-use std::{error::Error, path::PathBuf, time::Duration};
+use std::{error::Error, io, path::PathBuf, time::Duration};
 
 use serde::Deserialize;
 
@@ -23,6 +23,10 @@ pub enum RegistryError {
         if *.plain_http { " (plain HTTP)" } else { "" }
     )]
     Unreachable { registry: String, plain_http: bool, why: String },
+    #[error(
+        "registry {registry} does not speak TLS. To use plain HTTP, put `registry.insecure = [\"{registry}\"]` into /etc/covey/agent.toml of each node, and restart the agents"
+    )]
+    NoTls { registry: String },
     #[error(
         "registry {registry} did not answer within {} s. Check it and the network, or load the image from a file",
         response_timeout.as_secs_f32()
@@ -123,6 +127,9 @@ impl RequestFailure {
             RequestFailure::Credentials(error) => {
                 RegistryError::Credentials { registry, why: error.to_string() }
             }
+            RequestFailure::Http(error) if !plain_http && is_not_tls(&error) => {
+                RegistryError::NoTls { registry }
+            }
             RequestFailure::Http(error) => {
                 let error = error.without_url();
                 let why = causes(&error);
@@ -157,6 +164,18 @@ impl RequestFailure {
                 }
             }
         }
+    }
+}
+
+/// Whether the answer to a TLS handshake was something else than TLS.
+fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
+    if let Some(rustls::Error::InvalidMessage(kind)) = error.downcast_ref() {
+        return matches!(kind, rustls::InvalidMessage::InvalidContentType);
+    }
+    // The `source` of an I/O error leaves out the error that it wraps.
+    match error.downcast_ref().and_then(io::Error::get_ref) {
+        Some(wrapped) => is_not_tls(wrapped),
+        None => error.source().is_some_and(is_not_tls),
     }
 }
 
