@@ -12,6 +12,7 @@ mod member_events;
 pub mod node;
 pub mod offline;
 mod open;
+mod own_address;
 mod own_ports;
 pub mod placer;
 pub mod raft_transport;
@@ -86,7 +87,9 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
         crate::standby::assume_large_from(members);
     }
 
-    let agent = assemble(&config, open(&config).await?)?;
+    let opened = open(&config).await?;
+    let new_address = own_address::changed(&config, opened.addr.ip(), opened.seeds.clone());
+    let agent = assemble(&config, opened)?;
     let Started { running, report, requests, left, new_role, mut duplicate, mut next_binary } =
         agent.start(&config, &supervisor);
     ready(report);
@@ -95,6 +98,7 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
             _ = interrupt.recv() => End::Told,
             () = left.notified() => End::Left,
     () = new_role.notified() => End::NewRole(config.exe.clone()),
+            address = new_address => End::NewAddress(config.exe.clone(), address),
             Ok(met) = duplicate.wait_for(Option::is_some) => met.map_or(End::Told, End::DuplicateNode),
             Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
             Some(why) = failures.recv() => End::Fault(why),

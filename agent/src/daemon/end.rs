@@ -1,6 +1,11 @@
 //! The causes of an agent's end, and its last steps.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use gossip::driver::Driver;
 use ledger::LedgerHandle;
@@ -34,6 +39,8 @@ pub(super) enum End {
     Upgrade(PathBuf),
     /// The node was promoted or demoted. The same binary, at this path, starts again in this process.
     NewRole(PathBuf),
+    /// The machine has this new address. The same binary starts again, as for a new role.
+    NewAddress(PathBuf, IpAddr),
     /// The node has left its cell.
     Left,
     /// Another agent with this node's key started earlier, at this address.
@@ -66,6 +73,9 @@ impl End {
             End::Told => "stopped on request; containers keep running",
             End::Upgrade(_) => "stopped for an upgrade; containers keep running",
             End::NewRole(_) => "restarts with its new role; containers keep running",
+            End::NewAddress(_, address) => {
+                &format!("restarts with the machine's new address {address}; containers keep running")
+            }
             End::Left => "this node has left the cell",
             End::DuplicateNode(_) => {
                 "another agent with this node's key started earlier; the containers here are ended"
@@ -101,7 +111,7 @@ impl Running {
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;
         let _ = timeout(WRITE_TIMEOUT, journal.history().close()).await;
-        let stays = matches!(end, End::Told | End::Upgrade(_) | End::NewRole(_) | End::Fault(_)) && !dev;
+        let stays = !matches!(end, End::Left | End::DuplicateNode(_)) && !dev;
         if let End::Left = end {
             let _ = spawn_blocking(move || driver.leave()).await;
         }
@@ -136,7 +146,7 @@ impl Running {
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, true), path })
             }
-            End::NewRole(path) => {
+            End::NewRole(path) | End::NewAddress(path, _) => {
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, false), path })
             }

@@ -67,6 +67,8 @@ pub(super) struct Opened {
     pub(super) inbox: UnboundedReceiver<NodeMsg>,
     pub(super) driver: Driver,
     pub(super) addr: SocketAddr,
+    /// The last known addresses of other nodes.
+    pub(super) seeds: Vec<SocketAddr>,
     pub(super) cell: Cell,
     pub(super) copy: LedgerCopy,
     pub(super) journal: Journal,
@@ -108,7 +110,8 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let node = NodeHandle::new(to_node);
     let (store, mut state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
     warnings.extend(own_ports::take_back(config, &tree));
-    let (driver, addr) = driver(config, &dir, &identity, state.epoch)?;
+    let seeds = seeds(config, &dir, &identity);
+    let (driver, addr) = driver(config, &identity, seeds.clone(), state.epoch)?;
     let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone())
         .with_suspects(driver.suspects.clone());
     peers.remember(identity.node, addr);
@@ -134,6 +137,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
         inbox,
         driver,
         addr,
+        seeds,
         cell,
         copy,
         journal,
@@ -237,16 +241,22 @@ pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, Ag
     Ok(join::join(dir, &config.join, &token, name, cell, setback).await?)
 }
 
-/// Opens the UDP port, and contacts the other nodes at their last addresses.
+/// The last known addresses of other nodes. Those of the loopback come last: a node without a network has reported one.
+fn seeds(config: &Config, dir: &DataDir, identity: &Identity) -> Vec<SocketAddr> {
+    let mut seeds = member_events::kept(dir);
+    seeds.extend(identity.members.iter().copied());
+    seeds.extend(addresses(&config.join));
+    seeds.sort_by_key(|seed| seed.ip().is_loopback());
+    seeds
+}
+
+/// Opens the UDP port, and contacts the other nodes at the addresses `greet`.
 fn driver(
     config: &Config,
-    dir: &DataDir,
     identity: &Identity,
+    greet: Vec<SocketAddr>,
     epoch: u64,
 ) -> Result<(Driver, SocketAddr), AgentError> {
-    let mut greet = member_events::kept(dir);
-    greet.extend(identity.members.iter().copied());
-    greet.extend(addresses(&config.join));
     let advertise = config.advertise.unwrap_or_else(|| reachable(config.listen, &greet));
     let settings = Settings {
         me: identity.credentials()?,
@@ -269,7 +279,7 @@ fn addresses(names: &[String]) -> Vec<SocketAddr> {
 
 /// The address at which other nodes reach this agent. If it listens on all addresses, that is the source
 /// address of the route to the other nodes.
-fn reachable(listen: SocketAddr, others: &[SocketAddr]) -> SocketAddr {
+pub(super) fn reachable(listen: SocketAddr, others: &[SocketAddr]) -> SocketAddr {
     if !listen.ip().is_unspecified() {
         return listen;
     }

@@ -21,6 +21,7 @@ mod http;
 mod identity;
 mod limits;
 mod monitoring;
+mod node_network;
 mod once;
 mod orphans;
 mod power;
