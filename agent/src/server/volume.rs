@@ -104,7 +104,7 @@ async fn ask(
     let (cell, me, mut answers) = (&services.cell, services.cell.me(), Answers::default());
     let (alive, dead): (Vec<_>, Vec<_>) =
         nodes.iter().copied().filter(|node| *node != me).partition(|node| cell.peers.is_alive(*node));
-    answers.missing.extend(dead.into_iter().map(|node| (cell.name(node), "it is not here".into())));
+    answers.missing.extend(dead.into_iter().map(|node| (cell.name(node), "it is gone".into())));
     let patience = if remove { DELETE_TIMEOUT } else { SEARCH_TIMEOUT };
     let mut asked = cell.peers.ask_each(alive, &PeerRequest::Volumes { of: of.clone(), remove }, patience);
     if nodes.contains(&me) {
@@ -199,7 +199,8 @@ fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) 
                 of.index,
                 silent.join("; ")
             );
-            Refusal::new("unreachable", message, hint)
+            let hint = "repeat it when all nodes answer; `covey node rm NODE` forgets one that never returns, with its volumes";
+            Refusal::new("unreachable", message, Some(hint))
         }
     }
 }
