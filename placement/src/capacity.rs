@@ -107,10 +107,6 @@ impl FreeCapacity {
         };
         wanted.0.iter().map(of).find(|(_, amount, here)| amount > here)
     }
-
-    pub fn capacity(&self) -> &Resources {
-        &self.capacity
-    }
 }
 
 #[cfg(test)]

@@ -10,13 +10,11 @@ use core::cmp::Ordering;
 
 use crate::{
     capacity::FreeCapacity,
-    ids::NodeId,
     image::is_same_value,
-    job::{Band, Constraint, Job, Op, Template},
+    job::{Band, Constraint, Job, Op},
     node::{ROLE, TAINT, WORKER},
     obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
-    task::Report,
-    view::{NodeStatus, NodeView, View},
+    view::{NodeStatus, NodeView},
 };
 
 /// Nodes assign ports from 20000 to 31999.
@@ -30,62 +28,17 @@ pub fn max_tasks_per_node(band: Band) -> usize {
     if band.is_prod() { 2_000 } else { 1_000 }
 }
 
-/// A node with its free capacity. It answers questions about one node; the planner searches all nodes in a `table`.
-#[derive(Debug, Clone)]
-pub struct CandidateNode<'a> {
-    pub id: NodeId,
-    pub node: &'a NodeView,
-    pub free: FreeCapacity,
-    ports: u32,
-}
-
-/// Every node of the view, ordered by id.
-pub fn candidates(view: &View) -> Vec<CandidateNode<'_>> {
-    view.nodes.iter().map(|(id, node)| CandidateNode::new(*id, node)).collect()
-}
-
-impl<'a> CandidateNode<'a> {
-    pub fn new(id: NodeId, node: &'a NodeView) -> Self {
-        CandidateNode { id, node, free: node.free_capacity(), ports: node.used_ports() }
-    }
-
-    pub(crate) fn used_ports(&self) -> u32 {
-        self.ports
-    }
-
-    /// Whether the node has enough free resources and ports. This changes while a plan is made.
-    pub fn fits(&self, band: Band, task: &Template) -> bool {
-        self.free.reserved_from(band).is_none()
-            && self.free.first_shortage(band, &task.limit).is_none()
-            && self.ports + task.ports.len() as u32 <= MAX_PORTS_PER_NODE
-    }
-
-    pub fn allocate(&mut self, band: Band, task: &Template) {
-        self.free.allocate(band, &task.limit);
-        self.ports += task.ports.len() as u32;
-    }
-
-    /// Releases the resources of a copy, as if it had ended.
-    pub fn release(&mut self, copy: &Report) {
-        self.free.release(copy.band, &copy.limit, &copy.reservation);
-        self.ports = self.ports.saturating_sub(copy.ports.len() as u32);
-    }
-
-    /// Why the node accepts no task of the band now, whatever the task needs.
-    pub fn unavailable(&self, band: Band) -> Option<Infeasible> {
-        match self.node.status {
-            NodeStatus::Live if self.node.draining => Some(Infeasible::Draining),
+impl NodeView {
+    /// Why the node accepts no task of the band now, whatever the task needs. `free`: its [`NodeView::free_capacity`].
+    pub fn unavailable(&self, band: Band, free: &FreeCapacity) -> Option<Infeasible> {
+        match self.status {
+            NodeStatus::Live if self.draining => Some(Infeasible::Draining),
             NodeStatus::Live if self.has_most_tasks(band) => {
-                let capacity = max_tasks_per_node(band) as u64;
-                Some(Infeasible::InsufficientResource {
-                    resource: TASKS.into(),
-                    wanted: 1,
-                    free: 0,
-                    capacity,
-                })
+                let (resource, capacity) = (TASKS.into(), max_tasks_per_node(band) as u64);
+                Some(Infeasible::InsufficientResource { resource, wanted: 1, free: 0, capacity })
             }
             NodeStatus::Live => {
-                let (resource, reserved) = self.free.reserved_from(band)?;
+                let (resource, reserved) = free.reserved_from(band)?;
                 Some(Infeasible::ReservedForProd { resource: resource.to_string(), reserved })
             }
             NodeStatus::NotReported => Some(Infeasible::NotReported),
@@ -96,60 +49,8 @@ impl<'a> CandidateNode<'a> {
 
     /// One plan may offer more. The node refuses those.
     fn has_most_tasks(&self, band: Band) -> bool {
-        let (tasks, most) =
-            (&self.node.tasks, max_tasks_per_node(band).saturating_sub(self.node.offers.len()));
+        let (tasks, most) = (&self.tasks, max_tasks_per_node(band).saturating_sub(self.offers.len()));
         tasks.len() >= most && tasks.values().filter(|copy| copy.state.holds_resources()).count() >= most
-    }
-
-    /// Whether the node accepts tasks of the job now, if it has enough free capacity.
-    pub fn is_open(&self, job: &Job) -> bool {
-        self.unavailable(job.band).is_none() && job.allows(|label| self.label(label))
-    }
-
-    /// Everything that keeps a task of the job from the node, so that it can be mended at once.
-    pub fn obstacles(&self, job: &Job, task: &Template) -> Vec<Infeasible> {
-        let unavailable = self.unavailable(job.band);
-        let mut all = Vec::from_iter(unavailable.clone());
-        if self.node.info.is_none() || self.node.status == NodeStatus::Gone {
-            // What it will have when it comes back is not known.
-            return all;
-        }
-        all.extend(job.unmet_on(self.node));
-        let reserved = |short: &Infeasible| match (short, &unavailable) {
-            (
-                Infeasible::InsufficientResource { resource, .. },
-                Some(Infeasible::ReservedForProd { resource: reserved, .. }),
-            ) => resource == reserved,
-            _ => false,
-        };
-        all.extend(self.shortages(job.band, task).into_iter().filter(|short| !reserved(short)));
-        all
-    }
-
-    /// The node's value of a label.
-    pub fn label(&self, label: &str) -> Option<&str> {
-        self.node.label(label)
-    }
-
-    /// All resources of which the node has too little for the task.
-    pub fn shortages(&self, band: Band, task: &Template) -> Vec<Infeasible> {
-        let amounts =
-            task.limit.0.iter().map(|(name, wanted)| (name, *wanted, self.free.available(band, name)));
-        let mut reasons: Vec<Infeasible> = amounts
-            .filter(|(_, wanted, free)| wanted > free)
-            .map(|(name, wanted, free)| Infeasible::InsufficientResource {
-                resource: name.clone(),
-                wanted,
-                free,
-                capacity: self.free.capacity().get(name),
-            })
-            .collect();
-        let (wanted, free) =
-            (task.ports.len() as u64, u64::from(MAX_PORTS_PER_NODE.saturating_sub(self.ports)));
-        if wanted > free {
-            reasons.push(Infeasible::InsufficientPorts { wanted, free });
-        }
-        reasons
     }
 }
 

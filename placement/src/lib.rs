@@ -31,7 +31,7 @@ pub mod text;
 pub mod time;
 pub mod timed;
 pub mod view;
-pub mod volume_affinity;
+mod volume_affinity;
 pub mod voters;
 pub mod whatif;
 pub mod why;

@@ -249,16 +249,12 @@ impl Allocations {
 
     /// The sum of all limits.
     pub fn limits(&self) -> Resources {
-        let mut sum = Resources::default();
-        self.bands.values().for_each(|b| sum.add(&b.limit));
-        sum
+        self.bands.values().map(|band| &band.limit).sum()
     }
 
     /// The sum of all reservations.
     pub fn reserved(&self) -> Resources {
-        let mut sum = Resources::default();
-        self.bands.values().for_each(|b| sum.add(&b.reservation));
-        sum
+        self.bands.values().map(|band| &band.reservation).sum()
     }
 
     /// What is free for new tasks.

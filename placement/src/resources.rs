@@ -83,3 +83,11 @@ impl<'a> FromIterator<(&'a str, u64)> for Resources {
         Resources(items.into_iter().map(|(name, amount)| (name.to_string(), amount)).collect())
     }
 }
+
+impl<'a> core::iter::Sum<&'a Resources> for Resources {
+    fn sum<I: Iterator<Item = &'a Resources>>(all: I) -> Self {
+        let mut sum = Resources::default();
+        all.for_each(|one| sum.add(one));
+        sum
+    }
+}

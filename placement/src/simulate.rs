@@ -137,13 +137,7 @@ impl Outcome {
                 .filter(lacks_other)
                 .fold(0.0, |sum, (_, free)| sum + free.get(name) as f64)
         };
-        let capacity = sum(nodes.iter().map(|node| &node.capacity));
+        let capacity: Resources = nodes.iter().map(|node| &node.capacity).sum();
         capacity.0.iter().map(|(name, all)| (name.clone(), stranded(name) / (*all).max(1) as f64)).collect()
     }
-}
-
-fn sum<'a>(all: impl Iterator<Item = &'a Resources>) -> Resources {
-    let mut sum = Resources::default();
-    all.for_each(|one| sum.add(one));
-    sum
 }

@@ -27,7 +27,7 @@ pub(crate) use self::{
 };
 use crate::{
     capacity::is_reclaimable,
-    feasible::{CandidateNode, MAX_PORTS_PER_NODE},
+    feasible::MAX_PORTS_PER_NODE,
     ids::NodeId,
     job::Band,
     node::TAINT,
@@ -272,17 +272,17 @@ impl Table {
     }
 
     fn read(&mut self, row: usize, node: &NodeView) {
-        let candidate = CandidateNode::new(self.rows[row].id, node);
+        let (free, used_ports) = (node.free_capacity(), node.used_ports());
         let (block, bit) = self.place(row);
         let set = |rows: &mut u64, is_in: bool| *rows = *rows & !bit | if is_in { bit } else { 0 };
         for (side, band) in BAND_OF.into_iter().enumerate() {
-            let unavailable = candidate.unavailable(band);
+            let unavailable = node.unavailable(band, &free);
             set(&mut self.blocks[block].open[side], unavailable.is_none());
             self.rows[row].unavailable[side] = unavailable;
             for (at, column) in self.columns.iter_mut().enumerate() {
                 let held = match at {
-                    PORTS => u64::from(candidate.used_ports()),
-                    _ => candidate.free.held(band, &column.name),
+                    PORTS => u64::from(used_ports),
+                    _ => free.held(band, &column.name),
                 };
                 column.free[side][row] = column.capacity[row] - amount(held);
             }

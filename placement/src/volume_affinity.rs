@@ -9,7 +9,6 @@ use alloc::{
 };
 
 use crate::{
-    feasible::CandidateNode,
     ids::JobKey,
     job::{Kind, Template},
     obstacle::Infeasible,
@@ -18,27 +17,18 @@ use crate::{
 
 /// Where the volumes of an index are.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct VolumeAffinity {
-    /// Position of the only candidate on which it may start. None: any.
-    pub node: Option<usize>,
+pub(crate) struct VolumeAffinity {
+    /// Position of the only node on which it may start. None: any.
+    pub(crate) node: Option<usize>,
     /// The name of a volume there.
     volume: String,
     /// Set if newer data is on a node that is gone. A sentence.
-    pub data_loss: Option<String>,
+    pub(crate) data_loss: Option<String>,
 }
 
 impl VolumeAffinity {
-    pub fn find(
-        candidates: &[CandidateNode<'_>],
-        job: &JobKey,
-        index: u32,
-        task: &Template,
-    ) -> VolumeAffinity {
-        VolumeAffinity::among(candidates.iter().map(|candidate| candidate.node).enumerate(), job, index, task)
-    }
-
-    /// The same for some nodes with their positions. They must include all that have volumes of the index.
-    pub fn among<'n>(
+    /// Looks at some nodes with their positions. They must include all that have volumes of the index.
+    pub(crate) fn among<'n>(
         nodes: impl Iterator<Item = (usize, &'n NodeView)> + Clone,
         job: &JobKey,
         index: u32,
@@ -100,13 +90,8 @@ impl VolumeAffinity {
         self.node.is_none() && self.data_loss.is_none()
     }
 
-    /// Whether the index may start on this candidate.
-    pub fn allows(&self, at: usize) -> bool {
-        self.node.is_none_or(|node| node == at)
-    }
-
     /// The reason why it may start on one node only.
-    pub fn obstacle(&self) -> Infeasible {
+    pub(crate) fn obstacle(&self) -> Infeasible {
         Infeasible::Volume { volume: self.volume.clone() }
     }
 }

@@ -399,11 +399,8 @@ impl Ledger {
 
     /// What the quotas of production and monitoring promise together.
     pub fn promised(&self) -> Resources {
-        let mut sum = Resources::default();
         let prod = self.quotas.values().flatten().filter(|(band, _)| band.is_prod());
-        prod.filter(|(_, quota)| !quota.has_expired(self.clock_ms))
-            .for_each(|(_, quota)| sum.add(&quota.limits));
-        sum
+        prod.filter(|(_, quota)| !quota.has_expired(self.clock_ms)).map(|(_, quota)| &quota.limits).sum()
     }
 
     fn promised_without(&self, owner: &str, band: Band) -> Resources {

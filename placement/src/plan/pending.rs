@@ -73,12 +73,4 @@ impl PendingTasks {
     pub fn keys(&self) -> impl Iterator<Item = TaskKey> {
         self.ranges().flat_map(|(uid, indexes, _)| indexes.map(move |index| TaskKey { uid, index }))
     }
-
-    /// Each pending task of a job.
-    pub fn of_job(&self, uid: Uid) -> impl Iterator<Item = (TaskKey, &Pending)> {
-        let each = move |(indexes, pending): (Range<u32>, _)| {
-            indexes.map(move |index| (TaskKey { uid, index }, pending))
-        };
-        self.ranges_of(uid).flat_map(each)
-    }
 }

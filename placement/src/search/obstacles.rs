@@ -1,4 +1,4 @@
-//! Why a class has no place: what `CandidateNode::obstacles` says of each node, computed for whole blocks.
+//! Why a class has no place: all that keeps it from each node, computed for whole blocks.
 
 use alloc::{string::ToString, sync::Arc, vec::Vec};
 

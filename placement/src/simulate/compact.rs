@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use sha2::{Digest, Sha256};
 
-use super::{Node, Policy, Task, place, sum};
+use super::{Node, Policy, Task, place};
 use crate::resources::Resources;
 
 /// So many of 1,000 tasks may stay pending.
@@ -61,7 +61,7 @@ pub fn compact(
 
 /// What the tasks ask of each resource, without the `may_wait` that ask most of it.
 fn volume(tasks: &[Task], may_wait: usize) -> Resources {
-    let mut volume = sum(tasks.iter().map(|task| &task.limit));
+    let mut volume: Resources = tasks.iter().map(|task| &task.limit).sum();
     for (name, all) in &mut volume.0 {
         let mut amounts: Vec<u64> = tasks.iter().map(|task| task.limit.get(name)).collect();
         amounts.sort_unstable();

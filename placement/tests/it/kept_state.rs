@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use placement::{
-    feasible::{CandidateNode, candidates, satisfies},
+    capacity::FreeCapacity,
+    feasible::satisfies,
     ids::NodeId,
     job::{Band, Job, Kind, update::Share},
     node::PredictedUsage,
@@ -106,18 +107,17 @@ fn change(cell: &mut Cell, random: &mut Random) {
 }
 
 /// What is stranded on a node, by the definition in docs/placement.md.
-fn stranded(node: &CandidateNode<'_>, band: Band, all: &Resources) -> f64 {
-    let [cpu, memory] =
-        [CPU, MEMORY].map(|name| node.free.available(band, name) as f64 / all.get(name) as f64);
+fn stranded(free: &FreeCapacity, band: Band, all: &Resources) -> f64 {
+    let [cpu, memory] = [CPU, MEMORY].map(|name| free.available(band, name) as f64 / all.get(name) as f64);
     cpu + memory - 2.0 * cpu.min(memory)
 }
 
 /// Checks each offer of a new job against all nodes, up to the first that has victims.
 fn check_choices(cell: &mut Cell, job: &Job) {
     let offers = cell.plan().offers;
-    let (mut nodes, mut all, mut chosen) =
-        (candidates(&cell.view), Resources::default(), Vec::<usize>::new());
-    nodes.iter().for_each(|node| all.add(node.free.capacity()));
+    let (nodes, mut chosen) = (Vec::from_iter(cell.view.nodes.values()), Vec::<usize>::new());
+    let mut free: Vec<_> = nodes.iter().map(|node| node.free_capacity()).collect();
+    let all: Resources = nodes.iter().filter_map(|node| Some(&node.info.as_ref()?.capacity)).sum();
     let mut labels = if job.spread.is_empty() {
         ["zone", "rack", "node"].map(String::from).into()
     } else {
@@ -125,7 +125,8 @@ fn check_choices(cell: &mut Cell, job: &Job) {
     };
     labels.sort_by_key(|label| nodes.iter().map(|node| node.label(label)).collect::<BTreeSet<_>>().len());
     for index in 0..job.count {
-        let rank = |node: &CandidateNode<'_>| {
+        let rank = |at: usize| {
+            let (node, free) = (nodes[at], &free[at]);
             let unmet: u32 = job
                 .prefer
                 .iter()
@@ -135,31 +136,33 @@ fn check_choices(cell: &mut Cell, job: &Job) {
             let beside = |label: &String| {
                 chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count()
             };
-            let mut after = node.clone();
-            after.allocate(job.band, &job.task);
+            let mut after = free.clone();
+            after.allocate(job.band, &job.task.limit);
             let order = (
                 unmet,
-                node.free.first_shortage(Band::Free, &job.task.limit).is_some(),
+                free.first_shortage(Band::Free, &job.task.limit).is_some(),
                 labels.iter().map(beside).collect::<Vec<_>>(),
             );
             let band = if order.1 { job.band } else { Band::Free };
-            (order, stranded(&after, band, &all) - stranded(node, band, &all))
+            (order, stranded(&after, band, &all) - stranded(free, band, &all))
         };
-        let fits = |node: &&CandidateNode<'_>| {
+        let fits = |at: &usize| {
+            let (node, free) = (nodes[*at], &free[*at]);
             let beside =
                 |label| chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count();
-            node.is_open(job)
-                && node.fits(job.band, &job.task)
+            node.unavailable(job.band, free).is_none()
+                && job.allows(|label| node.label(label))
+                && free.first_shortage(job.band, &job.task.limit).is_none()
                 && job.max_per.iter().all(|(label, most)| beside(label) < *most as usize)
         };
-        let best = nodes.iter().filter(fits).map(rank).min_by(|a, b| a.partial_cmp(b).unwrap());
+        let best = (0..nodes.len()).filter(fits).map(rank).min_by(|a, b| a.partial_cmp(b).unwrap());
         let offer = offers.get(index as usize).filter(|offer| offer.victims.is_empty());
         assert_eq!(best.is_some(), offer.is_some());
         let Some((best, offer)) = best.zip(offer) else { return };
         let at = offer.node.0 as usize;
-        let taken = rank(&nodes[at]);
-        assert!(fits(&&nodes[at]) && taken.0 == best.0 && taken.1 - best.1 < 1e-6, "{taken:?}, not {best:?}");
-        nodes[at].allocate(job.band, &job.task);
+        let taken = rank(at);
+        assert!(fits(&at) && taken.0 == best.0 && taken.1 - best.1 < 1e-6, "{taken:?}, not {best:?}");
+        free[at].allocate(job.band, &job.task.limit);
         chosen.push(at);
     }
 }
