@@ -5,31 +5,12 @@ use std::path::{Path, PathBuf};
 
 use crate::cgroup::{Band, Placement, Tree, UNIFIED, read_keyed, read_number, read_record};
 
-/// A sample. A value that the host does not provide is 0 (`None` for a limit).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
-    /// Total CPU time, in microseconds.
-    pub cpu_usage_us: u64,
-    /// Total time for which the CPU quota throttled it, in microseconds.
-    pub throttled_us: u64,
-    /// The working set in bytes: usage without inactive page cache.
-    pub memory_working_set: u64,
-    /// The highest usage so far with page cache, in bytes.
-    pub memory_peak: u64,
-    /// The memory limit in force, in bytes.
-    pub memory_limit: Option<u64>,
-    /// Number of processes and threads.
-    pub pids: u64,
-    /// Number of OOM kills.
-    pub oom_kills: u64,
-}
-
 /// Totals since the start; `None` if the host does not provide them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Time for which the CPU quota throttled it, in microseconds.
     pub throttled_us: Option<u64>,
-    /// As in [`Stats::memory_peak`].
+    /// The highest memory usage so far with page cache, in bytes.
     pub memory_peak: Option<u64>,
     /// Bytes read and written by the disk, without the page cache. On v1 only where block IO is limited.
     pub io_bytes: Option<u64>,
@@ -89,8 +70,8 @@ impl Placement {
         }
     }
 
-    /// As [`Stats::memory_working_set`], from two files; `memory.stat` is the more expensive one. Includes tmpfs. If
-    /// only `memory.stat` cannot be read, page cache is included. `None` as for [`Placement::cpu_us`].
+    /// Memory usage without inactive page cache, in bytes, from two files; `memory.stat` is the more expensive one. Includes tmpfs.
+    /// If only `memory.stat` cannot be read, page cache is included. `None` as for [`Placement::cpu_us`].
     pub fn memory_working_set(&self) -> Option<u64> {
         let (tree, usage, inactive) = match (self.trees.get("memory"), self.trees.get(UNIFIED)) {
             (Some(tree), _) => (tree, "memory.usage_in_bytes", "total_inactive_file"),
@@ -119,49 +100,7 @@ impl Placement {
     pub fn stalled_us(&self, what: &str) -> Option<u64> {
         stalled(&self.in_tree(self.trees.get(UNIFIED)?), what)
     }
-
-    /// Read all values; they are 0 once the cgroups are removed.
-    pub fn stats(&self) -> Stats {
-        let mut stats = Stats { oom_kills: self.oom_kills(), ..Stats::default() };
-        let v1 = |controller: &str| self.trees.get(controller).map(|tree| self.in_tree(tree));
-        let v2 = self.trees.get(UNIFIED).map(|tree| self.in_tree(tree));
-
-        if let Some(dir) = v1("cpuacct") {
-            stats.cpu_usage_us = read_number(&dir.join("cpuacct.usage")).unwrap_or(0) / 1000;
-        } else if let Some(dir) = &v2 {
-            // This file exists without the controller too.
-            stats.cpu_usage_us = read_keyed(&dir.join("cpu.stat"), "usage_usec").unwrap_or(0);
-        }
-        if let Some(dir) = v1("cpu") {
-            stats.throttled_us = read_keyed(&dir.join("cpu.stat"), "throttled_time").unwrap_or(0) / 1000;
-        } else if let Some(dir) = &v2 {
-            stats.throttled_us = read_keyed(&dir.join("cpu.stat"), "throttled_usec").unwrap_or(0);
-        }
-        if let Some(dir) = v1("memory") {
-            let usage = read_number(&dir.join("memory.usage_in_bytes")).unwrap_or(0);
-            let inactive = read_keyed(&dir.join("memory.stat"), "total_inactive_file").unwrap_or(0);
-            stats.memory_working_set = usage.saturating_sub(inactive);
-            stats.memory_peak = read_number(&dir.join("memory.max_usage_in_bytes")).unwrap_or(0);
-            stats.memory_limit =
-                read_number(&dir.join("memory.limit_in_bytes")).filter(|&limit| limit < UNLIMITED);
-        } else if let Some(dir) = &v2 {
-            let usage = read_number(&dir.join("memory.current")).unwrap_or(0);
-            let inactive = read_keyed(&dir.join("memory.stat"), "inactive_file").unwrap_or(0);
-            stats.memory_working_set = usage.saturating_sub(inactive);
-            // Since Linux 5.19.
-            stats.memory_peak = read_number(&dir.join("memory.peak")).unwrap_or(usage);
-            stats.memory_limit = read_number(&dir.join("memory.max"));
-        }
-        if let Some(dir) = v1("pids").or_else(|| v2.clone()) {
-            stats.pids =
-                read_number(&dir.join("pids.current")).unwrap_or_else(|| lines(&dir.join("cgroup.procs")));
-        }
-        stats
-    }
 }
-
-/// v1 reports "no limit" as the largest page-aligned number.
-const UNLIMITED: u64 = 1 << 62;
 
 /// Sum of the numbers at the end of lines such as `8:0 Total 4096`, one per device.
 fn totals(path: &Path, what: &str) -> Option<u64> {
@@ -176,8 +115,4 @@ fn transferred(path: &Path) -> Option<u64> {
     let of =
         |field: &str| field.strip_prefix("rbytes=").or(field.strip_prefix("wbytes="))?.parse::<u64>().ok();
     Some(text.split_whitespace().filter_map(of).sum())
-}
-
-fn lines(path: &Path) -> u64 {
-    fs::read_to_string(path).map_or(0, |text| text.lines().count() as u64)
 }

@@ -121,20 +121,10 @@ fn usage_on_v2() {
     let (placement, run) = v2_run(dir.path(), "memory\n");
     fs::write(run.join("memory.events"), "oom 1\noom_kill 1\n").unwrap();
     fs::write(run.join("memory.current"), "5000\n").unwrap();
-    fs::write(run.join("memory.max"), "8000\n").unwrap();
     fs::write(run.join("memory.stat"), "anon 1\ninactive_file 2000\n").unwrap();
     fs::write(run.join("cpu.stat"), "usage_usec 77\nthrottled_usec 5\n").unwrap();
-    fs::write(run.join("pids.current"), "3\n").unwrap();
-    let expected = crate::stats::Stats {
-        cpu_usage_us: 77,
-        throttled_us: 5,
-        memory_working_set: 3000,
-        memory_peak: 5000,
-        memory_limit: Some(8000),
-        pids: 3,
-        oom_kills: 1,
-    };
-    assert_eq!(placement.stats(), expected);
+    assert_eq!((placement.cpu_us(), placement.memory_working_set()), (Some(77), Some(3000)));
+    assert_eq!(placement.oom_kills(), 1);
 
     // Totals besides the frequently sampled ones. A missing file gives `None`, not 0.
     assert_eq!(

@@ -1,7 +1,6 @@
 //! Errors of private networks and service addresses.
 
 use std::io;
-use std::net::Ipv4Addr;
 
 use super::subnet::Subnet;
 
@@ -65,12 +64,6 @@ pub enum Error {
         "every part of 10.128.0.0/9 overlaps a route of this machine: give this agent a `subnet` of its own"
     )]
     NoSubnet,
-    /// Two runs have the same address.
-    #[error("{address} belongs to another container")]
-    Taken {
-        /// The address.
-        address: Ipv4Addr,
-    },
 }
 
 impl Error {
@@ -81,7 +74,7 @@ impl Error {
             | Error::Overlap { .. }
             | Error::ServiceOverlap { .. }
             | Error::NoSubnet => false,
-            Error::Step { .. } | Error::Full { .. } | Error::Taken { .. } => true,
+            Error::Step { .. } | Error::Full { .. } => true,
         }
     }
 

@@ -39,23 +39,24 @@ fn cpu_has_a_ceiling_and_a_weight() {
     assert_eq!(read(cpu.join("cpu.cfs_quota_us")), "10000\n");
     assert_eq!(read(cpu.join("cpu.shares")), "102\n");
     let start = std::time::Instant::now();
-    while placement.stats().throttled_us < 200_000 {
+    while placement.counters().throttled_us < Some(200_000) {
         assert!(start.elapsed().as_secs() < 60, "never held back");
         std::thread::yield_now();
     }
-    let stats = placement.stats();
+    let used_us = placement.cpu_us().unwrap();
     let most = start.elapsed().as_micros() as u64 / 10 + 300_000;
-    assert!(stats.cpu_usage_us > 0 && stats.cpu_usage_us < most, "{stats:?}");
+    assert!(used_us > 0 && used_us < most, "{used_us}");
 
     // The limit of a running container is changed.
     placement
         .apply(&Limits { cpu_milli: Some(500), memory_bytes: Some(128 << 20), ..Limits::default() })
         .unwrap();
     assert_eq!(read(cpu.join("cpu.cfs_quota_us")), "50000\n");
-    assert_eq!(placement.stats().memory_limit, Some(128 << 20));
+    let memory_limit = placement.trees["memory"].join("batch/spin/memory.limit_in_bytes");
+    assert_eq!(read(memory_limit.clone()), format!("{}\n", 128 << 20));
     placement.apply(&Limits { memory_bytes: Some(32 << 20), pids: Some(7), ..Limits::default() }).unwrap();
     assert_eq!(read(cpu.join("cpu.cfs_quota_us")), "-1\n");
-    assert_eq!(placement.stats().memory_limit, Some(32 << 20));
+    assert_eq!(read(memory_limit), format!("{}\n", 32 << 20));
     assert_eq!(read(placement.trees["pids"].join("batch/spin/pids.max")), "7\n");
     container::remove(&running.bundle).unwrap();
 }
@@ -87,14 +88,13 @@ fn stats_report_the_usage() {
     let placement = run.config.cgroup.clone();
     let running = run.start();
     running.wait_for("held 4");
-    let stats = placement.stats();
-    assert!((20 << 20..64 << 20).contains(&stats.memory_peak), "{stats:?}");
-    assert!(stats.memory_working_set < 16 << 20, "{stats:?}");
-    assert_eq!(stats.memory_limit, Some(64 << 20));
-    assert!((1..=4).contains(&stats.pids), "{stats:?}");
-    assert!(stats.cpu_usage_us > 0 && stats.oom_kills == 0, "{stats:?}");
+    let (counters, working_set) = (placement.counters(), placement.memory_working_set().unwrap());
+    assert!((20 << 20..64 << 20).contains(&counters.memory_peak.unwrap()), "{counters:?}");
+    assert!(working_set < 16 << 20, "{working_set}");
+    assert!(placement.cpu_us() > Some(0) && placement.oom_kills() == 0);
     container::remove(&running.bundle).unwrap();
-    assert_eq!(placement.stats(), Default::default());
+    assert_eq!((placement.cpu_us(), placement.memory_working_set()), (None, None));
+    assert_eq!(placement.counters(), Default::default());
 }
 
 #[test]
