@@ -11,22 +11,29 @@ use super::subnet::Subnet;
 
 pub(super) type Rule = Vec<Expressions>;
 
-/// Fields of packets: header (1: IP, 2: TCP or UDP), offset, length in bytes.
-pub(super) const SOURCE: (u32, u32, u32) = (1, 12, 4);
-pub(super) const DESTINATION: (u32, u32, u32) = (1, 16, 4);
-pub(super) const SOURCE_PORT: (u32, u32, u32) = (2, 0, 2);
-pub(super) const DESTINATION_PORT: (u32, u32, u32) = (2, 2, 2);
-pub(super) const SOURCE_V6: (u32, u32, u32) = (1, 8, 16);
-const ICMP_TYPE: (u32, u32, u32) = (2, 0, 1);
+/// A field of packets: header (1: IP, 2: TCP or UDP), offset, length in bytes.
+type Field = (u32, u32, u32);
+
+pub(super) const SOURCE: Field = (1, 12, 4);
+pub(super) const DESTINATION: Field = (1, 16, 4);
+pub(super) const SOURCE_PORT: Field = (2, 0, 2);
+pub(super) const DESTINATION_PORT: Field = (2, 2, 2);
+pub(super) const SOURCE_V6: Field = (1, 8, 16);
+const ICMP_TYPE: Field = (2, 0, 1);
 
 /// Load a field of the packet.
-fn load((base, offset, length): (u32, u32, u32), to: Register) -> Expressions {
+fn load((base, offset, length): Field, to: Register) -> Expressions {
     Expressions::Payload(vec![
         Payload::DestinationRegister(to),
         Payload::Base(base),
         Payload::Offset(offset),
         Payload::Len(length),
     ])
+}
+
+/// Load what the kernel knows about the packet.
+fn meta(key: MetaKey) -> Expressions {
+    Expressions::Meta(vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(key)])
 }
 
 fn masked(mask: impl AsRef<[u8]>) -> Expressions {
@@ -60,29 +67,25 @@ pub(super) fn joined<const N: usize>(parts: [Rule; N]) -> Rule {
 }
 
 /// An address (`SOURCE` or `DESTINATION`) is in the subnet, or (`NotEqual`) is not.
-pub(super) fn network(field: (u32, u32, u32), subnet: &Subnet, operator: Operator) -> Rule {
+pub(super) fn network(field: Field, subnet: &Subnet, operator: Operator) -> Rule {
     let mut rule = vec![load(field, Register::Reg1)];
-    match subnet.prefix() {
-        32 => {}
-        _ => rule.push(masked(subnet.mask().octets())),
-    }
+    rule.extend((subnet.prefix() < 32).then(|| masked(subnet.mask().octets())));
     rule.push(compare(operator, subnet.base().octets()));
     rule
 }
 
 /// In a table for both IP versions: the packet has this one, `NFPROTO_IPV4` or `NFPROTO_IPV6`.
 pub(super) fn ip_version(family: i32) -> Rule {
-    let meta = vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(MetaKey::Nfproto)];
-    vec![Expressions::Meta(meta), compare(Operator::Equal, [family as u8])]
+    vec![meta(MetaKey::Nfproto), compare(Operator::Equal, [family as u8])]
 }
 
 /// The bits of a field that `mask` has are those of `value`.
-pub(super) fn has_bits(field: (u32, u32, u32), mask: &[u8], value: &[u8]) -> Rule {
+pub(super) fn has_bits(field: Field, mask: &[u8], value: &[u8]) -> Rule {
     vec![load(field, Register::Reg1), masked(mask), compare(Operator::Equal, value)]
 }
 
 /// A field is in the set.
-pub(super) fn field_in(field: (u32, u32, u32), set: &str) -> Rule {
+pub(super) fn field_in(field: Field, set: &str) -> Rule {
     vec![load(field, Register::Reg1), contained(set)]
 }
 
@@ -95,18 +98,16 @@ pub(super) fn not_forwarded() -> Rule {
 
 /// The packet's link (`Iifname` or `Oifname`) has a name that begins with `prefix`, or (`NotEqual`) does not.
 pub(super) fn linked(which: MetaKey, prefix: &str, operator: Operator) -> Rule {
-    let meta = vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(which)];
-    vec![Expressions::Meta(meta), compare(operator, prefix)]
+    vec![meta(which), compare(operator, prefix)]
 }
 
 /// The packet arrived on a link whose name is in the set.
 pub(super) fn arrived_on(set: &str) -> Rule {
-    let meta = vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(MetaKey::Iifname)];
-    vec![Expressions::Meta(meta), contained(set)]
+    vec![meta(MetaKey::Iifname), contained(set)]
 }
 
 pub(super) fn protocol(protocol: i32) -> Rule {
-    vec![load_protocol(), compare(Operator::Equal, [protocol as u8])]
+    vec![meta(MetaKey::L4Proto), compare(Operator::Equal, [protocol as u8])]
 }
 
 pub(super) fn to_port(port: u16, operator: Operator) -> Rule {
@@ -136,7 +137,7 @@ pub(super) fn ping() -> Rule {
 }
 
 /// One of the packet's addresses belongs to this node, or (`NotEqual`) does not.
-pub(super) fn local(field: (u32, u32, u32), operator: Operator) -> Rule {
+pub(super) fn local(field: Field, operator: Operator) -> Rule {
     const LOCAL: u32 = libc::RTN_LOCAL as u32;
     // Flags: source or destination.
     let which = if field == SOURCE { 1 } else { 2 };
@@ -218,17 +219,13 @@ pub(super) fn choose(map: &str, slots: u32) -> Rule {
 
 /// The same by the packet's protocol and port, whatever its address.
 pub(super) fn choose_by_port(map: &str, slots: u32) -> Rule {
-    choose_by(load_protocol(), map, slots)
-}
-
-fn load_protocol() -> Expressions {
-    Expressions::Meta(vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(MetaKey::L4Proto)])
+    choose_by(meta(MetaKey::L4Proto), map, slots)
 }
 
 /// The packet's protocol, this port of it, and this address of it if one is given, are in the set.
-pub(super) fn port_in(set: &str, port: (u32, u32, u32), address: Option<(u32, u32, u32)>) -> Rule {
+pub(super) fn port_in(set: &str, port: Field, address: Option<Field>) -> Rule {
     let address = address.map(|field| load(field, Register::Reg32_02));
-    [load_protocol(), load(port, Register::Reg32_01)]
+    [meta(MetaKey::L4Proto), load(port, Register::Reg32_01)]
         .into_iter()
         .chain(address)
         .chain([contained(set)])
@@ -236,7 +233,7 @@ pub(super) fn port_in(set: &str, port: (u32, u32, u32), address: Option<(u32, u3
 }
 
 /// Overwrite an address of this one packet, and correct its checksums. Connection tracking is not told.
-pub(super) fn overwrite((base, offset, length): (u32, u32, u32), address: std::net::Ipv4Addr) -> Rule {
+pub(super) fn overwrite((base, offset, length): Field, address: std::net::Ipv4Addr) -> Rule {
     // From register 1; the internet checksum at byte 10, and that of TCP or UDP too.
     let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10), (8, 1)];
     vec![value(Register::Reg1, address.octets()), other("payload", &write)]

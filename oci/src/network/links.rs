@@ -102,11 +102,14 @@ pub(super) fn connect(
 
     // Looked up: the kernel may have created other interfaces in the new namespace before.
     let index = find(&mut namespace.inside, CONTAINER_LINK)?;
+    let mut default = route(index, None);
+    default.attributes.push(RouteAttribute::Gateway(RouteAddress::Inet(gateway)));
+    let to_one = |index, address| Message::NewRoute(route(index, Some(Subnet::of(address, 32))));
     let requests = vec![
         (NEW, address(index, own)),
         (CHANGE, up(link(index, Vec::new()))),
-        (NEW, route(index, Some(gateway), None)),
-        (NEW, route(index, None, Some(gateway))),
+        (NEW, to_one(index, gateway)),
+        (NEW, Message::NewRoute(default)),
     ];
     namespace.inside.request(requests).map_err(|refused| {
         let step = ["set the address", "enable the link"].get(refused.at).unwrap_or(&"add the routes");
@@ -115,27 +118,26 @@ pub(super) fn connect(
 
     let index = find(host, name)?;
     // Every link has the gateway's address, so that packets have that source on whichever link they leave.
-    let requests = vec![(NEW, address(index, gateway)), (NEW, route(index, Some(own), None))];
+    let requests = vec![(NEW, address(index, gateway)), (NEW, to_one(index, own))];
     host.request(requests)
         .map_err(|refused| Error::step(format!("add a route to {own} by the link {name}"))(refused.source))
 }
 
-/// A route to one address on the link itself, or (`None`) the default route.
-fn route(index: u32, to: Option<Ipv4Addr>, gateway: Option<Ipv4Addr>) -> Message {
+/// A route by this link: to a subnet on the link itself, or (`None`) the default route.
+fn route(index: u32, to: Option<Subnet>) -> RouteMessage {
     let mut route = RouteMessage::default();
     route.header = RouteHeader {
         address_family: AddressFamily::Inet,
-        destination_prefix_length: if to.is_some() { 32 } else { 0 },
+        destination_prefix_length: to.map_or(0, |to| to.prefix()),
         table: RouteHeader::RT_TABLE_MAIN,
         protocol: RouteProtocol::Boot,
-        scope: if gateway.is_some() { RouteScope::Universe } else { RouteScope::Link },
+        scope: if to.is_some() { RouteScope::Link } else { RouteScope::Universe },
         kind: RouteType::Unicast,
         ..RouteHeader::default()
     };
     route.attributes = vec![RouteAttribute::Oif(index)];
-    route.attributes.extend(to.map(|to| RouteAttribute::Destination(RouteAddress::Inet(to))));
-    route.attributes.extend(gateway.map(|gateway| RouteAttribute::Gateway(RouteAddress::Inet(gateway))));
-    Message::NewRoute(route)
+    route.attributes.extend(to.map(|to| RouteAttribute::Destination(RouteAddress::Inet(to.base()))));
+    route
 }
 
 /// Remove a link, and with it the other end. A missing one is no error.
@@ -195,21 +197,8 @@ pub(super) fn set_service_route(
 }
 
 fn service_route(range: &Subnet, metric: u32) -> RouteMessage {
-    let mut route = RouteMessage::default();
-    route.header = RouteHeader {
-        address_family: AddressFamily::Inet,
-        destination_prefix_length: range.prefix(),
-        table: RouteHeader::RT_TABLE_MAIN,
-        protocol: RouteProtocol::Boot,
-        scope: RouteScope::Link,
-        kind: RouteType::Unicast,
-        ..RouteHeader::default()
-    };
-    route.attributes = vec![
-        RouteAttribute::Oif(LOOPBACK),
-        RouteAttribute::Destination(RouteAddress::Inet(range.base())),
-        RouteAttribute::Priority(metric),
-    ];
+    let mut route = route(LOOPBACK, Some(*range));
+    route.attributes.push(RouteAttribute::Priority(metric));
     route
 }
 

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::AsFd as _;
 
 use netlink_packet_core::{
     NLA_F_NESTED, NLA_F_NET_BYTEORDER, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable,
@@ -10,7 +10,7 @@ use netlink_packet_core::{
 };
 use netlink_sys::SocketAddr;
 use nix::sys::socket::{setsockopt, sockopt};
-use nix::sys::time::{TimeVal, TimeValLike as _};
+use nix::sys::time::TimeVal;
 
 /// A timeout only for broken kernels: answers may be delayed by locks.
 const ANSWER_TIMEOUT: TimeVal = TimeVal::new(20, 0);
@@ -41,7 +41,6 @@ impl Socket {
         // machine's limit, as much as that allows.
         setsockopt(&inner.as_fd(), sockopt::SndBufForce, &(32 << 20))
             .or_else(|_| setsockopt(&inner.as_fd(), sockopt::SndBuf, &(1 << 20)))?;
-        debug_assert!(inner.as_raw_fd() > 2 && ANSWER_TIMEOUT.num_seconds() > 0);
         Ok(Socket { inner, sequence: 0 })
     }
 
@@ -55,17 +54,16 @@ impl Socket {
         let first = self.sequence.wrapping_add(1);
         let (mut datagram, mut waiting) = (Vec::new(), Vec::new());
         for (at, (flags, message)) in requests.into_iter().enumerate() {
-            let acknowledged = flags != 0;
-            waiting.push(acknowledged);
+            waiting.push(flags != 0);
             let sequence = first.wrapping_add(u32::try_from(at).unwrap_or(u32::MAX));
             self.sequence = sequence;
-            let ack = if acknowledged { NLM_F_ACK } else { 0 };
+            let ack = if flags != 0 { NLM_F_ACK } else { 0 };
             datagram.extend(serialized(message, flags | ack | NLM_F_REQUEST, sequence));
         }
         let failed = |source| Refused { at: 0, source };
         self.send(&datagram).map_err(failed)?;
         while waiting.contains(&true) {
-            let (answer, _) = self.receive().map_err(failed)?;
+            let answer = self.receive().map_err(failed)?;
             for (header, said) in Messages(&answer) {
                 // An answer to an earlier request is ignored.
                 let at = header.sequence_number.wrapping_sub(first) as usize;
@@ -74,11 +72,8 @@ impl Socket {
                     continue;
                 };
                 *wait = false;
-                let code = said.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
-                if code != 0 {
-                    // Further answers to this datagram are ignored later because of their sequence numbers.
-                    return Err(Refused { at, source: io::Error::from_raw_os_error(-code) });
-                }
+                // After an error, further answers to this datagram are ignored because of their sequence numbers.
+                acknowledged(said).map_err(|source| Refused { at, source })?;
             }
         }
         Ok(())
@@ -104,18 +99,14 @@ impl Socket {
         self.sequence = self.sequence.wrapping_add(1);
         self.send(&serialized(message, NLM_F_REQUEST | flags, self.sequence))?;
         loop {
-            let (answer, _) = self.receive()?;
+            let answer = self.receive()?;
             for (header, said) in Messages(&answer) {
                 if header.sequence_number != self.sequence {
                     continue;
                 }
                 match i32::from(header.message_type) {
                     libc::NLMSG_DONE => return Ok(()),
-                    libc::NLMSG_ERROR => match said.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code))
-                    {
-                        0 => return Ok(()),
-                        code => return Err(io::Error::from_raw_os_error(-code)),
-                    },
+                    libc::NLMSG_ERROR => return acknowledged(said),
                     _ => {
                         let _ = M::deserialize(&header, said).map(&mut read);
                     }
@@ -128,12 +119,12 @@ impl Socket {
         self.inner.send_to(datagram, &SocketAddr::new(0, 0), 0).map(drop)
     }
 
-    fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
+    fn receive(&self) -> io::Result<Vec<u8>> {
         loop {
             // As much as the kernel sends at once. With less room it would send a list in small parts, and some lists take
             // it longer with each part.
             let mut answer = Vec::with_capacity(1 << 16);
-            match self.inner.recv_from(&mut answer, 0).map(|(_, from)| (answer, from)) {
+            match self.inner.recv_from(&mut answer, 0).map(|_| answer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "the kernel did not answer in time"));
@@ -141,6 +132,14 @@ impl Socket {
                 other => return other,
             }
         }
+    }
+}
+
+/// Reads a message of the type `NLMSG_ERROR`, which also reports success.
+fn acknowledged(content: &[u8]) -> io::Result<()> {
+    match content.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
+        0 => Ok(()),
+        code => Err(io::Error::from_raw_os_error(-code)),
     }
 }
 
