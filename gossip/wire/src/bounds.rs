@@ -166,7 +166,9 @@ impl Call {
                 each(name, |name| text("name", name, MAX_NAME))?;
                 each(on, |node| text("on", node, MAX_NAME))
             }
-            Call::Recover(RecoverCall { off, dry_run: _, new_authority: _ }) => check_names(off),
+            Call::Recover(RecoverCall { off, dry_run: _, new_authority: _ }) => {
+                list("names", off.iter(), MAX_NODES, MAX_LABEL)
+            }
             Call::Trust { address, fingerprint, secret } => {
                 each(secret, |Secret(secret)| text("secret", secret, MAX_HASH))?;
                 text("address", address, MAX_REGISTRY)?;
@@ -222,8 +224,7 @@ impl AttachCall {
         match self {
             AttachCall::Exec { job, index: _, command, env, user, workdir, terminal: _ } => {
                 job.check()?;
-                items("command", command.len(), MAX_ARGUMENTS)?;
-                command.iter().try_for_each(|word| text("command", word, MAX_ARGUMENT))?;
+                list("command", command.iter(), MAX_ARGUMENTS, MAX_ARGUMENT)?;
                 items("env", env.len(), MAX_VARIABLES)?;
                 env.iter()
                     .flat_map(<[&String; 2]>::from)
@@ -259,13 +260,11 @@ impl WhatIfCall {
     fn check(&self) -> Checked {
         match self {
             WhatIfCall::Crash { nodes } | WhatIfCall::Drain { nodes } => {
-                items("nodes", nodes.len(), MAX_NODES)?;
-                nodes.iter().try_for_each(|node| text("nodes", node, 2 * MAX_LABEL + 1))
+                list("nodes", nodes.iter(), MAX_NODES, 2 * MAX_LABEL + 1)
             }
             WhatIfCall::Add { count: _, like, capacity, labels } => {
                 each(like, |node| text("like", node, MAX_NAME))?;
-                items("capacity", capacity.0.len(), MAX_LABELS)?;
-                capacity.0.keys().try_for_each(|name| text("capacity", name, MAX_NAME))?;
+                list("capacity", capacity.0.keys(), MAX_LABELS, MAX_NAME)?;
                 items("labels", labels.len(), MAX_LABELS)?;
                 labels.keys().chain(labels.values()).try_for_each(|part| text("labels", part, MAX_LABEL))
             }
@@ -293,12 +292,6 @@ impl JobName {
         each(owner, |owner| text("job.owner", owner, MAX_NAME))?;
         text("job.name", name, MAX_NAME)
     }
-}
-
-/// The nodes or jobs that a recovery names.
-fn check_names(names: &[String]) -> Checked {
-    items("names", names.len(), MAX_NODES)?;
-    names.iter().try_for_each(|name| text("names", name, MAX_LABEL))
 }
 
 fn secret_name(JobName { owner, name }: &JobName) -> Checked {
@@ -346,6 +339,17 @@ fn each<T>(value: &Option<T>, check: impl FnOnce(&T) -> Checked) -> Checked {
 
 fn text(field: &str, text: &str, most: usize) -> Checked {
     over(field, text.len(), "bytes", most)
+}
+
+/// A list of at most `count` texts, each of at most `bytes`.
+fn list<'a>(
+    field: &str,
+    mut all: impl ExactSizeIterator<Item = &'a String>,
+    count: usize,
+    bytes: usize,
+) -> Checked {
+    items(field, all.len(), count)?;
+    all.try_for_each(|one| text(field, one, bytes))
 }
 
 fn items(field: &str, length: usize, most: usize) -> Checked {

@@ -91,21 +91,11 @@ impl PeerRequest {
             | PeerRequest::History { .. }
             | PeerRequest::EndOrphans => ToWorker,
             // It is asked only for its own history.
-            PeerRequest::ReadHistory { others, copy, query: _ } => {
-                if others.is_empty() && copy.is_none() {
-                    ToWorker
-                } else {
-                    Never
-                }
-            }
-            PeerRequest::ReadPage(request) => {
-                if request.file.is_some() {
-                    ToWorker
-                } else {
-                    Never
-                }
-            }
-            PeerRequest::PullLedger { .. }
+            PeerRequest::ReadHistory { others, copy: None, query: _ } if others.is_empty() => ToWorker,
+            PeerRequest::ReadPage(request) if request.file.is_some() => ToWorker,
+            PeerRequest::ReadHistory { .. }
+            | PeerRequest::ReadPage(_)
+            | PeerRequest::PullLedger { .. }
             | PeerRequest::Join(_)
             | PeerRequest::StoreAuthority(_)
             | PeerRequest::RenewLogin { .. }
@@ -116,10 +106,8 @@ impl PeerRequest {
                 RecoveryRequest::Standing
                 | RecoveryRequest::Ledger
                 | RecoveryRequest::Report { part: ReportPart::End, .. } => FromWorker,
-                RecoveryRequest::Claim { .. }
-                | RecoveryRequest::Report { part: ReportPart::Held(_) | ReportPart::Succeeded(_), .. } => {
-                    Never
-                }
+                RecoveryRequest::Report { part: ReportPart::Held(_) | ReportPart::Succeeded(_), .. }
+                | RecoveryRequest::Claim { .. } => Never,
             },
             PeerRequest::Upgrade(request) => match request {
                 // The receiver checks it by the digest in its ledger.

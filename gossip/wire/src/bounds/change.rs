@@ -2,12 +2,12 @@
 
 use placement::{
     ids::Principal,
-    ledger::{MAX_SECRET_BYTES, grants::MAX_RIGHTS},
+    ledger::{MAX_SECRET_BYTES, MAX_WORKER_RESOURCES, grants::MAX_RIGHTS},
 };
 
 use super::{
-    Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_JOBS, MAX_NAME, MAX_RIGHT, MAX_URL,
-    check_labels, check_names, each, items, job_document, job_documents, over, secret_name, text,
+    Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_JOBS, MAX_LABEL, MAX_NAME, MAX_NODES,
+    MAX_RIGHT, MAX_URL, check_labels, each, items, job_documents, list, over, secret_name, text,
 };
 use crate::{ChangeCall, RunJob, Secret, upgrade::UpgradeCall, worker::WorkerChange};
 
@@ -46,10 +46,7 @@ impl ChangeCall {
                 keep_origin: _,
                 again: _,
                 force: _,
-            } => {
-                each(owner, |owner| text("owner", owner, MAX_NAME))?;
-                job_document(document)
-            }
+            } => job_documents(std::slice::from_ref(document), owner),
             ChangeCall::RunAll { jobs, owner, again: _, force: _ } => {
                 each(owner, |owner| text("owner", owner, MAX_NAME))?;
                 items("jobs", jobs.len(), MAX_JOBS)?;
@@ -61,16 +58,12 @@ impl ChangeCall {
             }
             ChangeCall::Grant { principal: Principal(name), give, take } => {
                 text("principal", name, MAX_NAME)?;
-                for (field, rights) in [("give", give), ("take", take)] {
-                    items(field, rights.len(), MAX_RIGHTS)?;
-                    rights.iter().try_for_each(|right| text(field, right, MAX_RIGHT))?;
-                }
-                Ok(())
+                list("give", give.iter(), MAX_RIGHTS, MAX_RIGHT)?;
+                list("take", take.iter(), MAX_RIGHTS, MAX_RIGHT)
             }
             ChangeCall::SetQuota { owner, band: _, limits, until_ms: _, force: _ } => {
                 text("owner", owner, MAX_NAME)?;
-                items("limits", limits.0.len(), MAX_RIGHTS)?;
-                limits.0.keys().try_for_each(|name| text("limits", name, MAX_NAME))
+                list("limits", limits.0.keys(), MAX_RIGHTS, MAX_NAME)
             }
             ChangeCall::RemoveUser { principal: Principal(name), login } => {
                 text("principal", name, MAX_NAME)?;
@@ -88,11 +81,12 @@ impl ChangeCall {
             ChangeCall::Worker { node, change } => {
                 text("node", node, MAX_NAME)?;
                 let WorkerChange::Capacity(capacity) = change else { return Ok(()) };
-                items("capacity", capacity.0.len(), placement::ledger::MAX_WORKER_RESOURCES)?;
-                capacity.0.keys().try_for_each(|name| text("capacity", name, MAX_NAME))
+                list("capacity", capacity.0.keys(), MAX_WORKER_RESOURCES, MAX_NAME)
             }
             ChangeCall::Upgrade(call) => call.check(),
-            ChangeCall::Resolve { names, verb: _, all: _ } => check_names(names),
+            ChangeCall::Resolve { names, verb: _, all: _ } => {
+                list("names", names.iter(), MAX_NODES, MAX_LABEL)
+            }
         }
     }
 }
