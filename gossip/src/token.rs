@@ -3,7 +3,7 @@
 
 use std::{fmt, str::FromStr};
 
-use placement::ids::CellId;
+use placement::{ids::CellId, text::hex};
 use ring::digest::{SHA256, digest};
 
 /// A join token.
@@ -31,7 +31,7 @@ pub enum BadToken {
 impl Token {
     /// `secret` must be random.
     pub fn new(cell: CellId, secret: [u8; 16]) -> Token {
-        Token { cell, secret: secret.iter().map(|byte| format!("{byte:02x}")).collect() }
+        Token { cell, secret: hex(&secret) }
     }
 
     /// The secret. Send it only over a connection to a verified member of the cell.
@@ -41,7 +41,7 @@ impl Token {
 
     /// The hash that is stored: SHA-256 in hex. Sufficient for 128 random bits; a password would need more.
     pub fn hash(secret: &str) -> String {
-        digest(&SHA256, secret.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(digest(&SHA256, secret.as_bytes()).as_ref())
     }
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 
 pub(crate) use self::task_principal::fingerprint;
+use crate::text::hex;
 
 /// The text is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,18 +51,6 @@ impl FromStr for NodeId {
     }
 }
 
-impl Serialize for NodeId {
-    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for NodeId {
-    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        String::deserialize(d)?.parse().map_err(D::Error::custom)
-    }
-}
-
 /// The SHA-256 of the cell authority's public key, in 64 hex digits. The cell's name is only a label.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
@@ -90,7 +79,7 @@ impl RequestId {
         if id.len() <= RequestId::MAX_BYTES {
             return Ok(RequestId(id));
         }
-        Ok(RequestId(Sha256::digest(&id).iter().map(|byte| format!("{byte:02x}")).collect()))
+        Ok(RequestId(hex(&Sha256::digest(&id))))
     }
 }
 
@@ -262,4 +251,4 @@ macro_rules! serde_as_text {
         }
     )*};
 }
-serde_as_text!(Uid, TaskKey);
+serde_as_text!(NodeId, Uid, TaskKey);

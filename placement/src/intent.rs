@@ -245,7 +245,7 @@ impl DesiredJob {
         let new = DesiredJob {
             record: record.clone(),
             newest: newest.max(record.version),
-            passed: has_passed(record),
+            passed: record.version_record(record.version).is_some_and(|known| known.passed),
             ..self
         };
         DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
@@ -363,7 +363,7 @@ impl DesiredJob {
         if self.record.open_update().is_some_and(stays) {
             return Change::None;
         }
-        self.settled(index).map_or(&self.changes, |settled| &settled.changes).change(version, index)
+        change_of(self.settled(index).map_or(&self.changes, |settled| &settled.changes), version, index)
     }
 
     /// Whether the index should have a new version of which no task has passed its watch yet.
@@ -383,7 +383,7 @@ impl DesiredJob {
 
     /// The change that the open update makes to an index. None: no update is open.
     pub fn update_change(&self, index: u32) -> Option<Change> {
-        Some(self.changes.change(self.settled.as_ref()?.version, index))
+        Some(change_of(&self.changes, self.settled.as_ref()?.version, index))
     }
 
     /// For a copy whose machine went down in its watch: whether the open update to its version has counted that, as far as it counts.
@@ -426,17 +426,6 @@ impl DesiredJob {
     }
 }
 
-trait ChangeOf {
-    fn change(&self, version: Version, index: u32) -> Change;
-}
-
-impl ChangeOf for Changes {
-    fn change(&self, version: Version, index: u32) -> Change {
-        let changed = self.get(&version);
-        changed.map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
-    }
-}
-
-fn has_passed(record: &JobRecord) -> bool {
-    record.versions.iter().any(|known| known.version == record.version && known.passed)
+fn change_of(changes: &Changes, version: Version, index: u32) -> Change {
+    changes.get(&version).map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
 }

@@ -156,7 +156,7 @@ pub struct Ledger {
     /// This is not the whole ledger, but the part for that worker. No entry can be applied to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part_of: Option<NodeId>,
-    #[serde(default, skip_serializing_if = "Settings::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub settings: Settings,
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

@@ -9,9 +9,9 @@ use alloc::{
 };
 use core::fmt;
 
-use self::amounts::Amounts;
+use self::amounts::wanted_and_left;
 pub use self::amounts::{format_amount, resource_name, shortage_text};
-use crate::{ids::Generation, image::Architecture, job::quantity::format_duration};
+use crate::{ids::Generation, image::Architecture, job::quantity::format_duration, node::ROLE};
 
 /// Previews cut the text of obstacles at this length, since they have one for each task.
 pub(crate) const MAX_SHOWN_BYTES: usize = 400;
@@ -252,9 +252,8 @@ impl fmt::Display for Obstacle {
             Infeasible::Frozen(step) => write!(f, "{} while the cell is frozen", step.text()),
             Infeasible::NoNode => f.write_str("the cell has no node"),
             Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
-                let amounts = Amounts { resource, wanted: *wanted, free: *free, capacity: *capacity };
-                let (name, wanted, left) = amounts.text();
-                let most = if many { "at most " } else { "" };
+                let (wanted, left) = wanted_and_left(resource, *wanted, *free, *capacity);
+                let (name, most) = (resource_name(resource), if many { "at most " } else { "" });
                 write!(f, "{name}: needs {wanted}, {most}{left} free on {nodes}")
             }
             Infeasible::ReservedForProd { resource, reserved } => {
@@ -267,12 +266,10 @@ impl fmt::Display for Obstacle {
             Infeasible::NoMatchingNode { constraint, label, values } => {
                 no_match(f, constraint, label, values)
             }
-            Infeasible::UnmetConstraint { label, value: Some(_), .. } if label == crate::node::ROLE => {
-                write!(
-                    f,
-                    "it needs a full node (for `require`, `backup`, `identity`, or as the proxy), not a worker like {nodes}"
-                )
-            }
+            Infeasible::UnmetConstraint { label, value: Some(_), .. } if label == ROLE => write!(
+                f,
+                "it needs a full node (for `require`, `backup`, `identity`, or as the proxy), not a worker like {nodes}"
+            ),
             Infeasible::UnmetConstraint { constraint, label, value } => match value {
                 Some(value) => write!(f, "it requires {constraint}, but {label} is {value} on {nodes}"),
                 None => write!(f, "it requires {constraint}, but {nodes} {has} no label {label}"),

@@ -16,8 +16,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const MAX_CHILDREN: usize = 32;
 
 /// Like a `BTreeMap`, but a clone takes constant time, and a change logarithmic time.
+#[derive(Clone)]
 pub struct SharedMap<K, V>(Branch<K, V>);
 
+#[derive(Clone)]
 struct Branch<K, V> {
     /// Entries below it.
     len: usize,
@@ -291,18 +293,6 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 impl<K, V> Clone for Iter<'_, K, V> {
     fn clone(&self) -> Self {
         Iter(self.0.clone())
-    }
-}
-
-impl<K, V> Clone for Branch<K, V> {
-    fn clone(&self) -> Self {
-        Branch { len: self.len, children: self.children.clone() }
-    }
-}
-
-impl<K, V> Clone for SharedMap<K, V> {
-    fn clone(&self) -> Self {
-        SharedMap(self.0.clone())
     }
 }
 

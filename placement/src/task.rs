@@ -173,7 +173,7 @@ pub struct TaskSpec {
     pub ready: Option<Health>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub startup: Option<Health>,
-    #[serde(default, skip_serializing_if = "Container::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub container: Container,
     /// Whether the node may reserve less than the limit for it, by its measured usage.
     #[serde(default = "usual", skip_serializing_if = "is_usual")]

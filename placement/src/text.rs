@@ -1,6 +1,6 @@
-//! Texts of a limited size, and similar words.
+//! Texts of a limited size, numbers as text, and similar words.
 
-use alloc::{string::String, vec, vec::Vec};
+use alloc::{format, string::String, vec, vec::Vec};
 
 /// Truncates a text to `most` bytes, with `…` at the end.
 pub fn truncate(mut text: String, most: usize) -> String {
@@ -11,6 +11,17 @@ pub fn truncate(mut text: String, most: usize) -> String {
         text.shrink_to_fit();
     }
     text
+}
+
+/// Bytes as lower-case hex digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A number of thousandths as a decimal, without zeros at the end: `0.25`, `3`.
+pub(crate) fn thousandths(number: u64) -> String {
+    let text = format!("{}.{:03}", number / 1000, number % 1000);
+    text.trim_end_matches('0').trim_end_matches('.').into()
 }
 
 /// The most similar word of `known`, if the edit distance is at most two and less than half of its length.

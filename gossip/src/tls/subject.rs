@@ -13,7 +13,7 @@ use placement::{
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
-use wire::PublicKey;
+use wire::{PublicKey, hex};
 
 /// The identity of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,7 +169,7 @@ pub(super) fn node_of(public_key: &[u8]) -> NodeId {
 
 /// The id of the cell whose authority has this public key.
 pub(super) fn fingerprint(public_key: &[u8]) -> CellId {
-    CellId(digest(&SHA256, public_key).as_ref().iter().map(|b| format!("{b:02x}")).collect())
+    CellId(hex(digest(&SHA256, public_key).as_ref()))
 }
 
 /// The id of the cell with this authority.

@@ -3,6 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+pub use placement::text::hex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 /// The public key of a node or principal: an uncompressed point on P-256. As text: 130 hex digits.
@@ -76,11 +77,6 @@ impl fmt::Debug for AuthorityKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AuthorityKey").field("certificate", &self.certificate).finish_non_exhaustive()
     }
-}
-
-/// Bytes as lower-case hex digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A secret. Its debug output hides the value, since that gets into logs.

@@ -5,6 +5,7 @@ use alloc::{format, string::String};
 use sha2::{Digest, Sha256};
 
 use super::{JobKey, Principal, TaskKey, Uid};
+use crate::text::hex;
 
 /// What the principal of a task says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub(crate) fn fingerprint<'a>(rights: impl IntoIterator<Item = &'a String>) -> S
         hash.update((right.len() as u64).to_be_bytes());
         hash.update(right);
     }
-    hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex(&hash.finalize()[..8])
 }
 
 impl Principal {

@@ -68,9 +68,7 @@ impl DesiredJob {
     pub fn schedule(&self) -> Option<&crate::job::timing::Schedule> {
         self.job.as_ref().ok()?.timing.schedule.as_ref()
     }
-}
 
-impl DesiredJob {
     /// Whether the job has a schedule, or can be failed for its deadline or its `after`.
     pub(super) fn is_timed(&self) -> bool {
         let can_fail = |job: &Job| match self.record.queued {

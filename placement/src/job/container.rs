@@ -57,7 +57,7 @@ pub struct Container {
     /// Processes beside the main one, in the order of the job file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<Process>,
-    #[serde(skip_serializing_if = "Privileges::is_empty")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub privileges: Privileges,
     /// The rights that the job's `identity` lists. None: it has no identity.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,10 +95,6 @@ pub struct Container {
 }
 
 impl Container {
-    pub fn is_default(&self) -> bool {
-        *self == Container::default()
-    }
-
     /// The job and index to which the named volumes of this task belong.
     pub fn volume_holder(&self, job: &JobKey, index: u32) -> (JobKey, u32) {
         match &self.volumes_of {
@@ -246,10 +242,4 @@ pub struct Privileges {
     /// Run without a user namespace: root in the container is root on the node.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub host_users: bool,
-}
-
-impl Privileges {
-    pub fn is_empty(&self) -> bool {
-        *self == Privileges::default()
-    }
 }

@@ -1,12 +1,13 @@
 //! The metrics of tasks (`task.metrics`), and the rules of alerts.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{quantity::format_duration, update::Gate};
+use crate::text::thousandths;
 
 /// The most rules in one job. `covey alert set` may add as many about its metrics.
 pub const MAX_JOB_RULES: usize = 10;
@@ -103,10 +104,7 @@ impl fmt::Display for Rule {
         match &self.condition {
             Condition::Problem(kinds) => f.write_str(&kinds.join(" or "))?,
             Condition::Metric { metric, of, above, percent } => {
-                let number = format!("{}.{:03}", above / 1000, above % 1000);
-                let (number, unit) =
-                    (number.trim_end_matches('0').trim_end_matches('.'), if *percent { "%" } else { "" });
-                write!(f, "{metric} above {number}{unit}")?;
+                write!(f, "{metric} above {}{}", thousandths(*above), if *percent { "%" } else { "" })?;
                 of.iter().try_for_each(|of| write!(f, " of {of}"))?;
             }
         }

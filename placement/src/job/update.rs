@@ -6,6 +6,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{DEFAULT_WATCH_MS, quantity::format_duration};
+use crate::text::thousandths;
 
 /// A number of a job's tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,11 +112,8 @@ impl Gate {
     /// Compares a figure in thousandths with the limit, for people.
     pub fn describe(&self, figure: i64) -> String {
         let unit = if self.percent { "%" } else { "" };
-        let number = |thousandths: i64| {
-            let text =
-                format!("{}.{:03}", thousandths.unsigned_abs() / 1000, thousandths.unsigned_abs() % 1000);
-            let sign = if thousandths < 0 { "-" } else { "" };
-            format!("{sign}{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
+        let number = |value: i64| {
+            format!("{}{}{unit}", if value < 0 { "-" } else { "" }, thousandths(value.unsigned_abs()))
         };
         let of = self.of.as_ref().map_or(String::new(), |of| format!(" of {of}"));
         let limit = i64::try_from(self.above).unwrap_or(i64::MAX);

@@ -27,6 +27,7 @@ use crate::{
         document::has_metrics,
         monitoring::{AlertSeverity, ReceiverKind, Rule},
     },
+    text::hex,
 };
 
 /// The ledger level from which there are alerts, and metrics of tasks.
@@ -170,8 +171,7 @@ pub enum Subject {
 impl AlertKey {
     /// 16 hex digits, the same on each node and at each time. `cell`: the cell's id.
     pub fn id(&self, cell: &str) -> String {
-        let hash = Sha256::digest(serde_json::to_vec(&(cell, self)).unwrap_or_default());
-        hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        hex(&Sha256::digest(serde_json::to_vec(&(cell, self)).unwrap_or_default())[..8])
     }
 
     /// The owner whom it concerns: that of its job, or else that of its rule.

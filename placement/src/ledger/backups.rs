@@ -52,12 +52,6 @@ pub enum BackupStep {
     Restore(Box<RestorePart>),
 }
 
-impl BackupSettings {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == BackupSettings::default()
-    }
-}
-
 impl Command {
     /// Whether it submits a job with a key of backups.
     pub(super) fn has_backup_keys(&self) -> bool {

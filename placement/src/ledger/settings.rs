@@ -29,7 +29,7 @@ pub struct Settings {
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "DomainSettings::is_empty")]
     pub domains: DomainSettings,
-    #[serde(skip_serializing_if = "BackupSettings::is_empty")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub backups: BackupSettings,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub alerts: Arc<AlertSettings>,
@@ -119,12 +119,6 @@ impl Default for Settings {
             alerts: Arc::default(),
             unknown_fields: UnknownFields::new(),
         }
-    }
-}
-
-impl Settings {
-    pub(super) fn is_default(&self) -> bool {
-        *self == Settings::default()
     }
 }
 

@@ -3,7 +3,6 @@
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    format,
     string::{String, ToString},
     sync::Arc,
 };
@@ -18,6 +17,7 @@ use crate::{
     ids::JobKey,
     image::{Pinned, has_same_images},
     job::{Job, document::is_equivalent},
+    text::hex,
 };
 
 /// The ledger level from which jobs shrink, and their bytes are bounded.
@@ -50,7 +50,7 @@ fn hash(document: &Value, images: &BTreeMap<String, String>) -> String {
     if let Ok(job) = Job::from_document(document) {
         job.images().into_iter().filter_map(|name| images.get(name)).for_each(|digest| hash.update(digest));
     }
-    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&hash.finalize())
 }
 
 impl JobRecord {

@@ -283,7 +283,7 @@ impl JobRecord {
         self.update.as_ref().filter(|update| update.state.is_open())
     }
 
-    fn version_record(&self, version: Version) -> Option<&VersionRecord> {
+    pub(crate) fn version_record(&self, version: Version) -> Option<&VersionRecord> {
         self.versions.iter().find(|record| record.version == version)
     }
 

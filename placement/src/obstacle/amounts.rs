@@ -5,7 +5,10 @@ use alloc::{
     string::{String, ToString},
 };
 
-use crate::resources::{CPU, DISK, MEMORY};
+use crate::{
+    resources::{CPU, DISK, MEMORY},
+    text::thousandths,
+};
 
 /// "memory: needs 9 GiB, 3.2 GiB free": for a node whose capacity is not known to the caller.
 pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
@@ -55,27 +58,13 @@ fn join((number, unit): &(String, &str)) -> String {
     }
 }
 
-pub(super) struct Amounts<'a> {
-    pub(super) resource: &'a str,
-    pub(super) wanted: u64,
-    pub(super) free: u64,
-    pub(super) capacity: u64,
-}
-
-impl Amounts<'_> {
-    /// Returns the resource's name, the requested amount, and "3.2 of 4 GiB". The request is rounded up and the free
-    /// amount down, so that the shortage stays visible.
-    pub(super) fn text(&self) -> (&str, String, String) {
-        let Amounts { resource, wanted, free, capacity } = *self;
-        let (name, unit) = units(resource);
-        let (free, capacity) = (unit(free, Round::Down), unit(capacity, Round::Down));
-        let left = if free.1 == capacity.1 || free.0 == "0" {
-            format!("{} of {}", free.0, join(&capacity))
-        } else {
-            format!("{} of {}", join(&free), join(&capacity))
-        };
-        (name, join(&unit(wanted, Round::Up)), left)
-    }
+/// Returns the requested amount, and "3.2 of 4 GiB". The request is rounded up and the free amount down, so that the shortage stays
+/// visible.
+pub(super) fn wanted_and_left(resource: &str, wanted: u64, free: u64, capacity: u64) -> (String, String) {
+    let (_, unit) = units(resource);
+    let (free, capacity) = (unit(free, Round::Down), unit(capacity, Round::Down));
+    let free = if free.1 == capacity.1 || free.0 == "0" { free.0 } else { join(&free) };
+    (join(&unit(wanted, Round::Up)), format!("{free} of {}", join(&capacity)))
 }
 
 /// Formats an amount as a number and its unit.
@@ -92,9 +81,7 @@ fn plain(amount: u64, _: Round) -> (String, &'static str) {
 }
 
 fn cores(milli: u64, _: Round) -> (String, &'static str) {
-    let text = format!("{}.{:03}", milli / 1000, milli % 1000);
-    let text = text.trim_end_matches('0').trim_end_matches('.').to_string();
-    (text, if milli == 1000 { "core" } else { "cores" })
+    (thousandths(milli), if milli == 1000 { "core" } else { "cores" })
 }
 
 fn bytes(amount: u64, round: Round) -> (String, &'static str) {
