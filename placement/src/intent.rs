@@ -308,7 +308,7 @@ impl DesiredJob {
 
     /// The templates of all versions that tasks may have now.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        self.versions().flat_map(|job| job.overrides.values().map(|task| &**task).chain([&job.task]))
+        self.versions().flat_map(Job::templates)
     }
 
     /// The specification that a node is offered for this index.

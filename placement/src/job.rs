@@ -321,6 +321,11 @@ impl Job {
         self.overrides.get(&index).map_or(&self.task, |task| task)
     }
 
+    /// The template of each index with an override, and then that of all others.
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.overrides.values().map(|task| &**task).chain([&self.task])
+    }
+
     /// Whether the task of this index is latency-sensitive.
     pub fn is_latency_sensitive(&self, index: u32) -> bool {
         self.template(index).container.is_latency_sensitive(self.band)
@@ -328,9 +333,9 @@ impl Job {
 
     /// The images of all indexes, including overrides beyond the count.
     pub fn images(&self) -> BTreeSet<&str> {
-        let tasks = self.overrides.values().map(|task| &**task).chain([&self.task]);
-        let images =
-            tasks.flat_map(|task| task.container.images().map(|(name, _)| name).chain([&*task.image]));
+        let images = self
+            .templates()
+            .flat_map(|task| task.container.images().map(|(name, _)| name).chain([&*task.image]));
         images.filter(|_| self.kind != Kind::Alloc).collect()
     }
 }

@@ -34,9 +34,9 @@ use serde_json::Value;
 
 pub use self::files::MAX_FILES;
 pub use self::hidden::CONTENT_KEYS;
-pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, has_identity_keys, identity_in};
+pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
-pub use self::stack::has_stack_keys;
+
 use self::task::template;
 pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 use super::{
@@ -220,6 +220,11 @@ pub fn with_job_settings(version: &Value, now: &Value) -> Value {
         }
     }
     document
+}
+
+/// The tables that describe tasks: each `[[override]]`, and `[task]`. For code that does not parse the document.
+pub(crate) fn task_tables(document: &Value) -> impl Iterator<Item = &Value> + Clone {
+    document["override"].as_array().into_iter().flatten().chain([&document["task"]])
 }
 
 /// Changes the count and leaves the rest as it was submitted.

@@ -12,7 +12,6 @@ use alloc::{
 };
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 pub use self::rules::{ActiveRule, RuleSource};
@@ -23,21 +22,11 @@ use super::{
 };
 use crate::{
     ids::JobKey,
-    job::{
-        document::has_metrics,
-        monitoring::{AlertSeverity, ReceiverKind, Rule},
-    },
+    job::monitoring::{AlertSeverity, ReceiverKind, Rule},
     text::hex,
 };
 
-/// The ledger level from which there are alerts, and metrics of tasks.
-pub(super) const ALERT_LEVEL: u32 = 8;
 const MAX_RECEIVERS: usize = 32;
-
-/// Whether a job has keys that voters of level 7 refuse.
-pub(super) fn has_monitoring(document: &Value) -> bool {
-    document.get("alert").is_some() || has_metrics(document)
-}
 
 /// The entries about alerts and metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -11,8 +11,6 @@ use crate::{
     resources::Resources,
 };
 
-/// The ledger level from which voters and nodes know allocs.
-pub(crate) const ALLOC_LEVEL: u32 = 3;
 /// Most jobs in one alloc set that have not ended.
 const MAX_JOBS_IN_SET: usize = 64;
 
@@ -122,8 +120,7 @@ fn needed(jobs: &[Job]) -> Resources {
     for job in jobs {
         let mut service = Resources::default();
         let largest = if job.kind == Kind::Batch { &mut batch } else { &mut service };
-        let mut tasks: Vec<_> =
-            job.overrides.values().map(|task| &task.limit).chain([&job.task.limit]).collect();
+        let mut tasks: Vec<_> = job.templates().map(|task| &task.limit).collect();
         tasks.dedup();
         tasks.into_iter().for_each(|limit| largest.add(&growth(largest, limit)));
         sum.add(&service);

@@ -3,16 +3,12 @@
 use alloc::{boxed::Box, string::String};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{
-    Answer, Command, Ledger, Refusal, RestorePart, Sealed,
+    Answer, Ledger, Refusal, RestorePart, Sealed,
     apply::{CHANGED, Context, UNCHANGED},
 };
-use crate::job::backup::{BACKUP_KEYS, BackupSchedule, MAX_KEPT_BACKUPS};
-
-/// The ledger level from which there are backups and restored snapshots.
-pub(super) const BACKUP_LEVEL: u32 = 8;
+use crate::job::backup::{BackupSchedule, MAX_KEPT_BACKUPS};
 
 /// A part of the cell's settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,18 +46,6 @@ pub enum BackupStep {
     /// None: no snapshots are scheduled.
     Snapshots(Option<SnapshotSchedule>),
     Restore(Box<RestorePart>),
-}
-
-impl Command {
-    /// Whether it submits a job with a key of backups.
-    pub(super) fn has_backup_keys(&self) -> bool {
-        let has = |document: &Value| BACKUP_KEYS.iter().any(|key| document.get(key).is_some());
-        match self {
-            Command::Submit { document, .. } => has(document),
-            Command::SubmitAll { jobs, .. } => jobs.iter().any(|new| has(&new.document)),
-            _ => false,
-        }
-    }
 }
 
 impl Ledger {

@@ -247,6 +247,17 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// The jobs that it submits.
+    pub(super) fn documents(&self) -> Vec<(&JobKey, &Value)> {
+        match self {
+            Command::Submit { job, document, .. } => Vec::from([(job, document)]),
+            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
 /// The expected present state, for compare-and-set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

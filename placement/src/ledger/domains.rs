@@ -20,8 +20,6 @@ use super::{
 };
 use crate::{ids::JobKey, job::domain::Route};
 
-/// The ledger level from which there are domains.
-pub(super) const DOMAIN_LEVEL: u32 = 6;
 /// Routes of all jobs together. The proxy's configuration, with all certificates, is one secret of at most 1 MiB.
 pub const MAX_CELL_ROUTES: usize = 100;
 /// Routes of an owner other than root.

@@ -14,8 +14,6 @@ use crate::{
     shared_map::SharedMap,
 };
 
-/// The ledger level from which a cell can be frozen.
-pub(super) const FREEZE_LEVEL: u32 = 8;
 /// Allowed lengths of a freeze that ends by itself: a second to a year.
 const LENGTH_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
 

@@ -100,15 +100,15 @@ pub(super) fn is_right(text: &str) -> bool {
 
 /// The rights that a job's tasks need.
 pub fn required_rights(job: &Job) -> BTreeSet<String> {
-    let templates = || job.overrides.values().map(|task| &**task).chain([&job.task]);
-    let mut needed: BTreeSet<String> = templates().flat_map(|task| of_container(&task.container)).collect();
-    if templates().any(|task| !task.estimate) {
+    let mut needed: BTreeSet<String> =
+        job.templates().flat_map(|task| of_container(&task.container)).collect();
+    if job.templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
     }
     if job.publish.iter().any(|published| published.port < 1024) {
         needed.insert(LOW_PORTS.to_string());
     }
-    if templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
+    if job.templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
         needed.insert(LONG_GRACE.to_string());
     }
     needed
@@ -206,8 +206,8 @@ impl Ledger {
     /// The rights that the job's containers need, and the principal lacks.
     pub(super) fn missing_for_job(&self, principal: &Principal, owner: &str, job: &Job) -> Vec<String> {
         let mut needed = required_rights(job);
-        let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
-        let uses_nodes = !job.publish.is_empty() || templates.any(|task| task.container.network.is_host());
+        let uses_nodes =
+            !job.publish.is_empty() || job.templates().any(|task| task.container.network.is_host());
         if !self.settings.host_network.is_for_all() && uses_nodes {
             needed.insert(HOST_NETWORK.to_string());
         }

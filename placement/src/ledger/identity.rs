@@ -17,29 +17,12 @@ use crate::{
     job::{
         Job, Template,
         container::{Container, Source},
-        document::{has_identity_keys, identity_in},
+        document::{identity_in, task_tables},
     },
 };
 
-/// The ledger level from which jobs can have an identity.
-pub(crate) const IDENTITY_LEVEL: u32 = 8;
 /// covey's own jobs and secrets belong to root, and their names begin with this.
 const OWN_PREFIX: &str = "covey-";
-
-impl Command {
-    /// Whether it submits a job with `identity` or `no_links`.
-    pub(super) fn has_identity_keys(&self) -> bool {
-        self.documents().into_iter().any(|(_, document)| has_identity_keys(document))
-    }
-
-    fn documents(&self) -> Vec<(&JobKey, &Value)> {
-        match self {
-            Command::Submit { job, document, .. } => Vec::from([(job, document)]),
-            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),
-            _ => Vec::new(),
-        }
-    }
-}
 
 impl Ledger {
     /// The job of a task, if it has an identity now.
@@ -270,8 +253,7 @@ impl Ledger {
             if principal.is_task() {
                 let job = Job::from_document(&document)?;
                 self.require(principal, &what, self.missing_for_job(principal, &key.owner, &job))?;
-                let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
-                templates.try_for_each(|task| check_no_links(&what, &task.container))?;
+                job.templates().try_for_each(|task| check_no_links(&what, &task.container))?;
             }
         }
         Ok(())
@@ -303,8 +285,7 @@ impl Ledger {
 
 /// The names of a job, of those whose volumes it uses, and of its alloc set. Two jobs with a name in common can share files.
 fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a str> {
-    let tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    let others = tasks.map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
+    let others = task_tables(document).map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
     others.filter_map(Value::as_str).chain([base_name(&key.name)])
 }
 
@@ -321,7 +302,7 @@ fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
 fn check_job_of_task(key: &JobKey, document: &Value) -> Result<(), Refusal> {
     // An unreadable document is refused later, with a better message.
     let Ok(job) = Job::from_document(document) else { return Ok(()) };
-    for Template { container, .. } in job.overrides.values().map(|task| &**task).chain([&job.task]) {
+    for Template { container, .. } in job.templates() {
         for name in container.files.secret_names() {
             check_not_own(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
         }

@@ -5,41 +5,37 @@
 //! knows. [`Command::RaiseLevel`] sets it at `covey upgrade --finish`, or a day after the last node was upgraded. It never goes down.
 //!
 //! To add a kind of entry or a field that changes what an entry does: raise [`LEVEL`], and give it the new level in
-//! [`Command::level`]. To change a rule: keep the old one for ledgers of a lower level (`if self.level >= N`). To add a field
-//! that all versions may ignore, nothing is needed.
+//! [`Command::level`], or in the tables of keys before it. To change a rule: keep the old one for ledgers of a lower level
+//! (`if self.level >= N`). To add a field that all versions may ignore, nothing is needed.
 
 use alloc::{collections::BTreeMap, string::String};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, RecoveryStep, Refusal, RequestStamp,
-    UpdateStep,
-    alerts::{ALERT_LEVEL, has_monitoring},
+    Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, ROTATION_LEVEL, RecoveryStep, Refusal,
+    RequestStamp, Role, UPGRADE_LEVEL, UpdateStep,
     apply::{CHANGED, UNCHANGED},
-    backups::BACKUP_LEVEL,
-    domains::DOMAIN_LEVEL,
-    freeze::FREEZE_LEVEL,
     recovery::RECOVERY_LEVEL,
 };
 use crate::{
-    image::has_variants,
-    job::{expand, timing},
+    image::{VARIANTS_LEVEL, has_variants},
+    job::{document::task_tables, expand},
 };
 
 /// The newest level that this version knows.
 ///
-/// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `has_new_keys`).
+/// 2: `Delete`, service addresses, updates in stages, quota, rights for bands, and the newer keys and values of jobs (see `job_level`).
 ///
 /// 3: schedules, deadlines of jobs and drains, bounds of owners, summaries of ended jobs, the tokens of members, the setting `host_network`, and
-/// more keys of jobs (see `has_level_3_keys`).
+/// more keys of jobs.
 ///
 /// 4: quota counts the earlier limits of services until `UpdateStep::Replaced`; a job forgets failures and restarts beyond its count;
 /// a rollback goes to the version that the last update has replaced.
 ///
 /// 5: recoveries, strict singletons and `stop_after`.
 ///
-/// 6: secrets, and more keys of jobs (see `has_level_6_keys`).
+/// 6: secrets, and more keys of jobs.
 ///
 /// 7: the variants of images, and closed ports.
 ///
@@ -69,60 +65,61 @@ pub struct EntryLevel {
     pub level: u32,
 }
 
+/// The keys of a job that each level has added. Voters of a lower level refuse them.
+const JOB_KEYS: &[(u32, &[&str])] = &[
+    (8, &["backup", "before_backup", "identity", "alert"]),
+    (7, &["public"]),
+    (6, &["stack", "aliases", "publish", "depends_on", "domain"]),
+    (5, &["singleton", "lease", "stop_after"]),
+    (3, &["schedule", "timezone", "overlap", "missed", "keep_runs", "deadline", "after_failure"]),
+    (3, &["tolerate", "max_per", "labels", "alloc", "rebalance"]),
+    (2, &["retries", "max_unavailable", "update", "after"]),
+];
+/// The same for `[task]` and `[[override]]`.
+const TASK_KEYS: &[(u32, &[&str])] = &[
+    (8, &["metrics"]),
+    (6, &["args", "hostname", "hosts", "stop_signal", "init", "read_only", "sysctls", "volumes_of"]),
+    (6, &["files", "secrets"]),
+    (2, &["dns", "provides", "needs"]),
+];
+/// The same for a volume.
+const VOLUME_KEYS: &[(u32, &[&str])] = &[(8, &["no_links"]), (6, &["write", "stay", "read_only", "image"])];
+
 impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
     pub fn level(&self) -> u32 {
         match self {
-            Command::Backup(_) => BACKUP_LEVEL,
-            _ if self.has_backup_keys() => BACKUP_LEVEL,
-            _ if self.has_identity_keys() => super::IDENTITY_LEVEL,
-            Command::Monitoring(_) => ALERT_LEVEL,
-            Command::Submit { document, .. } if has_monitoring(document) => ALERT_LEVEL,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_monitoring(&new.document)) => {
-                ALERT_LEVEL
+            Command::Submit { document, images, expect, again, force, .. } => {
+                let has_revision = matches!(expect, Expect::Version { revision: 1.., .. });
+                job_level(document, images).max(if *again || *force || has_revision { 2 } else { 1 })
             }
-            Command::Submit { document, images, .. } if needs_level_7(document, images) => 7,
-            Command::SubmitAll { jobs, .. }
-                if jobs.iter().any(|new| needs_level_7(&new.document, &new.images)) =>
-            {
-                7
+            Command::SubmitAll { jobs, .. } => {
+                jobs.iter().map(|new| job_level(&new.document, &new.images)).fold(2, u32::max)
             }
-            Command::Upgrade(_) => super::UPGRADE_LEVEL,
-            Command::Rotation(_) => super::ROTATION_LEVEL,
-            Command::Worker(..) | Command::Token { role: super::Role::Worker, .. } => {
-                super::workers::WORKER_LEVEL
-            }
-            Command::Domain(..) => DOMAIN_LEVEL,
-            Command::Set { domains, .. } if !domains.is_empty() => DOMAIN_LEVEL,
-            Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
-            Command::Submit { document, .. } if has_level_6_keys(document) => 6,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_6_keys(&new.document)) => 6,
-            Command::Leases(_) => LEASE_LEVEL,
-            Command::Submit { document, .. } if has_lease_keys(document) => LEASE_LEVEL,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_lease_keys(&new.document)) => {
-                LEASE_LEVEL
-            }
-            Command::Freeze { .. } | Command::Thaw { .. } => FREEZE_LEVEL,
-            Command::StepUpdate { step: UpdateStep::Served { .. }, .. } => FREEZE_LEVEL,
-            Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
-            Command::StepTimed { .. } | Command::Trigger { .. } => 3,
-            Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
-            Command::Submit { document, .. } if has_level_3_keys(document) => 3,
-            Command::SubmitAll { jobs, .. } if jobs.iter().any(|new| has_level_3_keys(&new.document)) => 3,
-            Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
-            Command::SubmitAll { .. } => 2,
-            Command::SetBounds { .. } => 3,
+            Command::Backup(_) | Command::Monitoring(_) | Command::Freeze { .. } | Command::Thaw { .. } => 8,
+            Command::Worker(..) | Command::Token { role: Role::Worker, .. } => 8,
+            Command::StepUpdate { step: UpdateStep::Served { .. }, .. } => 8,
+            Command::Upgrade(_) => UPGRADE_LEVEL,
+            Command::Rotation(_) => ROTATION_LEVEL,
+            Command::Domain(..) | Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
+            Command::Set { domains, .. } if !domains.is_empty() => 6,
             Command::Recovery(RecoveryStep::Hold(held)) if matches!(held.item, Item::Secret(..)) => 6,
             Command::Recovery(_) => RECOVERY_LEVEL,
             Command::Set { node_loss, .. } if node_loss.recover_after_ms.is_some() => RECOVERY_LEVEL,
+            Command::Leases(_) => LEASE_LEVEL,
+            Command::StepUpdate { step: UpdateStep::Replaced { .. }, .. } => REPLACED_LEVEL,
+            Command::StepUpdate { step: UpdateStep::Nodes(_), .. } => 3,
+            Command::StepTimed { .. } | Command::Trigger { .. } | Command::SetBounds { .. } => 3,
             Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
+            Command::Set { host_network, node_loss, .. }
+                if host_network.is_some() || !node_loss.is_empty() =>
+            {
+                3
+            }
+            Command::Delete { .. } | Command::ControlUpdate { .. } | Command::StepUpdate { .. } => 2,
             Command::SetQuota { .. } | Command::RemoveQuota { .. } => 2,
             Command::RemoveUser { .. } | Command::RemoveToken { .. } => 2,
-            Command::Submit { again: true, .. } | Command::Submit { force: true, .. } => 2,
-            Command::Submit { expect: Expect::Version { revision: 1.., .. }, .. }
-            | Command::Scale { expect: Expect::Version { revision: 1.., .. }, .. } => 2,
-            Command::Set { host_network: Some(_), .. } => 3,
-            Command::Set { node_loss, .. } if !node_loss.is_empty() => 3,
+            Command::Scale { expect: Expect::Version { revision: 1.., .. }, .. } => 2,
             Command::CreateCell { .. }
             | Command::Admit { .. }
             | Command::Remove { .. }
@@ -140,59 +137,40 @@ impl Command {
             | Command::Restart { .. }
             | Command::Scale { .. }
             | Command::Complete { .. } => 1,
-            Command::Submit { document, .. } if has_new_keys(document) => 2,
-            Command::Submit { .. } => 1,
         }
     }
 }
 
-/// Whether voters of level 6 could not use a job.
-fn needs_level_7(document: &Value, images: &BTreeMap<String, String>) -> bool {
-    document.get("public").is_some() || has_variants(images)
-}
-
-/// Whether a job has keys that voters of level 5 refuse.
-fn has_level_6_keys(document: &Value) -> bool {
-    crate::job::document::has_stack_keys(document)
-        || document.get("domain").is_some()
-        || super::secrets::has_files(document)
-}
-
-/// Whether a job has keys that voters of level 4 refuse.
-fn has_lease_keys(document: &Value) -> bool {
-    ["singleton", "lease", "stop_after"].iter().any(|key| document.get(*key).is_some())
-}
-
-/// Whether a job has keys or values that voters of level 2 refuse.
-fn has_level_3_keys(document: &Value) -> bool {
-    let mut prefer = document["prefer"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    has_timing(document)
-        || document["kind"] == "system"
-        || document["kind"] == "alloc"
-        || ["tolerate", "max_per", "labels", "alloc", "rebalance"]
-            .iter()
-            .any(|key| document.get(*key).is_some())
-        || prefer.any(|text| text.contains(" weight "))
-}
-
-/// Whether a job has keys or values that voters of level 1 refuse.
-fn has_new_keys(document: &Value) -> bool {
-    let tables = document.get("override").and_then(Value::as_array).into_iter().flatten();
-    let mut tables = document.get("task").into_iter().chain(tables);
-    let new_ports = |table: &Value| {
-        let is_private = table.get("network").and_then(Value::as_str) == Some("private");
-        let ports = table.get("ports").and_then(Value::as_array).into_iter().flatten();
-        ports.filter_map(Value::as_str).any(|port| port.contains(':') || port.contains('=') && !is_private)
+/// The level of a job's newest key or value.
+fn job_level(document: &Value, images: &BTreeMap<String, String>) -> u32 {
+    let tasks = || task_tables(document);
+    let volumes = tasks().flat_map(|task| items(task, "volumes")).map(|volume| (volume, VOLUME_KEYS));
+    let tables = tasks().map(|task| (task, TASK_KEYS)).chain(volumes).chain([(document, JOB_KEYS)]);
+    let of_keys = tables.flat_map(|(table, added)| {
+        added.iter().filter(move |(_, keys)| keys.iter().any(|key| table.get(key).is_some()))
+    });
+    let has_weights =
+        items(document, "prefer").filter_map(Value::as_str).any(|text| text.contains(" weight "));
+    let of_values = if has_variants(images) {
+        VARIANTS_LEVEL
+    } else if document["kind"] == "system" || document["kind"] == "alloc" || has_weights {
+        3
+    } else if tasks().any(has_port_numbers) || has_free_names(document) {
+        2
+    } else {
+        1
     };
-    ["retries", "max_unavailable", "update", "after"].iter().any(|key| document.get(*key).is_some())
-        || tables.any(|table| {
-            ["dns", "provides", "needs"].iter().any(|key| table.get(*key).is_some()) || new_ports(table)
-        })
-        || has_free_names(document)
+    of_keys.map(|(level, _)| *level).fold(of_values, u32::max)
 }
 
-fn has_timing(document: &Value) -> bool {
-    timing::SCHEDULE_KEYS.iter().chain(&timing::RUN_KEYS).any(|key| document.get(key).is_some())
+fn items<'a>(table: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    table[key].as_array().into_iter().flatten()
+}
+
+/// Whether a task has a port with two numbers, or with one outside a private network.
+fn has_port_numbers(task: &Value) -> bool {
+    let mut ports = items(task, "ports").filter_map(Value::as_str);
+    ports.any(|port| port.contains(':') || port.contains('=') && task["network"] != "private")
 }
 
 /// Whether a job has variables whose names contain other characters than letters, digits and `_`.

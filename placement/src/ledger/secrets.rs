@@ -19,6 +19,7 @@ use crate::{
     ids::{CellId, JobKey, Principal},
     job::{
         Job, Template,
+        document::task_tables,
         files::{SECRET_NAME_RULE, is_secret_name},
         name::is_label,
     },
@@ -111,9 +112,8 @@ impl Refusal {
 }
 
 /// Whether a job has the key `files` or `secrets`.
-pub(super) fn has_files(document: &Value) -> bool {
-    let mut tables = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    tables.any(|table| table.get("files").is_some() || table.get("secrets").is_some())
+fn has_files(document: &Value) -> bool {
+    task_tables(document).any(|table| table.get("files").is_some() || table.get("secrets").is_some())
 }
 
 /// The different templates of a job.

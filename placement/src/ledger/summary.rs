@@ -16,7 +16,10 @@ use super::{JobRecord, Ledger, Refusal, index::Age};
 use crate::{
     ids::JobKey,
     image::{Pinned, has_same_images},
-    job::{Job, document::is_equivalent},
+    job::{
+        Job,
+        document::{is_equivalent, task_tables},
+    },
     text::hex,
 };
 
@@ -77,13 +80,12 @@ impl JobRecord {
 
     fn shrink(&mut self) {
         let (count, old) = (self.last_count(), &self.document);
-        let tables = old["override"].as_array().into_iter().flatten().chain([&old["task"]]);
         let summary = Summary {
             hash: hash(old, &self.images),
             count,
             succeeded: self.finished.range(..count).filter(|(_, done)| done.success).count() as u32,
             failed: self.failed().len() as u32,
-            volumes: tables.into_iter().any(|table| table.get("volumes").is_some()),
+            volumes: task_tables(old).any(|table| table.get("volumes").is_some()),
         };
         // Still a valid document, so that lists show the job as before.
         let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});

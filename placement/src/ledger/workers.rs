@@ -25,8 +25,6 @@ use crate::{
     task::TaskSpec,
 };
 
-/// The ledger level from which there are workers.
-pub(super) const WORKER_LEVEL: u32 = 8;
 /// A node keeps the logs of so many ended runs.
 const MAX_ENDED: usize = 200;
 /// Beyond so many jobs with volumes on one worker, those that were deleted are forgotten.

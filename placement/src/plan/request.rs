@@ -11,7 +11,6 @@ use super::{node_avoidance, settle::JobProgress};
 use crate::{
     image::ARCH,
     job::{Job, Kind, container::Container},
-    ledger::{ALLOC_LEVEL, LEASE_LEVEL},
     obstacle::{FrozenStep, Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
@@ -38,31 +37,18 @@ pub(super) struct Request<'a> {
 
 /// The ledger level of the first nodes that can run the job's tasks, and what older ones lack.
 fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
-    let strict = job.lease_ms.map(|_| (LEASE_LEVEL, "strict singletons"));
-    let stops = job.stop_after_ms.map(|_| (LEASE_LEVEL, "`stop_after`"));
-    let has_files = job
-        .overrides
-        .values()
-        .map(|task| &**task)
-        .chain([&job.task])
-        .any(|task| !task.container.files.is_empty() || task.container.images().next().is_some());
-    let files = has_files.then_some((6, "files and secrets"));
-    let stack = job.task.container.stack.as_ref().map(|_| (6, "stacks"));
-    let has_identity = |task: &crate::job::Template| {
-        task.container.identity.is_some() || task.container.volumes.iter().any(|volume| volume.no_links)
-    };
-    if job.overrides.values().map(|task| &**task).chain([&job.task]).any(has_identity) {
-        return Some((crate::ledger::IDENTITY_LEVEL, "`identity` and `no_links`"));
-    }
-    let mut tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
-    let keys =
-        tasks.any(|task| has_level_6_settings(&task.container)).then_some((6, "the newer keys of tasks"));
-    files
-        .or(stack)
-        .or(keys)
-        .or(strict)
-        .or(stops)
-        .or((job.kind == Kind::Alloc).then_some((ALLOC_LEVEL, "allocs")))
+    let any = |has: fn(&Container) -> bool| job.templates().any(|task| has(&task.container));
+    let has_identity = any(|it| it.identity.is_some() || it.volumes.iter().any(|volume| volume.no_links));
+    let features = [
+        (has_identity, 8, "`identity` and `no_links`"),
+        (any(|it| !it.files.is_empty() || it.images().next().is_some()), 6, "files and secrets"),
+        (job.task.container.stack.is_some(), 6, "stacks"),
+        (any(has_level_6_settings), 6, "the newer keys of tasks"),
+        (job.lease_ms.is_some(), 5, "strict singletons"),
+        (job.stop_after_ms.is_some(), 5, "`stop_after`"),
+        (job.kind == Kind::Alloc, 3, "allocs"),
+    ];
+    features.into_iter().find_map(|(is_used, level, feature)| is_used.then_some((level, feature)))
 }
 
 /// An older node would run the task without them.

@@ -35,7 +35,7 @@ pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
 /// A job without volumes of its own would get no backup, and nobody would notice.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(f) = BACKUP_KEYS.iter().find_map(|key| table.get(key)) else { return Ok(()) };
-    let containers = job.overrides.values().map(|task| &task.container).chain([&job.task.container]);
+    let containers = job.templates().map(|task| &task.container);
     let mut own = containers.filter(|it| it.volumes_of.is_none()).flat_map(|it| &it.volumes);
     if own.any(|volume| matches!(volume.source, Source::Name(_))) {
         return Ok(());

@@ -63,7 +63,7 @@ fn folds_classes(selector: &str) -> bool {
 
 /// Refuses what is expensive for each task.
 pub(super) fn check_job(root: &Field<'_>, job: &Job) -> Result<(), DocumentError> {
-    let mut tasks: Vec<_> = job.overrides.values().map(|task| &**task).chain([&job.task]).collect();
+    let mut tasks: Vec<_> = job.templates().collect();
     tasks.dedup_by(|one, other| core::ptr::eq(*one, *other));
     let ports: BTreeSet<&String> = tasks.iter().flat_map(|task| &task.ports).collect();
     for (what, amount, most) in [

@@ -41,10 +41,3 @@ pub fn identity_in(document: &Value) -> Option<BTreeSet<String>> {
         _ => None,
     }
 }
-
-/// Whether a document has `identity` or `no_links`. Voters of level 7 refuse them.
-pub fn has_identity_keys(document: &Value) -> bool {
-    let tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    let mut volumes = tasks.flat_map(|task| task["volumes"].as_array().into_iter().flatten());
-    document.get("identity").is_some() || volumes.any(|volume| volume.get("no_links").is_some())
-}

@@ -22,7 +22,7 @@ use super::{
     consistency::meant,
     duration,
     health::path,
-    label, unique,
+    label, task_tables, unique,
     update::{MAX_GATE_FOR_MS, limit, selector},
 };
 
@@ -64,8 +64,7 @@ pub fn rules_in(document: &Value) -> Vec<Rule> {
 
 /// Whether a job has the key `metrics` in any of its tasks.
 pub fn has_metrics(document: &Value) -> bool {
-    let mut tables = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    tables.any(|table| table.get("metrics").is_some())
+    task_tables(document).any(|table| table.get("metrics").is_some())
 }
 
 /// Checks that there are metrics for the rules. Only for what is submitted: the present rules are also combined with earlier versions.

@@ -7,7 +7,6 @@ use alloc::{
     vec::Vec,
 };
 use core::net::IpAddr;
-use serde_json::Value;
 
 use super::{MAX_AFTER, label, task::arguments, unique};
 use crate::job::{
@@ -21,22 +20,6 @@ const MAX_ALIASES: usize = 32;
 const MAX_PUBLISHED: usize = 64;
 /// Of `hosts`, and of `sysctls`.
 const MAX_ENTRIES: usize = 100;
-
-const JOB_KEYS: [&str; 4] = ["stack", "aliases", "publish", "depends_on"];
-const TASK_KEYS: [&str; 8] =
-    ["args", "hostname", "hosts", "stop_signal", "init", "read_only", "sysctls", "volumes_of"];
-const VOLUME_KEYS: [&str; 4] = ["write", "stay", "read_only", "image"];
-
-/// Whether a document has any of these keys. Voters of level 5 refuse them.
-pub fn has_stack_keys(document: &Value) -> bool {
-    let has = |table: &Value, keys: &[&str]| keys.iter().any(|key| table.get(*key).is_some());
-    let mut tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    has(document, &JOB_KEYS)
-        || tasks.any(|task| {
-            let mut volumes = task["volumes"].as_array().into_iter().flatten();
-            has(task, &TASK_KEYS) || volumes.any(|volume| has(volume, &VOLUME_KEYS))
-        })
-}
 
 /// Applies the keys of the job that its nodes need.
 pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -> Result<(), DocumentError> {

@@ -119,8 +119,7 @@ pub(super) fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
 /// earlier versions, and they must stay readable if they do not have the port yet.
 pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(Gate { port, .. }) = &job.update.gate else { return Ok(()) };
-    let mut tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
-    match (tasks.find(|task| !task.ports.contains(port)), table.get("update")) {
+    match (job.templates().find(|task| !task.ports.contains(port)), table.get("update")) {
         (Some(task), Some(f)) => {
             let ports = task.ports.iter().map(String::as_str).collect::<Vec<_>>();
             let message =
