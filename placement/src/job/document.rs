@@ -43,8 +43,7 @@ use super::{
     Band, DEFAULT_BATCH_RETRIES, Job, Kind, Template,
     field::{DocumentError, Field},
     keys::{JOB, OVERRIDE, TASK},
-    name,
-    quantity::{self, BadQuantity},
+    name, quantity,
     update::UpdatePolicy,
 };
 
@@ -67,6 +66,8 @@ const MAX_OVERRIDES: usize = 100;
 /// The sum over `MAX_COUNT` tasks still fits into 64 bits.
 const MAX_MEMORY: u64 = 16 << 40;
 const DAY_MS: u64 = 24 * 3_600_000;
+const KINDS: [(&str, Kind); 4] =
+    [("service", Kind::Service), ("batch", Kind::Batch), ("system", Kind::System), ("alloc", Kind::Alloc)];
 
 impl Job {
     /// Parses a document that a user submits. Beyond `from_document` it checks limits that were added later: documents that
@@ -81,14 +82,15 @@ impl Job {
         let job = Job::from_document(document)?;
         cost::check_job(&root, &job)?;
         arguments::check(&root)?;
-        backup::check(&root.table(&JOB)?, &job)?;
-        labels::check_system(&root.table(&JOB)?, job.kind)?;
-        update::check_gate(&root.table(&JOB)?, &job)?;
-        monitoring::check(&root.table(&JOB)?, &job, document)?;
-        timing::check(&root.table(&JOB)?, &job)?;
-        stack::check_published(&root.table(&JOB)?, &job)?;
-        singleton::check_update(&root.table(&JOB)?, &job)?;
-        super::domain::check(&root.table(&JOB)?, &job)?;
+        let table = root.table(&JOB)?;
+        backup::check(&table, &job)?;
+        labels::check_system(&table, job.kind)?;
+        update::check_gate(&table, &job)?;
+        monitoring::check(&table, &job, document)?;
+        timing::check(&table, &job)?;
+        stack::check_published(&table, &job)?;
+        singleton::check_update(&table, &job)?;
+        super::domain::check(&table, &job)?;
         Ok(job)
     }
 
@@ -102,7 +104,7 @@ impl Job {
         }
         let table = root.table(&JOB)?;
         let name = label(&table.required("name", "give the job a name: name = \"web\"")?)?;
-        let kind = table.get("kind").map_or(Ok(Kind::Service), |f| read_kind(&f))?;
+        let kind = table.get("kind").map_or(Ok(Kind::Service), |f| f.one_of(&KINDS))?;
         let band = table.get("band").map_or(Ok(Band::Batch), |f| {
             f.text("a string")?
                 .parse()
@@ -112,7 +114,8 @@ impl Job {
         let count = table
             .get("count")
             .map_or(Ok(u32::from(kind != Kind::System)), |f| f.integer_u32(0..=MAX_COUNT))?;
-        let retries = table.get("retries").map_or(Ok(default_retries(kind)), |f| retries(&f, kind))?;
+        let usual_retries = if kind == Kind::Batch { DEFAULT_BATCH_RETRIES } else { 0 };
+        let retries = table.get("retries").map_or(Ok(usual_retries), |f| retries(&f, kind))?;
         let require = table.get("require").map_or(Ok(Vec::new()), |f| labels::require(&f))?;
         let prefer = table.get("prefer").map_or(Ok(Vec::new()), |f| labels::prefer(&f))?;
         let spread = table.get("spread").map_or(Ok(Vec::new()), |f| labels::spread(&f))?;
@@ -158,13 +161,11 @@ impl Job {
             task,
             overrides,
             alloc: table.get("alloc").map(|f| label(&f)).transpose()?,
-            rebalance: table.get("rebalance").map_or(Ok(true), |f| {
-                f.value.as_bool().ok_or_else(|| f.error("must be true or false", None))
-            })?,
+            rebalance: table.flag("rebalance")?.unwrap_or(true),
             lease_ms: singleton::lease(&table)?,
             stop_after_ms: singleton::stop_after(&table)?,
             domain: table.get("domain").map_or(Ok(Vec::new()), |f| super::domain::read(&f))?,
-            public: stack::flag(&table, "public")?,
+            public: table.flag("public")?,
         };
         allocs::check(&table, &job)?;
         singleton::check(&table, &job)?;
@@ -261,20 +262,6 @@ fn label(f: &Field<'_>) -> Result<String, DocumentError> {
     Err(f.error(format_args!("must be a DNS label, not `{text}`"), Some(hint.to_string())))
 }
 
-fn read_kind(f: &Field<'_>) -> Result<Kind, DocumentError> {
-    match f.text("a string")? {
-        "service" => Ok(Kind::Service),
-        "batch" => Ok(Kind::Batch),
-        "system" => Ok(Kind::System),
-        "alloc" => Ok(Kind::Alloc),
-        other => Err(f.error(format_args!("must be service, batch, system or alloc, not `{other}`"), None)),
-    }
-}
-
-fn default_retries(kind: Kind) -> u32 {
-    if kind == Kind::Batch { DEFAULT_BATCH_RETRIES } else { 0 }
-}
-
 fn retries(f: &Field<'_>, kind: Kind) -> Result<u32, DocumentError> {
     if kind != Kind::Batch {
         let hint = "leave it out, or set kind = \"batch\"".to_string();
@@ -295,10 +282,8 @@ fn after(f: &Field<'_>, own: &str) -> Result<Vec<String>, DocumentError> {
     let mut seen = Vec::new();
     for (text, item) in f.texts("a list of jobs such as [\"db\"]", MAX_AFTER)? {
         if !name::is_label(text) || text == own {
-            return Err(item.error(
-                format_args!("must be the name of another job of the same owner, not `{text}`"),
-                None,
-            ));
+            let message = format_args!("must be the name of another job of the same owner, not `{text}`");
+            return Err(item.error(message, None));
         }
         unique(&mut seen, text, &item)?;
     }
@@ -333,12 +318,10 @@ fn overrides(f: &Field<'_>, base: &Template) -> Result<BTreeMap<u32, Arc<Templat
     Ok(out)
 }
 
-fn amount(
-    f: &Field<'_>,
-    wanted: &str,
-    parse: fn(&str) -> Result<u64, BadQuantity>,
-) -> Result<u64, DocumentError> {
-    parse(&f.scalar(wanted)?).map_err(|bad| f.invalid(bad))
+/// `range` is in bytes.
+fn bytes(f: &Field<'_>, example: &str, range: RangeInclusive<u64>) -> Result<u64, DocumentError> {
+    let text = f.scalar(&format!("an amount such as \"{example}\""))?;
+    within(f, quantity::parse_bytes(&text).map_err(|bad| f.invalid(bad))?, range, quantity::format_bytes)
 }
 
 fn within(

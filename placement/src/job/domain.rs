@@ -90,7 +90,7 @@ impl fmt::Display for Route {
 /// Reads a route, or a list of them.
 pub(super) fn read(f: &Field<'_>) -> Result<Vec<Route>, DocumentError> {
     let mut routes: Vec<Route> = Vec::new();
-    let mut add = |text: &str, f: &Field<'_>| {
+    for (text, f) in f.text_or_texts("a name such as \"app.example.org\", or a list of them", MAX_ROUTES)? {
         let bad =
             |hint: &str| f.error(format_args!("must be a domain, not `{text}`"), Some(hint.to_string()));
         let route = Route::parse(text).map_err(bad)?;
@@ -98,17 +98,6 @@ pub(super) fn read(f: &Field<'_>) -> Result<Vec<Route>, DocumentError> {
             return Err(f.error(format_args!("repeats `{route}`"), None));
         }
         routes.push(route);
-        Ok(())
-    };
-    match f.value.as_str() {
-        Some(text) => add(text, f)?,
-        None => {
-            for (text, item) in
-                f.texts("a name such as \"app.example.org\", or a list of them", MAX_ROUTES)?
-            {
-                add(text, &item)?;
-            }
-        }
     }
     Ok(routes)
 }

@@ -37,6 +37,9 @@ pub(super) struct Field<'a> {
     path: Vec<PathSegment>,
 }
 
+/// A value with its text, or with its key.
+type Named<'a> = (&'a str, Field<'a>);
+
 /// A table and its path.
 pub(super) struct Table<'a> {
     map: &'a Map<String, Value>,
@@ -78,6 +81,20 @@ impl<'a> Field<'a> {
         self.value.as_str().ok_or_else(|| self.mistyped(wanted))
     }
 
+    pub(super) fn flag(&self) -> Result<bool, DocumentError> {
+        self.value.as_bool().ok_or_else(|| self.error("must be true or false", None))
+    }
+
+    /// What one of at least two words stands for.
+    pub(super) fn one_of<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, DocumentError> {
+        let text = self.text("a string")?;
+        choices.iter().find(|(word, _)| *word == text).map(|(_, value)| *value).ok_or_else(|| {
+            let mut words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+            let last = words.pop().unwrap_or_default();
+            self.error(format_args!("must be {} or {last}, not `{text}`", words.join(", ")), None)
+        })
+    }
+
     pub(super) fn integer(&self, range: RangeInclusive<u64>) -> Result<u64, DocumentError> {
         let number = match self.value {
             Value::Number(number) if !number.is_f64() => number,
@@ -113,20 +130,20 @@ impl<'a> Field<'a> {
     }
 
     /// A list of strings.
-    pub(super) fn texts(
-        &self,
-        wanted: &str,
-        most: usize,
-    ) -> Result<Vec<(&'a str, Field<'a>)>, DocumentError> {
+    pub(super) fn texts(&self, wanted: &str, most: usize) -> Result<Vec<Named<'a>>, DocumentError> {
         self.list(wanted, most)?.into_iter().map(|item| Ok((item.text("a string")?, item))).collect()
     }
 
+    /// The same, or one string without a list.
+    pub(super) fn text_or_texts(&self, wanted: &str, most: usize) -> Result<Vec<Named<'a>>, DocumentError> {
+        match self.value.as_str() {
+            Some(text) => Ok(Vec::from([(text, self.clone())])),
+            None => self.texts(wanted, most),
+        }
+    }
+
     /// A table with arbitrary keys.
-    pub(super) fn entries(
-        &self,
-        wanted: &str,
-        most: usize,
-    ) -> Result<Vec<(&'a str, Field<'a>)>, DocumentError> {
+    pub(super) fn entries(&self, wanted: &str, most: usize) -> Result<Vec<Named<'a>>, DocumentError> {
         let map = self.value.as_object().ok_or_else(|| self.mistyped(wanted))?;
         if map.len() > most {
             return Err(self.error(format_args!("has {} entries, more than {most}", map.len()), None));
@@ -153,6 +170,28 @@ impl<'a> Table<'a> {
     pub(super) fn get(&self, key: &str) -> Option<Field<'a>> {
         let value = self.map.get(key)?;
         Some(Field { value, path: extended(&self.path, PathSegment::Key(key.to_string())) })
+    }
+
+    /// Reads the key into `place`, if the table has it.
+    pub(super) fn read<T, V: Into<T>>(
+        &self,
+        key: &str,
+        place: &mut T,
+        read: impl FnOnce(&Field<'a>) -> Result<V, DocumentError>,
+    ) -> Result<(), DocumentError> {
+        if let Some(f) = self.get(key) {
+            *place = read(&f)?.into();
+        }
+        Ok(())
+    }
+
+    pub(super) fn flag(&self, key: &str) -> Result<Option<bool>, DocumentError> {
+        self.get(key).map(|f| f.flag()).transpose()
+    }
+
+    /// An error about the first of these keys that the table has.
+    pub(super) fn refuse(&self, keys: &[&str], message: &str, hint: &str) -> Result<(), DocumentError> {
+        keys.iter().find_map(|key| self.get(key)).map_or(Ok(()), |f| Err(f.key_error(message, hint)))
     }
 
     pub(super) fn required(&self, key: &str, hint: &str) -> Result<Field<'a>, DocumentError> {

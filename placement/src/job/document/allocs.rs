@@ -27,16 +27,13 @@ pub(super) fn base(kind: Kind) -> Option<Template> {
 
 /// Refuses keys that would have no effect, or lose data.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
-    let refuse = |keys: &[&str], message: &str, hint: &str| {
-        keys.iter().find_map(|key| table.get(key)).map_or(Ok(()), |f| Err(f.key_error(message, hint)))
-    };
     if job.kind == Kind::Alloc {
         let message = "is not for an alloc set, which only holds resources";
         let hint = "move it to a job that names this one in `alloc`";
         let task = table.required("task", "")?.entries("a table", MAX_ITEMS)?;
         return match task.iter().find(|(key, _)| !ALLOC_KEYS.contains(key)) {
             Some((_, f)) => Err(f.key_error(message, hint)),
-            None => refuse(&["alloc", "update", "override", "stop_after", "identity"], message, hint),
+            None => table.refuse(&["alloc", "update", "override", "stop_after", "identity"], message, hint),
         };
     }
     let overrides = job.overrides.values().map(|task| ("override", &**task));
@@ -44,11 +41,15 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         for volume in &task.container.volumes {
             match (&volume.source, &job.alloc) {
                 (Source::Shared(_), None) => {
-                    refuse(&[key], "has a `shared` volume, which needs an alloc", "add alloc = \"NAME\"")?;
+                    table.refuse(
+                        &[key],
+                        "has a `shared` volume, which needs an alloc",
+                        "add alloc = \"NAME\"",
+                    )?;
                 }
                 (Source::Name(_), Some(_)) => {
                     let message = "has a persistent volume, which cannot move with an alloc";
-                    refuse(&[key], message, "use `shared` instead of `name`, or remove `alloc`")?;
+                    table.refuse(&[key], message, "use `shared` instead of `name`, or remove `alloc`")?;
                 }
                 _ => {}
             }
@@ -58,10 +59,18 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         return Ok(());
     }
     if job.kind == Kind::System {
-        refuse(&["alloc"], "is not for system jobs, which run on each node", "remove it, or `kind`")?;
+        table.refuse(&["alloc"], "is not for system jobs, which run on each node", "remove it, or `kind`")?;
     }
     if job.update.start_first == Some(true) {
-        refuse(&["update"], "has `start_first`, but tasks in an alloc always stop first", "remove it")?;
+        table.refuse(
+            &["update"],
+            "has `start_first`, but tasks in an alloc always stop first",
+            "remove it",
+        )?;
     }
-    refuse(&PLACEMENT_KEYS, "has no effect, since the alloc decides the node", "move it to the alloc set")
+    table.refuse(
+        &PLACEMENT_KEYS,
+        "has no effect, since the alloc decides the node",
+        "move it to the alloc set",
+    )
 }

@@ -15,9 +15,7 @@ const MAX_PAUSE_MS: u64 = 600_000;
 
 pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
     let mut policy = BackupPolicy::default();
-    if let Some(f) = job.get("before_backup") {
-        policy.before = command(&f)?;
-    }
+    job.read("before_backup", &mut policy.before, command)?;
     let Some(f) = job.get("backup") else { return Ok(policy) };
     let table = f.table(&BACKUP)?;
     if let Some(f) = table.get("schedule") {
@@ -26,9 +24,8 @@ pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
         schedule.calendar().map_err(|why| f.error(format_args!("is not valid: {why}"), Some(hint.into())))?;
         policy.schedule = Some(schedule);
     }
-    policy.keep = table.get("keep").map_or(Ok(policy.keep), |f| f.integer_u32(1..=MAX_KEPT_BACKUPS))?;
-    policy.max_pause_ms =
-        table.get("max_pause").map_or(Ok(policy.max_pause_ms), |f| duration(&f, 100..=MAX_PAUSE_MS))?;
+    table.read("keep", &mut policy.keep, |f| f.integer_u32(1..=MAX_KEPT_BACKUPS))?;
+    table.read("max_pause", &mut policy.max_pause_ms, |f| duration(f, 100..=MAX_PAUSE_MS))?;
     Ok(policy)
 }
 

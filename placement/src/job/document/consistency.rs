@@ -31,24 +31,14 @@ const COVEY_VARIABLES: &[&str] = &[
 /// Checks that the keys of a complete template agree with each other. The error points at a key of `table`: the base
 /// agrees with itself, so one of the keys in `table` causes the conflict.
 pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
-    let ports: Vec<&str> = task.ports.iter().map(String::as_str).collect();
-    for (key, check) in [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)] {
-        if let Some(port) = check.as_ref().and_then(Health::port).filter(|port| !ports.contains(port))
-            && let Some(f) = table.get(key).or_else(|| table.get("ports"))
-        {
-            let message = format_args!("checks the port `{port}`, which is not among `ports`");
-            return Err(f.error(message, meant(port, &ports)));
-        }
+    let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
+    for (key, check) in checks {
+        check_port(table, task, (key, "checks"), check.as_ref().and_then(Health::port))?;
     }
-    if let Some(port) = task.container.signal.as_ref().and_then(Signal::port).filter(|p| !ports.contains(p))
-        && let Some(f) = table.get("signal").or_else(|| table.get("ports"))
-    {
-        let message = format_args!("asks the port `{port}`, which is not among `ports`");
-        return Err(f.error(message, meant(port, &ports)));
-    }
+    check_port(table, task, ("signal", "asks"), task.container.signal.as_ref().and_then(Signal::port))?;
     let network = task.container.network;
     if let Some(f) = table.get("ports").or_else(|| table.get("network")) {
-        if network == Network::None && !ports.is_empty() {
+        if network == Network::None && !task.ports.is_empty() {
             return Err(f.error("needs a network", Some("network = \"none\" has no ports".to_string())));
         }
         let own = |(name, inside): (&String, &u16)| task.service_ports.get(name) != Some(inside);
@@ -60,7 +50,6 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
         }
     }
     let command = task.command.iter().flatten().map(|text| ("command", text));
-    let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
     let probes = checks.iter().flat_map(|(key, check)| match check.as_ref().map(|c| &c.probe) {
         Some(Probe::Command { command }) => command.iter().map(|text| (*key, text)).collect(),
         _ => Vec::new(),
@@ -71,20 +60,35 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
     for (key, text) in command.chain(task.env.values().map(|text| ("env", text))) {
         let Some(f) = table.get(key).or_else(|| table.get("ports")) else { continue };
         for variable in expand::variables(text).unwrap_or_default() {
-            if let Some(port) = variable.strip_prefix("PORT_").filter(|port| !ports.contains(port)) {
+            if let Some(port) = variable.strip_prefix("PORT_").filter(|_| !is_set(variable, task)) {
                 let message = format_args!("uses ${{{variable}}}, but `{port}` is not among `ports`");
-                return Err(f.error(message, meant(port, &ports)));
+                return Err(f.error(message, meant_port(port, task)));
             }
-            if variable.starts_with("COVEY_")
-                && !COVEY_VARIABLES.contains(&variable)
-                && !RUN_VARIABLES.contains(&variable)
-            {
+            if variable.starts_with("COVEY_") && !is_set(variable, task) {
                 let message = format_args!("uses ${{{variable}}}, which covey does not set");
                 return Err(f.error(message, meant(variable, COVEY_VARIABLES)));
             }
         }
     }
     Ok(())
+}
+
+/// Checks that the task has the port that `key` names. `verb`: what the key does with it.
+pub(super) fn check_port(
+    table: &Table<'_>,
+    task: &Template,
+    (key, verb): (&str, &str),
+    port: Option<&str>,
+) -> Result<(), DocumentError> {
+    let missing = port.filter(|port| !task.ports.iter().any(|own| own == port));
+    let (Some(port), Some(f)) = (missing, table.get(key).or_else(|| table.get("ports"))) else {
+        return Ok(());
+    };
+    Err(f.error(format_args!("{verb} the port `{port}`, which is not among `ports`"), meant_port(port, task)))
+}
+
+pub(super) fn meant_port(port: &str, task: &Template) -> Option<String> {
+    meant(port, &task.ports.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Whether covey sets this variable for the task, or may.

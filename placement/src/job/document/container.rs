@@ -10,13 +10,13 @@ use super::{
         container::{Class, Container, Io, Network, Privileges, Process, ProcessKind, Source, Volume},
         field::{DocumentError, Field, Table},
         keys::{IO, PRIVILEGES, PROCESS, SIGNAL, VOLUME},
-        name, quantity,
-        signal::{PressureResource, Signal, SignalSource},
+        name,
+        signal::{Signal, SignalSource},
     },
-    DAY_MS, MAX_MEMORY, amount, duration,
-    health::path,
+    DAY_MS, MAX_MEMORY, bytes, duration,
+    health::{path, port},
     task::command,
-    unique, within,
+    unique,
 };
 
 const MAX_VOLUMES: usize = 32;
@@ -35,59 +35,27 @@ const CAPABILITIES: &str = "AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND B
 
 /// Applies the keys that are present to `container`.
 pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
-    if let Some(f) = table.get("user") {
-        container.user = Some(user(&f)?);
-    }
-    if let Some(f) = table.get("workdir") {
-        container.workdir = Some(absolute(&f)?);
-    }
-    if let Some(f) = table.get("network") {
-        container.network = match f.text("a string")? {
-            "host" => Network::Host,
-            "private" => Network::Private,
-            "none" => Network::None,
-            other => return Err(f.error(format_args!("must be host, private or none, not `{other}`"), None)),
-        };
-    }
-    if let Some(f) = table.get("dns") {
-        container.host_dns = match f.text("a string")? {
-            "cell" => false,
-            "host" => true,
-            other => return Err(f.error(format_args!("must be cell or host, not `{other}`"), None)),
-        };
-    }
-    if let Some(f) = table.get("pids") {
-        container.pids = Some(f.integer(1..=MAX_PIDS)?);
-    }
-    if let Some(f) = table.get("io") {
-        let io = f.table(&IO)?;
-        let iops = io.get("iops").map(|f| f.integer(1..=MAX_IOPS)).transpose()?;
-        let bandwidth = io.get("bandwidth").map(|f| bytes(&f, MIN_BANDWIDTH, MAX_MEMORY)).transpose()?;
-        container.io = Io { iops, bandwidth };
-    }
-    if let Some(f) = table.get("class") {
-        container.class = match f.text("a string")? {
-            "latency" => Some(Class::Latency),
-            "batch" => Some(Class::Batch),
-            other => return Err(f.error(format_args!("must be latency or batch, not `{other}`"), None)),
-        };
-    }
-    if let Some(f) = table.get("signal") {
-        container.signal = Some(signal(&f)?);
-    }
-    if let Some(f) = table.get("logs") {
-        container.log_bytes = Some(bytes(&f, MIN_LOG, MAX_LOG)?);
-    }
-    if let Some(f) = table.get("volumes") {
-        container.volumes = volumes(&f)?;
-    }
-    if let Some(f) = table.get("process") {
-        container.processes = processes(&f)?;
-    }
-    if let Some(f) = table.get("privileges") {
-        container.privileges = privileges(&f)?;
-    }
-    Ok(())
+    let networks = [("host", Network::Host), ("private", Network::Private), ("none", Network::None)];
+    let classes = [("latency", Class::Latency), ("batch", Class::Batch)];
+    table.read("user", &mut container.user, user)?;
+    table.read("workdir", &mut container.workdir, absolute)?;
+    table.read("network", &mut container.network, |f| f.one_of(&networks))?;
+    table.read("dns", &mut container.host_dns, |f| f.one_of(&[("cell", false), ("host", true)]))?;
+    table.read("pids", &mut container.pids, |f| f.integer(1..=MAX_PIDS))?;
+    table.read("io", &mut container.io, io)?;
+    table.read("class", &mut container.class, |f| f.one_of(&classes))?;
+    table.read("signal", &mut container.signal, signal)?;
+    table.read("logs", &mut container.log_bytes, |f| bytes(f, "64MiB", MIN_LOG..=MAX_LOG))?;
+    table.read("volumes", &mut container.volumes, volumes)?;
+    table.read("process", &mut container.processes, processes)?;
+    table.read("privileges", &mut container.privileges, privileges)
+}
+
+fn io(f: &Field<'_>) -> Result<Io, DocumentError> {
+    let (table, mut io) = (f.table(&IO)?, Io::default());
+    table.read("iops", &mut io.iops, |f| f.integer(1..=MAX_IOPS))?;
+    table.read("bandwidth", &mut io.bandwidth, |f| bytes(f, "64MiB", MIN_BANDWIDTH..=MAX_MEMORY))?;
+    Ok(io)
 }
 
 const MAX_ABOVE: u64 = 1 << 53;
@@ -95,17 +63,13 @@ const MAX_ABOVE: u64 = 1 << 53;
 fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
     let table = f.table(&SIGNAL)?;
     let of = match (table.get("pressure"), table.get("http")) {
-        (Some(f), None) => SignalSource::Pressure {
-            pressure: match f.text("a string")? {
-                "cpu" => PressureResource::Cpu,
-                "memory" => PressureResource::Memory,
-                "io" => PressureResource::Io,
-                other => return Err(f.error(format_args!("must be cpu, memory or io, not `{other}`"), None)),
-            },
-        },
+        (Some(f), None) => {
+            use PressureResource::{Cpu, Io, Memory};
+            SignalSource::Pressure { pressure: f.one_of(&[("cpu", Cpu), ("memory", Memory), ("io", Io)])? }
+        }
         (None, Some(f)) => SignalSource::Metric {
             http: path(&f)?,
-            port: table.required("port", "name one of the task's ports")?.text("a string")?.to_string(),
+            port: port(&table)?,
             metric: metric(&table.required("metric", "name what it answers: metric = \"p99_ms\"")?)?,
         },
         _ => {
@@ -126,11 +90,6 @@ fn metric(f: &Field<'_>) -> Result<String, DocumentError> {
         true => Ok(text.to_string()),
         false => Err(f.error(format_args!("must be the name of a metric, not `{text}`"), None)),
     }
-}
-
-fn bytes(f: &Field<'_>, least: u64, most: u64) -> Result<u64, DocumentError> {
-    let bytes = amount(f, "an amount such as \"64MiB\"", quantity::parse_bytes)?;
-    within(f, bytes, least..=most, quantity::format_bytes)
 }
 
 fn user(f: &Field<'_>) -> Result<String, DocumentError> {
@@ -192,21 +151,19 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 unique(&mut names, text, &f)?;
                 Source::Name(text.to_string())
             }
-            [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, 4096, MAX_MEMORY)?),
+            [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, "64MiB", 4096..=MAX_MEMORY)?),
             [None, None, Some(f), None, None] => Source::Host(absolute(&f)?),
             [None, None, None, Some(f), None] => Source::Shared(super::label(&f)?),
             [None, None, None, None, Some(f)] => Source::Image(super::stack::image_with_digest(&f)?),
             _ => {
                 let hint = "name = \"data\" stays with the task's index, tmpfs = \"64MiB\" is memory, host = \"/path\" is the node's";
-                return Err(item.error(
-                    "needs one of `name`, `shared`, `tmpfs`, `host` and `image`",
-                    Some(hint.to_string()),
-                ));
+                let message = "needs one of `name`, `shared`, `tmpfs`, `host` and `image`";
+                return Err(item.error(message, Some(hint.to_string())));
             }
         };
         let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {
             Some(f) if !fits => Err(f.key_error("is not for this kind of volume", hint)),
-            _ => Ok(super::stack::flag(&table, key)?.unwrap_or_default()),
+            _ => Ok(table.flag(key)?.unwrap_or_default()),
         };
         let is_host = matches!(source, Source::Host(_));
         let write = flag("write", is_host, "it is for `host`")?;
@@ -230,12 +187,11 @@ fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
         }
         unique(&mut names, name, &called)?;
         let kind = table.required("kind", "say when it runs: init, side or final")?;
-        let kind = match kind.text("a string")? {
-            "init" => ProcessKind::Init,
-            "side" => ProcessKind::Side,
-            "final" => ProcessKind::Final,
-            other => return Err(kind.error(format_args!("must be init, side or final, not `{other}`"), None)),
-        };
+        let kind = kind.one_of(&[
+            ("init", ProcessKind::Init),
+            ("side", ProcessKind::Side),
+            ("final", ProcessKind::Final),
+        ])?;
         let words = table.required("command", "say what it runs: command = [\"/bin/prepare\"]")?;
         out.push(Process { name: name.to_string(), kind, command: command(&words)? });
     }
@@ -270,8 +226,6 @@ fn privileges(f: &Field<'_>) -> Result<Privileges, DocumentError> {
             unique(&mut out.devices, &path, &item)?;
         }
     }
-    if let Some(f) = table.get("host_users") {
-        out.host_users = f.value.as_bool().ok_or_else(|| f.error("must be true or false", None))?;
-    }
+    table.read("host_users", &mut out.host_users, Field::flag)?;
     Ok(out)
 }

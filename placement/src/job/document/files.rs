@@ -63,12 +63,9 @@ pub(super) fn read(table: &Table<'_>, task: &mut Template) -> Result<(), Documen
 fn file(item: &Field<'_>) -> Result<File, DocumentError> {
     let table = item.table(&FILE)?;
     let path = path(&table.required("path", "say where the task sees it: path = \"/etc/app.conf\"")?)?;
-    if let Some(f) = table.get("from") {
-        return Err(f.key_error("is only for TOML and JSON files that `covey run` reads", "use `content`"));
-    }
-    let is_template = flag(&table, "template")? == Some(true);
-    let content = match (table.get("content"), table.get("base64"), flag(&table, "directory")? == Some(true))
-    {
+    table.refuse(&["from"], "is only for TOML and JSON files that `covey run` reads", "use `content`")?;
+    let is_template = table.flag("template")? == Some(true);
+    let content = match (table.get("content"), table.get("base64"), table.flag("directory")? == Some(true)) {
         (Some(f), None, false) if is_template => Content::Template(pieces(&f)?.into()),
         _ if is_template => return Err(item.error("is a `template`, so it needs text in `content`", None)),
         (Some(f), None, false) => Content::Text(f.text("a string")?.into()),
@@ -95,24 +92,18 @@ fn secret(item: &Field<'_>, all: &mut Files) -> Result<(), DocumentError> {
     let name = secret_name(called.text("a string")?, &called)?;
     let Some(f) = table.get("env") else {
         let mut file = with_options(item, &table, default(name))?;
-        if let Some(f) = table.get("path") {
-            file.path = path(&f)?;
-        }
+        table.read("path", &mut file.path, path)?;
         all.secrets.push(file);
         return Ok(());
     };
-    if let Some(f) = ["path", "mode", "uid", "gid", "signal", "command"].iter().find_map(|key| table.get(key))
-    {
-        return Err(
-            f.key_error("is for a file, and `env` makes a variable", "list the secret twice for both")
-        );
-    }
+    let of_files = ["path", "mode", "uid", "gid", "signal", "command"];
+    table.refuse(&of_files, "is for a file, and `env` makes a variable", "list the secret twice for both")?;
     let variable = f.text("a string")?;
     if !name::is_variable(variable) || is_ours(variable) {
         let hint = "a name has no `=`, and those that begin with COVEY_ or PORT_ are covey's".to_string();
         return Err(f.error(format_args!("cannot be `{variable}`"), Some(hint)));
     }
-    let restart = flag(&table, "restart")?.unwrap_or(true);
+    let restart = table.flag("restart")?.unwrap_or(true);
     all.variables.push(SecretVariable { variable: variable.into(), secret: name.into(), restart });
     Ok(())
 }
@@ -125,7 +116,7 @@ fn plain(path: String, content: Content) -> File {
 /// Applies the keys that files and secrets have in common.
 fn with_options(item: &Field<'_>, table: &Table<'_>, file: File) -> Result<File, DocumentError> {
     let id = |key| table.get(key).map_or(Ok(0), |f| f.integer_u32(0..=MAX_ID));
-    let on_change = match (table.get("signal"), table.get("command"), flag(table, "restart")? == Some(true)) {
+    let on_change = match (table.get("signal"), table.get("command"), table.flag("restart")? == Some(true)) {
         (None, None, false) => OnChange::Nothing,
         (Some(f), None, false) => match f.text("a string")? {
             name if SIGNALS.contains(&name) => OnChange::Signal(name.into()),
@@ -137,13 +128,6 @@ fn with_options(item: &Field<'_>, table: &Table<'_>, file: File) -> Result<File,
     };
     let mode = table.get("mode").map_or(Ok(file.mode), |f| mode(&f))?;
     Ok(File { mode, uid: id("uid")?, gid: id("gid")?, on_change, ..file })
-}
-
-fn flag(table: &Table<'_>, key: &str) -> Result<Option<bool>, DocumentError> {
-    table
-        .get(key)
-        .map(|f| f.value.as_bool().ok_or_else(|| f.error("must be true or false", None)))
-        .transpose()
 }
 
 fn mode(f: &Field<'_>) -> Result<u32, DocumentError> {
@@ -188,7 +172,8 @@ fn secret_name<'a>(name: &'a str, f: &Field<'_>) -> Result<&'a str, DocumentErro
     }
 }
 
-fn is_ours(variable: &str) -> bool {
+/// Whether only covey may set a variable of this name.
+pub(super) fn is_ours(variable: &str) -> bool {
     variable.starts_with("COVEY_") || variable.starts_with("PORT_")
 }
 

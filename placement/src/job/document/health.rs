@@ -25,13 +25,9 @@ pub(super) fn health(f: &Field<'_>) -> Result<Health, DocumentError> {
 }
 
 fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
-    let port = |f: Field<'_>| f.text("a string").map(str::to_string);
     match (table.get("http"), table.get("tcp"), table.get("command")) {
-        (Some(http), None, None) => {
-            let name = || port(table.required("port", "name one of the task's ports")?);
-            Ok(Probe::Http { http: path(&http)?, port: name()? })
-        }
-        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: port(tcp)? }),
+        (Some(http), None, None) => Ok(Probe::Http { http: path(&http)?, port: port(table)? }),
+        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: tcp.text("a string")?.to_string() }),
         (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
         (None, None, None) => {
             table.required(
@@ -42,6 +38,11 @@ fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
         }
         _ => Err(f.error("may have one of `http`, `tcp` and `command`", None)),
     }
+}
+
+/// The port of an HTTP request.
+pub(super) fn port(table: &Table<'_>) -> Result<String, DocumentError> {
+    Ok(table.required("port", "name one of the task's ports")?.text("a string")?.to_string())
 }
 
 /// The path of an HTTP request.

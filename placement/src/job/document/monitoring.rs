@@ -19,9 +19,9 @@ use super::{
         },
     },
     DAY_MS,
-    consistency::meant,
+    consistency::{check_port, meant},
     duration,
-    health::path,
+    health::{path, port},
     label, task_tables, unique,
     update::{MAX_GATE_FOR_MS, limit, selector},
 };
@@ -37,18 +37,13 @@ pub(super) fn metrics(table: &Table<'_>, task: &mut Template) -> Result<(), Docu
         let keep = table.get("keep").map(|f| f.list("a list such as ['queue_length']", MAX_KEEP));
         let metrics = Metrics {
             http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
-            port: table.required("port", "name one of the task's ports")?.text("a string")?.to_string(),
+            port: port(&table)?,
             interval_ms: table.get("interval").map_or(Ok(10_000), |f| duration(&f, 1_000..=60_000))?,
             keep: keep.transpose()?.iter().flatten().map(selector).collect::<Result<_, _>>()?,
         };
         task.container.metrics = Some(metrics.into());
     }
-    let port = task.container.metrics.as_ref().map(|it| &it.port).filter(|port| !task.ports.contains(port));
-    let (Some(port), Some(f)) = (port, table.get("metrics").or_else(|| table.get("ports"))) else {
-        return Ok(());
-    };
-    let ports: Vec<&str> = task.ports.iter().map(String::as_str).collect();
-    Err(f.error(format_args!("asks the port `{port}`, which is not among `ports`"), meant(port, &ports)))
+    check_port(table, task, ("metrics", "asks"), task.container.metrics.as_ref().map(|it| &*it.port))
 }
 
 /// The rules in the key `alert` of the job `job`.
@@ -137,25 +132,19 @@ fn rule(f: &Field<'_>, own: Option<&str>) -> Result<Rule, DocumentError> {
             (Condition::Metric { metric, of, above, percent }, MAX_GATE_FOR_MS)
         }
     };
-    let severity = |f: Field<'_>| match f.text("a string")? {
-        "critical" => Ok(AlertSeverity::Critical),
-        "warning" => Ok(AlertSeverity::Warning),
-        other => Err(f.error(format_args!("must be critical or warning, not `{other}`"), None)),
-    };
+    let severities = [("critical", AlertSeverity::Critical), ("warning", AlertSeverity::Warning)];
     Ok(Rule {
         name,
         job,
         condition,
         for_ms: table.get("for").map_or(Ok(10_000), |f| duration(&f, 0..=most_ms))?,
-        severity: table.get("severity").map(severity).transpose()?,
+        severity: table.get("severity").map(|f| f.one_of(&severities)).transpose()?,
     })
 }
 
 fn problems(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
-    let texts = match f.value.as_str() {
-        Some(text) => Vec::from([(text, f.clone())]),
-        None => f.texts("a kind of problem such as \"failing\", or a list of them", PROBLEM_KINDS.len())?,
-    };
+    let wanted = "a kind of problem such as \"failing\", or a list of them";
+    let texts = f.text_or_texts(wanted, PROBLEM_KINDS.len())?;
     if texts.is_empty() {
         return Err(f.error("names no kind of problem", meant("", &PROBLEM_KINDS)));
     }

@@ -27,21 +27,22 @@ pub(super) fn stop_after(table: &Table<'_>) -> Result<Option<u64>, DocumentError
 
 /// Refuses keys that contradict a strict singleton, and its variable in other jobs.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
-    let refuse = |key: &str, message: &str, hint: &str| {
-        table.get(key).map_or(Ok(()), |f| Err(f.key_error(message, hint)))
-    };
     if job.lease_ms.is_none() {
         let uses_token =
             |key: &&str| table.get(key).is_some_and(|f| has_variable(f.value, &[TOKEN_VARIABLE]));
         let message = "uses ${COVEY_FENCING_TOKEN}, which only strict singletons have";
         let key = ["task", "override"].into_iter().find(uses_token);
-        return key.map_or(Ok(()), |key| refuse(key, message, "add singleton = \"strict\""));
+        return key.map_or(Ok(()), |key| table.refuse(&[key], message, "add singleton = \"strict\""));
     }
     if job.kind != Kind::Service {
-        refuse("singleton", "is for services", "remove it, or `kind`")?;
+        table.refuse(&["singleton"], "is for services", "remove it, or `kind`")?;
     }
-    refuse("alloc", "is not for strict singletons", "remove it, or `singleton`")?;
-    refuse("stop_after", "is not for strict singletons, which end with their lease", "set `lease` instead")
+    table.refuse(&["alloc"], "is not for strict singletons", "remove it, or `singleton`")?;
+    table.refuse(
+        &["stop_after"],
+        "is not for strict singletons, which end with their lease",
+        "set `lease` instead",
+    )
 }
 
 /// Only for a submission: when an update goes back, a strict version gets the `[update]` of another one (PROTOCOL 64).

@@ -20,6 +20,8 @@ const MAX_ALIASES: usize = 32;
 const MAX_PUBLISHED: usize = 64;
 /// Of `hosts`, and of `sysctls`.
 const MAX_ENTRIES: usize = 100;
+const CONDITIONS: [(&str, Condition); 3] =
+    [("started", Condition::Started), ("ready", Condition::Ready), ("succeeded", Condition::Succeeded)];
 
 /// Applies the keys of the job that its nodes need.
 pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -> Result<(), DocumentError> {
@@ -29,17 +31,7 @@ pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -
         if !crate::job::name::is_label(job) || job == name {
             return Err(item.key_error("is not the name of another job", "name a job of the same owner"));
         }
-        let condition = match item.text("a string")? {
-            "started" => Condition::Started,
-            "ready" => Condition::Ready,
-            "succeeded" => Condition::Succeeded,
-            other => {
-                return Err(
-                    item.error(format_args!("must be started, ready or succeeded, not `{other}`"), None)
-                );
-            }
-        };
-        container.depends_on.insert(job.to_string(), condition);
+        container.depends_on.insert(job.to_string(), item.one_of(&CONDITIONS)?);
     }
     Ok(())
 }
@@ -83,12 +75,8 @@ pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), Docume
 
 /// Applies the keys of `[task]` that are present.
 pub(super) fn of_task(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
-    if let Some(f) = table.get("args") {
-        container.args = Some(arguments(&f)?);
-    }
-    if let Some(f) = table.get("hostname") {
-        container.hostname = Some(host_name(&f, 64)?);
-    }
+    table.read("args", &mut container.args, arguments)?;
+    table.read("hostname", &mut container.hostname, |f| host_name(f, 64))?;
     if let Some(f) = table.get("hosts") {
         container.hosts = entries(&f, "a name, and an address, `self` or `node`", |name, to| {
             is_host_name(name, 253) && (to == "self" || to == "node" || to.parse::<IpAddr>().is_ok())
@@ -106,22 +94,10 @@ pub(super) fn of_task(table: &Table<'_>, container: &mut Container) -> Result<()
     {
         return Err(f.error("would change settings of the node", Some("set network = \"private\"".into())));
     }
-    if let Some(f) = table.get("stop_signal") {
-        container.stop_signal = Some(signal(&f)?);
-    }
-    if let Some(f) = table.get("volumes_of") {
-        container.volumes_of = Some(label(&f)?);
-    }
-    container.init = flag(table, "init")?.unwrap_or(container.init);
-    container.read_only = flag(table, "read_only")?.unwrap_or(container.read_only);
-    Ok(())
-}
-
-pub(super) fn flag(table: &Table<'_>, key: &str) -> Result<Option<bool>, DocumentError> {
-    table
-        .get(key)
-        .map(|f| f.value.as_bool().ok_or_else(|| f.error("must be true or false", None)))
-        .transpose()
+    table.read("stop_signal", &mut container.stop_signal, signal)?;
+    table.read("volumes_of", &mut container.volumes_of, label)?;
+    table.read("init", &mut container.init, Field::flag)?;
+    table.read("read_only", &mut container.read_only, Field::flag)
 }
 
 /// The image of a volume. Its nodes get no other digest than the one in its name.

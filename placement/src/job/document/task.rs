@@ -13,7 +13,7 @@ use super::{
         field::{DocumentError, Field, Table},
         name, quantity,
     },
-    DAY_MS, MAX_ITEMS, MAX_MEMORY, amount, consistency, container, duration,
+    DAY_MS, MAX_ITEMS, MAX_MEMORY, bytes, consistency, container, duration,
     health::health,
     unique, within,
 };
@@ -34,26 +34,20 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
         Some(base) => base.clone(),
         None => Template::new(image(&table.required("image", "say what to run: image = \"hello:1\"")?)?),
     };
-    if let Some(f) = table.get("image") {
-        task.image = image(&f)?;
-    }
-    if let Some(f) = table.get("command") {
-        task.command = Some(command(&f)?);
-    }
+    table.read("image", &mut task.image, image)?;
+    table.read("command", &mut task.command, command)?;
     if let Some(f) = table.get("env") {
         task.env.extend(env(&f)?);
     }
     if let Some(f) = table.get("cpu") {
-        let milli = amount(&f, "a number of cores", quantity::parse_cpu)?;
+        let milli = quantity::parse_cpu(&f.scalar("a number of cores")?).map_err(|bad| f.invalid(bad))?;
         task.limit.set(CPU, within(&f, milli, 1..=MAX_CPU_MILLI, quantity::format_cpu)?);
     }
     if let Some(f) = table.get("memory") {
-        let bytes = amount(&f, "an amount such as \"64MiB\"", quantity::parse_bytes)?;
-        task.limit.set(MEMORY, within(&f, bytes, MIN_MEMORY..=MAX_MEMORY, quantity::format_bytes)?);
+        task.limit.set(MEMORY, bytes(&f, "64MiB", MIN_MEMORY..=MAX_MEMORY)?);
     }
     if let Some(f) = table.get("disk") {
-        let bytes = amount(&f, "an amount such as \"1GiB\"", quantity::parse_bytes)?;
-        task.limit.set(DISK, within(&f, bytes, MIN_DISK..=MAX_DISK, quantity::format_bytes)?);
+        task.limit.set(DISK, bytes(&f, "1GiB", MIN_DISK..=MAX_DISK)?);
     }
     if let Some(f) = table.get("resources") {
         countable(&f, &mut task.limit)?;
@@ -63,27 +57,14 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
         (task.ports, task.service_ports) = (ports.names, ports.numbers);
         task.container.container_ports = ports.inside;
     }
-    if let Some(f) = table.get("grace") {
-        task.grace_ms = duration(&f, 0..=DAY_MS)?;
-    }
-    if let Some(f) = table.get("settle") {
-        task.settle_ms = duration(&f, 0..=DAY_MS)?;
-    }
-    for (key, check) in
-        [("health", &mut task.health), ("ready", &mut task.ready), ("startup", &mut task.startup)]
-    {
-        if let Some(f) = table.get(key) {
-            *check = Some(health(&f)?);
-        }
-    }
-    if let Some(f) = table.get("estimate") {
-        task.estimate = f.value.as_bool().ok_or_else(|| f.error("must be true or false", None))?;
-    }
-    for (key, contracts) in [("provides", &mut task.provides), ("needs", &mut task.needs)] {
-        if let Some(f) = table.get(key) {
-            *contracts = read_contracts(&f)?;
-        }
-    }
+    table.read("grace", &mut task.grace_ms, |f| duration(f, 0..=DAY_MS))?;
+    table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
+    table.read("health", &mut task.health, health)?;
+    table.read("ready", &mut task.ready, health)?;
+    table.read("startup", &mut task.startup, health)?;
+    table.read("estimate", &mut task.estimate, Field::flag)?;
+    table.read("provides", &mut task.provides, read_contracts)?;
+    table.read("needs", &mut task.needs, read_contracts)?;
     container::read(table, &mut task.container)?;
     super::stack::of_task(table, &mut task.container)?;
     super::files::read(table, &mut task)?;
@@ -105,10 +86,7 @@ fn read_contracts(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
             }
         }
     };
-    if let Some(text) = f.value.as_str() {
-        return Ok(Vec::from([contract(text, f)?]));
-    }
-    let texts = f.texts("a contract such as \"orders/3\", or a list of them", MAX_CONTRACTS)?;
+    let texts = f.text_or_texts("a contract such as \"orders/3\", or a list of them", MAX_CONTRACTS)?;
     texts.into_iter().map(|(text, item)| contract(text, &item)).collect()
 }
 
@@ -137,7 +115,7 @@ pub(super) fn arguments(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
 fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     let mut out = Vec::new();
     for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
-        if key.starts_with("COVEY_") || key.starts_with("PORT_") {
+        if super::files::is_ours(key) {
             let hint = "names that begin with COVEY_ or PORT_ are covey's".to_string();
             return Err(item.error("is set by covey", Some(hint)));
         }

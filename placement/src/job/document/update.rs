@@ -16,9 +16,9 @@ use super::{
         update::{Gate, Share, Stage, UpdatePolicy},
     },
     DAY_MS, MAX_COUNT,
-    consistency::meant,
+    consistency::meant_port,
     duration,
-    health::path,
+    health::{path, port},
 };
 
 const MAX_STAGES: usize = 100;
@@ -49,7 +49,6 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
     let table = f.table(&UPDATE)?;
     let usual = UpdatePolicy::default();
     let time = |key: &str, default, range| table.get(key).map_or(Ok(default), |f| duration(&f, range));
-    let truth = |f: Field<'_>| f.value.as_bool().ok_or_else(|| f.error("must be true or false", None));
     let watch_ms = time("watch", usual.watch_ms, 0..=DAY_MS)?;
     let deadline_ms = time("deadline", usual.deadline_ms, 1_000..=30 * DAY_MS)?;
     if deadline_ms <= watch_ms
@@ -64,9 +63,9 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
         watch_ms,
         retries: table.get("retries").map_or(Ok(usual.retries), |f| f.integer_u32(0..=MAX_RETRIES))?,
         failures: table.get("failures").map_or(Ok(usual.failures), |f| f.integer_u32(0..=MAX_COUNT))?,
-        rollback: table.get("rollback").map_or(Ok(usual.rollback), truth)?,
+        rollback: table.flag("rollback")?.unwrap_or(usual.rollback),
         deadline_ms,
-        start_first: table.get("start_first").map(truth).transpose()?,
+        start_first: table.flag("start_first")?,
         gate: table.get("gate").map(|f| gate(&f)).transpose()?,
     })
 }
@@ -77,7 +76,7 @@ fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
     let (above, percent) = limit(&table, of.is_some())?;
     Ok(Gate {
         http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
-        port: table.required("port", "name one of the task's ports")?.text("a string")?.to_string(),
+        port: port(&table)?,
         metric: selector(
             &table.required("metric", "name what counts: metric = 'errors_total{code=~\"5..\"}'")?,
         )?,
@@ -121,10 +120,9 @@ pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentErr
     let Some(Gate { port, .. }) = &job.update.gate else { return Ok(()) };
     match (job.templates().find(|task| !task.ports.contains(port)), table.get("update")) {
         (Some(task), Some(f)) => {
-            let ports = task.ports.iter().map(String::as_str).collect::<Vec<_>>();
             let message =
                 format_args!("has a gate for the port `{port}`, which is not among the task's `ports`");
-            Err(f.error(message, meant(port, &ports)))
+            Err(f.error(message, meant_port(port, task)))
         }
         _ => Ok(()),
     }
