@@ -151,11 +151,11 @@ impl Ledger {
             (Role::Node | Role::Worker, None) => {}
             (Role::Node | Role::Worker, Some(_)) => {
                 let hint = "leave out --name: a node brings its own when it joins";
-                return Err(Refusal::new("invalid", "a token for nodes has no name", Some(hint)));
+                return Err(Refusal::invalid("a token for nodes has no name").with_hint(hint));
             }
             (role, None) => {
                 let message = format_args!("a token of role {role} needs a name");
-                return Err(Refusal::new("invalid", message, Some("covey token --role … --name NAME")));
+                return Err(Refusal::invalid(message).with_hint("covey token --role … --name NAME"));
             }
             (role, Some(name)) => {
                 self.check_principal(name, role)?;
@@ -195,10 +195,8 @@ impl Ledger {
         }
         if self.tokens.len() >= MAX_TOKENS {
             let hint = "one token may have many uses: covey token --uses N";
-            return Err(Refusal::conflict(
-                format_args!("{MAX_TOKENS} tokens are unused, which is the maximum"),
-                hint,
-            ));
+            let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
+            return Err(Refusal::conflict(message, hint));
         }
         self.tokens.insert(new.hash.into(), record);
         Ok(CHANGED)
@@ -225,11 +223,7 @@ impl Ledger {
             self.roster.get(&new.node).filter(|it| role == Role::Worker && it.worker.is_none())
         {
             let message = format_args!("the token is for workers, and `{}` is a full node", known.name);
-            return Err(Refusal::new(
-                "denied",
-                message,
-                Some("it needs a token of `covey token`, without --role"),
-            ));
+            return Err(Refusal::denied(message, "it needs a token of `covey token`, without --role"));
         }
         // A worker stays one, whatever token it shows later.
         let is_new_worker = role == Role::Worker && !self.roster.contains_key(&new.node);
@@ -295,26 +289,25 @@ impl Ledger {
         who: &str,
         login: bool,
     ) -> Result<&TokenRecord, Refusal> {
-        let denied = |message: fmt::Arguments<'_>, hint: &str| Refusal::new("denied", message, Some(hint));
         let again = if login {
             "`covey token --role user --name NAME` on a member prints a new one"
         } else {
             "`covey token` on a member prints a new one"
         };
         let Some(token) = self.tokens.get(hash) else {
-            return Err(denied(format_args!("the cell does not know this token"), again));
+            return Err(Refusal::denied("the cell does not know this token", again));
         };
         if token.is_for_metrics {
-            return Err(denied(format_args!("the token may only read metrics"), again));
+            return Err(Refusal::denied("the token may only read metrics", again));
         }
         match (login, token.role) {
             (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
             (false, role) => {
                 let message = format_args!("the token is for `covey login` (role {role}), not for a node");
-                return Err(denied(message, again));
+                return Err(Refusal::denied(message, again));
             }
             (true, Role::Node | Role::Worker) => {
-                return Err(denied(format_args!("the token is for nodes, not for `covey login`"), again));
+                return Err(Refusal::denied("the token is for nodes, not for `covey login`", again));
             }
         }
         if token.used_by.contains(who) {
@@ -323,7 +316,7 @@ impl Ledger {
             }
             // A login is repeated when its answer was lost. That must not undo `user rm --login`, nor renew a certificate for ever.
             if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
-                return Err(denied(format_args!("the login with this token was ended"), again));
+                return Err(Refusal::denied("the login with this token was ended", again));
             }
             if at.ms < token.expires_ms {
                 return Ok(token);
@@ -331,12 +324,12 @@ impl Ledger {
         }
         if token.expires_ms <= at.ms {
             let ago = Ago((at.ms - token.expires_ms) / 1000);
-            return Err(denied(format_args!("the token expired {ago}"), again));
+            return Err(Refusal::denied(format_args!("the token expired {ago}"), again));
         }
         if token.is_used_up() {
             let many = if token.uses == 1 { "" } else { "s" };
             let message = format_args!("the token is used up: it was for {} use{many}", token.uses);
-            return Err(denied(message, again));
+            return Err(Refusal::denied(message, again));
         }
         Ok(token)
     }
@@ -351,7 +344,7 @@ impl Ledger {
         if !name::is_label(name) {
             let message = format_args!("`{name}` cannot be the name of a user");
             let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
-            return Err(Refusal::new("invalid", message, Some(hint)));
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         if name == ROOT {
             let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");

@@ -18,7 +18,7 @@ pub use self::rules::{ActiveRule, RuleSource};
 use super::{
     Answer, Ledger, ROOT, Refusal, Role, Sealed,
     access::NewToken,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{CHANGED, Context, store},
 };
 use crate::{
     ids::JobKey,
@@ -234,21 +234,17 @@ impl Ledger {
                 }
                 if new.receivers.len() > MAX_RECEIVERS {
                     let message = format_args!("a cell has at most {MAX_RECEIVERS} receivers");
-                    return Err(Refusal::new("over_quota", message, Some("covey alert rm --receiver NAME")));
+                    return Err(Refusal::over_quota(message, "covey alert rm --receiver NAME"));
                 }
             }
             Monitoring::RemoveRule { owner, name } => rules::remove(&mut new, owner, name)?,
             Monitoring::RemoveReceiver { name } => {
                 let message = format_args!("there is no receiver `{name}`");
-                let missing = Refusal::new("not_found", message, Some("`covey alert ls` lists them"));
+                let missing = Refusal::not_found(message, "`covey alert ls` lists them");
                 new.receivers.remove(name).ok_or(missing)?;
             }
         }
-        if new == *self.settings.alerts {
-            return Ok(UNCHANGED);
-        }
-        self.settings.alerts = Arc::new(new);
-        Ok(CHANGED)
+        Ok(store(&mut self.settings.alerts, Arc::new(new)))
     }
 
     /// It is stored as a token without any use, so that `covey token ls` and `rm` know it, and nobody joins or logs in with it.

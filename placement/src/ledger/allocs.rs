@@ -30,10 +30,8 @@ impl Ledger {
                 let band = |record: &JobRecord| Job::from_document(&record.document).ok().map(|job| job.band);
                 if before.is_some_and(|before| band(before) != band(record)) {
                     let hint = format!("`covey stop {key}`, then run it again");
-                    return Err(Refusal::conflict(
-                        format_args!("the band of the alloc set {key} cannot change"),
-                        &hint,
-                    ));
+                    let message = format_args!("the band of the alloc set {key} cannot change");
+                    return Err(Refusal::conflict(message, &hint));
                 }
                 if let Some(before) = before {
                     self.check_shrinking(key, &before.job()?, &record.job()?)?;
@@ -73,11 +71,7 @@ impl Ledger {
         let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
             let hint =
                 "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
-            return Err(Refusal::new(
-                "invalid",
-                format_args!("there is no running alloc set {key}"),
-                Some(hint),
-            ));
+            return Err(Refusal::invalid(format_args!("there is no running alloc set {key}")).with_hint(hint));
         };
         let records = self.jobs_of(&key.owner).map(|(_, record)| record);
         let inside = records.filter(|record| record.document["alloc"] == key.name.as_str());
@@ -93,7 +87,7 @@ impl Ledger {
                 job.name, job.band, job.priority, set.name, set.band, set.priority
             );
             let hint = "a job needs the band of its alloc set, and at most its priority";
-            return Err(Refusal::new("invalid", message, Some(hint)));
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         let needed = needed(&jobs);
         let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
@@ -106,11 +100,8 @@ impl Ledger {
             resource_name(resource),
             set.name
         );
-        Err(Refusal::new(
-            "invalid",
-            message,
-            Some("raise the limit of the alloc set, or lower those of its jobs"),
-        ))
+        Err(Refusal::invalid(message)
+            .with_hint("raise the limit of the alloc set, or lower those of its jobs"))
     }
 }
 

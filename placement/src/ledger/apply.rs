@@ -162,11 +162,7 @@ impl Ledger {
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
-            Command::Rebalancing(open) => Ok(if core::mem::replace(&mut self.rebalancing, *open) == *open {
-                UNCHANGED
-            } else {
-                CHANGED
-            }),
+            Command::Rebalancing(open) => Ok(store(&mut self.rebalancing, *open)),
             Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
             Command::RemoveSecret { secret } => self.remove_secret(secret),
             Command::Monitoring(command) => self.monitor(at, command),
@@ -226,7 +222,7 @@ impl Ledger {
                 }
             }
         }
-        if changed { CHANGED } else { UNCHANGED }
+        Answer::done(changed)
     }
 }
 
@@ -244,5 +240,21 @@ fn growing_jobs(command: &Command) -> Vec<&JobKey> {
 /// The ledger level from which there are quotas.
 const QUOTA_LEVEL: u32 = 2;
 
-pub(super) const CHANGED: Answer = Answer::Done { job: None, access: None, changed: true };
-pub(super) const UNCHANGED: Answer = Answer::Done { job: None, access: None, changed: false };
+impl Answer {
+    /// For an entry that concerns no single job.
+    pub(super) const fn done(changed: bool) -> Answer {
+        Answer::Done { job: None, access: None, changed }
+    }
+}
+
+pub(super) const CHANGED: Answer = Answer::done(true);
+pub(super) const UNCHANGED: Answer = Answer::done(false);
+
+/// Replaces a part of the ledger, and answers whether that is a change. An equal value stays, since clones may share it.
+pub(super) fn store<T: PartialEq>(place: &mut T, new: T) -> Answer {
+    if *place == new {
+        return UNCHANGED;
+    }
+    *place = new;
+    CHANGED
+}

@@ -4,10 +4,7 @@ use alloc::{boxed::Box, string::String};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, Ledger, Refusal, RestorePart, Sealed,
-    apply::{CHANGED, Context, UNCHANGED},
-};
+use super::{Answer, Ledger, Refusal, RestorePart, Sealed, apply::Context};
 use crate::job::backup::{BackupSchedule, MAX_KEPT_BACKUPS};
 
 /// A part of the cell's settings.
@@ -56,7 +53,7 @@ impl Ledger {
             BackupStep::Snapshots(snapshots) => self.schedule_snapshots(snapshots.as_ref())?,
             BackupStep::Restore(part) => return self.restore(at, part),
         }
-        Ok(if self.settings.backups == before { UNCHANGED } else { CHANGED })
+        Ok(Answer::done(self.settings.backups != before))
     }
 
     pub(super) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Refusal> {

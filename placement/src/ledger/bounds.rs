@@ -4,11 +4,7 @@ use alloc::{format, string::String, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, JobRecord, Ledger, Refusal,
-    apply::{CHANGED, UNCHANGED},
-    summary::SUMMARY_LEVEL,
-};
+use super::{Answer, JobRecord, Ledger, Refusal, summary::SUMMARY_LEVEL};
 use crate::{
     ids::JobKey,
     job::{document::memory_bytes, name, quantity::format_bytes},
@@ -119,7 +115,7 @@ impl Ledger {
             true => format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}"),
             false => hint.into(),
         };
-        Err(Refusal::new("over_quota", message, Some(&hint)))
+        Err(Refusal::over_quota(message, &hint))
     }
 
     pub(super) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Refusal> {
@@ -141,6 +137,6 @@ impl Ledger {
                 "at most {MAX_OWNERS} owners have bounds of their own"
             )));
         }
-        Ok(if new == old { UNCHANGED } else { CHANGED })
+        Ok(Answer::done(new != old))
     }
 }

@@ -195,7 +195,7 @@ impl Ledger {
         let record = self.jobs.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::no_job(key))?;
         if record.is_system() {
             let message = format_args!("{key} is a system job: it has one task on each node that fits");
-            return Err(Refusal::new("invalid", message, Some("`require` and `tolerate` select its nodes")));
+            return Err(Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes"));
         }
         if record.stopped {
             let hint = "`covey run FILE --count N` starts it again";
@@ -358,6 +358,6 @@ impl JobRecord {
             return Ok(());
         }
         let hint = "`covey tasks` lists the tasks";
-        Err(Refusal::new("not_found", format_args!("job {key} has {count} indexes, no {index}"), Some(hint)))
+        Err(Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint))
     }
 }

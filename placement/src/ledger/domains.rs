@@ -229,11 +229,7 @@ impl Ledger {
                 let message = format_args!(
                     "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
                 );
-                return Err(Refusal::new(
-                    "over_quota",
-                    message,
-                    Some("stopped jobs count too: covey rm JOB"),
-                ));
+                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB"));
             }
             taken.push((key.clone(), route, false));
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Answer, Command, JobRecord, Ledger, Refusal, UpdateState, UpdateStep, UpdateVerb,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{CHANGED, Context, UNCHANGED, store},
 };
 use crate::{
     ids::{JobKey, Principal},
@@ -126,12 +126,11 @@ impl Ledger {
     pub(super) fn begin_freeze(&mut self, at: &Context<'_>, for_ms: Option<u64>) -> Result<Answer, Refusal> {
         if for_ms.is_some_and(|ms| !LENGTH_RANGE_MS.contains(&ms)) {
             let hint = "without --for, it lasts until `covey thaw`";
-            return Err(Refusal::new("invalid", "a freeze lasts from a second to a year", Some(hint)));
+            return Err(Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint));
         }
         let until_ms = for_ms.map(|ms| at.ms.saturating_add(ms));
         let begun = self.freeze.clone().unwrap_or(Freeze { since_ms: at.ms, until_ms, by: at.by.cloned() });
-        let new = Some(Freeze { until_ms, ..begun });
-        Ok(if core::mem::replace(&mut self.freeze, new.clone()) == new { UNCHANGED } else { CHANGED })
+        Ok(store(&mut self.freeze, Some(Freeze { until_ms, ..begun })))
     }
 
     /// Ends the freeze. With `until_ms` only one that ends then: a user may have prolonged it since the placer looked.

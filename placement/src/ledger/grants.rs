@@ -7,10 +7,7 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{
-    Answer, JobRecord, Ledger, Refusal, Role,
-    apply::{CHANGED, UNCHANGED},
-};
+use super::{Answer, JobRecord, Ledger, Refusal, Role, apply::store};
 use crate::{
     ids::Principal,
     job::{
@@ -156,12 +153,12 @@ impl Ledger {
     ) -> Result<Answer, Refusal> {
         if let Some(bad) = give.iter().find(|right| !is_right(right)) {
             let hint = format!("rights are {}", known_rights());
-            return Err(Refusal::new("invalid", format_args!("`{bad}` is not a right"), Some(&hint)));
+            return Err(Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint));
         }
         let Some(record) = self.principals.get_mut(principal) else {
             let message = format_args!("this cell knows no user `{}`", principal.0);
             let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
-            return Err(Refusal::new("not_found", message, Some(hint)));
+            return Err(Refusal::not_found(message, hint));
         };
         let mut rights = record.grants.clone();
         rights.retain(|right| !take.contains(right));
@@ -169,11 +166,7 @@ impl Ledger {
         if rights.len() > MAX_RIGHTS {
             return Err(Refusal::invalid(format_args!("a user has at most {MAX_RIGHTS} rights")));
         }
-        if rights == record.grants {
-            return Ok(UNCHANGED);
-        }
-        record.grants = rights;
-        Ok(CHANGED)
+        Ok(store(&mut record.grants, rights))
     }
 
     /// Owners of jobs in production when the cell begins to ask for rights keep theirs.
@@ -247,6 +240,6 @@ impl Ledger {
                 "an admin can set a quota: {quota}; or grant it without limits: covey grant {who} {rights}"
             );
         }
-        Err(Refusal::new("denied", message, Some(&hint)))
+        Err(Refusal::denied(message, &hint))
     }
 }

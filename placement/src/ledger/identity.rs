@@ -67,7 +67,7 @@ impl Ledger {
         let who = principal.name();
         if !principal.is_task() {
             let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
-            return Refusal::new("denied", format_args!("this cell knows no user `{who}`"), Some(hint));
+            return Refusal::denied(format_args!("this cell knows no user `{who}`"), hint);
         }
         let why = match self.removed_users.contains(&Principal(principal.owner().into())) {
             true => "its owner was removed",
@@ -81,11 +81,7 @@ impl Ledger {
         let (who, names) = (principal.name(), rights.join(" "));
         let hint =
             format!("its job must list them in `identity`, and `{}` must have them", principal.owner());
-        Refusal::new(
-            "denied",
-            format_args!("the task {who} lacks rights that {what} needs: {names}"),
-            Some(&hint),
-        )
+        Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
     }
 
     /// The owner of a job must have the rights that its `identity` lists, and so must who submits it.
@@ -99,7 +95,7 @@ impl Ledger {
         if let Some(bad) = listed.iter().find(|right| !is_right(right)) {
             let message =
                 format_args!("`{}` in the identity of the job {name} is not a right", bad.escape_debug());
-            return Err(Refusal::new("invalid", message, Some(&format!("rights are {}", known_rights()))));
+            return Err(Refusal::invalid(message).with_hint(&format!("rights are {}", known_rights())));
         }
         let what = format!("the identity of the job {name}");
         for who in [&Principal(owner.into()), principal] {
@@ -110,11 +106,7 @@ impl Ledger {
             if self.role(who).is_none() {
                 let message =
                     format_args!("{what} lists rights, but its owner `{owner}` is no user and has none");
-                return Err(Refusal::new(
-                    "denied",
-                    message,
-                    Some("write identity = true, or let a user own the job"),
-                ));
+                return Err(Refusal::denied(message, "write identity = true, or let a user own the job"));
             }
             return Err(self.lacks(who, &what, &missing));
         }
@@ -279,7 +271,7 @@ impl Ledger {
         }
         let (who, rights) = (&principal.0, rights.join(" "));
         let hint = format!("an admin can grant it: covey grant {who} {rights}");
-        Refusal::new("denied", format_args!("`{who}` lacks rights that {what} needs: {rights}"), Some(&hint))
+        Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }
 }
 
@@ -295,7 +287,7 @@ fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format_args!("a task may not use {key}: names that begin with `{OWN_PREFIX}` are covey's");
-    Err(Refusal::new("denied", message, Some("choose another name")))
+    Err(Refusal::denied(message, "choose another name"))
 }
 
 /// What a job that a task submits must not have.
@@ -321,5 +313,5 @@ fn check_no_links(what: &str, container: &Container) -> Result<(), Refusal> {
         "a task may use paths of the node only without symbolic links, and {what} allows them at {}",
         volume.path
     );
-    Err(Refusal::new("denied", message, Some("add no_links = true to that volume")))
+    Err(Refusal::denied(message, "add no_links = true to that volume"))
 }

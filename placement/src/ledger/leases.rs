@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Answer, Ledger, Refusal,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{Context, UNCHANGED},
 };
 use crate::ids::{Activation, Generation, JobKey, NodeId, TaskKey};
 
@@ -135,7 +135,7 @@ impl Ledger {
                 });
             }
         }
-        if changed { CHANGED } else { UNCHANGED }
+        Answer::done(changed)
     }
 }
 

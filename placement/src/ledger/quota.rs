@@ -309,7 +309,7 @@ impl Ledger {
                     "an admin can raise it to {}: `covey quota set {owner} {band} …`; `band = \"free\"` needs no quota",
                     show(wants)
                 );
-                return Err(Refusal::new("over_quota", message, Some(&hint)));
+                return Err(Refusal::over_quota(message, &hint));
             }
         }
         Ok(())
@@ -329,11 +329,11 @@ impl Ledger {
         if band == Band::Free {
             let hint =
                 "free tasks run in what others leave; set the quota of batch, production or monitoring";
-            return Err(Refusal::new("invalid", "the band free needs no quota", Some(hint)));
+            return Err(Refusal::invalid("the band free needs no quota").with_hint(hint));
         }
         if new.limits.is_empty() || new.limits.0.len() > MAX_RESOURCES {
             let message = format_args!("a quota names 1 to {MAX_RESOURCES} resources");
-            return Err(Refusal::new("invalid", message, Some("for instance cpu=20 memory=64GiB")));
+            return Err(Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB"));
         }
         if new.until_ms.is_some_and(|until| until <= self.clock_ms) {
             return Err(Refusal::invalid("this quota would end in the past"));
@@ -347,7 +347,7 @@ impl Ledger {
             new.limits.0.keys().find(is_unknown).filter(|_| !new.force && at.level >= ROLLBACK_LEVEL)
         {
             let message = format_args!("no node has the resource `{}`", name.escape_debug());
-            return Err(Refusal::new("invalid", message, Some("write cpu, memory or disk; or add --force")));
+            return Err(Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force"));
         }
         let short = band.is_prod().then(|| self.promised_without(owner, band)).and_then(|mut promised| {
             promised.add(&new.limits);
@@ -391,7 +391,7 @@ impl Ledger {
         let bands = self.quotas.get_mut(owner);
         if bands.and_then(|bands| bands.remove(&band)).is_none() {
             let message = format_args!("`{}` has no {band} quota", owner.escape_debug());
-            return Err(Refusal::new("not_found", message, Some("`covey quota ls` lists all")));
+            return Err(Refusal::not_found(message, "`covey quota ls` lists all"));
         }
         self.quotas.retain(|_, bands| !bands.is_empty());
         Ok(CHANGED)

@@ -9,10 +9,7 @@ use alloc::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, Held, Ledger, Refusal,
-    apply::{CHANGED, Context, UNCHANGED},
-};
+use super::{Answer, Held, Ledger, Refusal, apply::Context};
 use crate::ids::{NodeId, Uid};
 
 /// The ledger level from which there are recoveries.
@@ -197,7 +194,7 @@ impl Ledger {
                 true
             }
         };
-        Ok(if changed { CHANGED } else { UNCHANGED })
+        Ok(Answer::done(changed))
     }
 }
 

@@ -30,14 +30,29 @@ impl Refusal {
         Refusal::new("conflict", message, Some(hint))
     }
 
+    pub(super) fn denied(message: impl fmt::Display, hint: &str) -> Self {
+        Refusal::new("denied", message, Some(hint))
+    }
+
+    pub(super) fn not_found(message: impl fmt::Display, hint: &str) -> Self {
+        Refusal::new("not_found", message, Some(hint))
+    }
+
+    pub(super) fn over_quota(message: impl fmt::Display, hint: &str) -> Self {
+        Refusal::new("over_quota", message, Some(hint))
+    }
+
     pub(super) fn invalid(message: impl fmt::Display) -> Self {
         Refusal::new("invalid", message, None)
     }
 
+    pub(super) fn with_hint(self, hint: &str) -> Self {
+        Refusal { hint: Some(truncate(hint.to_string(), MAX_TEXT_BYTES)), ..self }
+    }
+
     /// There is no such job.
     pub fn no_job(key: &JobKey) -> Self {
-        let hint = "`covey jobs` lists the jobs";
-        Refusal::new("not_found", format_args!("there is no job {key}"), Some(hint))
+        Refusal::not_found(format_args!("there is no job {key}"), "`covey jobs` lists the jobs")
     }
 }
 

@@ -22,7 +22,7 @@ impl Ledger {
         let logins = self.principals.get_mut(principal).map(|record| &mut record.logins);
         let Some(logins) = logins else {
             let message = format_args!("this cell knows no user `{}`", who.escape_debug());
-            return Err(Refusal::new("not_found", message, Some("`covey user ls` lists all")));
+            return Err(Refusal::not_found(message, "`covey user ls` lists all"));
         };
         let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
         match (named.next(), named.next()) {
@@ -37,7 +37,7 @@ impl Ledger {
             (found, _) => {
                 let number = if found.is_some() { "several logins begin" } else { "no login begins" };
                 let message = format_args!("{number} with `{}`", id.escape_debug());
-                Err(Refusal::new("not_found", message, Some("`covey user ls` lists them")))
+                Err(Refusal::not_found(message, "`covey user ls` lists them"))
             }
         }
     }
@@ -54,7 +54,7 @@ impl Ledger {
         }
         if self.principals.remove(principal).is_none() {
             let message = format_args!("this cell knows no user `{}`", principal.0.escape_debug());
-            return Err(Refusal::new("not_found", message, Some("`covey user ls` lists all")));
+            return Err(Refusal::not_found(message, "`covey user ls` lists all"));
         }
         if self.level >= REMOVAL_LEVEL || self.has_live_jobs(&principal.0) {
             self.removed_users.insert(principal.clone());
@@ -89,10 +89,9 @@ impl Ledger {
         match self.tokens.remove(hash) {
             Some(_) => Ok(CHANGED),
             None if !self.nodes_of_token(hash).is_empty() => Ok(UNCHANGED),
-            None => Err(Refusal::new(
-                "not_found",
+            None => Err(Refusal::not_found(
                 "there is no such token",
-                Some("`covey token ls` lists all; expired ones are deleted"),
+                "`covey token ls` lists all; expired ones are deleted",
             )),
         }
     }

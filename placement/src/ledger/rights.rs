@@ -151,7 +151,7 @@ impl Ledger {
 fn not_owner(who: &str, job: &JobKey) -> Refusal {
     let message = format_args!("`{who}` may not change the jobs of `{}`, such as {job}", job.owner);
     let hint = format!("an admin can grant it: covey grant {who} {}{}", grants::JOBS, job.owner);
-    Refusal::new("denied", message, Some(&hint))
+    Refusal::denied(message, &hint)
 }
 
 /// A user may change jobs that [`Ledger::may_change`] allows. An admin may change everything. A node may change nothing: agents
@@ -223,11 +223,11 @@ fn may(
         (Role::User, None) if matches!(command, Command::SubmitAll { .. }) => Ok(()),
         (Role::User, None) => {
             let message = format_args!("`{who}` is a user: only admins may change the cell");
-            Err(Refusal::new("denied", message, Some("ask an admin, or root on any node")))
+            Err(Refusal::denied(message, "ask an admin, or root on any node"))
         }
         (Role::Node | Role::Worker, _) => {
             let message = format_args!("`{who}` is a node: nodes may not make user requests");
-            Err(Refusal::new("denied", message, Some("log in as a user: covey login")))
+            Err(Refusal::denied(message, "log in as a user: covey login"))
         }
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Answer, Ledger, Refusal, UnknownFields, Worker,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{CHANGED, Context, UNCHANGED, store},
 };
 use crate::{ids::NodeId, job::name};
 
@@ -59,7 +59,7 @@ impl Ledger {
     /// Admits a node. A member that returns with another name is renamed; its `admitted` index stays (PROTOCOL 8).
     pub(super) fn admit(&mut self, at: &Context<'_>, new: &NewNode<'_>) -> Result<Answer, Refusal> {
         let (_, changed) = self.add_member(at, new)?;
-        Ok(if changed { CHANGED } else { UNCHANGED })
+        Ok(Answer::done(changed))
     }
 
     /// Returns the index of the entry that admitted the node, and whether anything changed.
@@ -68,7 +68,7 @@ impl Ledger {
         if !name::is_node(name) {
             let message = format_args!("`{name}` cannot be the name of a node");
             let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
-            return Err(Refusal::new("invalid", message, Some(hint)));
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         if let Some(addr) = addr {
             is_address(addr)?;
@@ -76,7 +76,7 @@ impl Ledger {
         if self.removed.contains(&node) {
             let message = format_args!("the node {node} was removed from this cell");
             let hint = "give its agent an empty data directory: then it joins as a new node";
-            return Err(Refusal::new("denied", message, Some(hint)));
+            return Err(Refusal::denied(message, hint));
         }
         // DNS names are case-insensitive, so `Web1` and `web1` are equal.
         let same = |member: &Member| member.name.eq_ignore_ascii_case(name);
@@ -97,11 +97,7 @@ impl Ledger {
     pub(super) fn address(&mut self, node: NodeId, addr: &str) -> Result<Answer, Refusal> {
         is_address(addr)?;
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
-        if member.addr.as_deref() == Some(addr) {
-            return Ok(UNCHANGED);
-        }
-        member.addr = Some(addr.into());
-        Ok(CHANGED)
+        Ok(store(&mut member.addr, Some(addr.into())))
     }
 
     /// Removes a node for good. Its id, and so its key, is refused from now on. Its name becomes free.
@@ -129,7 +125,7 @@ impl Ledger {
         let before = (member.draining, member.leaving);
         (member.draining, member.leaving) = (on, on && leaves);
         member.drain_deadline_ms.take_if(|_| !on);
-        if before == (member.draining, member.leaving) { Ok(UNCHANGED) } else { Ok(CHANGED) }
+        Ok(Answer::done(before != (member.draining, member.leaving)))
     }
 
     /// Starts a drain if there is none, and sets its deadline.
@@ -140,11 +136,7 @@ impl Ledger {
         within_ms: u64,
     ) -> Result<Answer, Refusal> {
         if within_ms > MAX_DRAIN_MS {
-            return Err(Refusal::new(
-                "invalid",
-                "the deadline is more than a year away",
-                Some("leave it out"),
-            ));
+            return Err(Refusal::invalid("the deadline is more than a year away").with_hint("leave it out"));
         }
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         (member.draining, member.drain_deadline_ms) = (true, Some(at.ms.saturating_add(within_ms)));
@@ -176,11 +168,7 @@ impl Ledger {
         if new.len() > MAX_LABELS {
             return Err(Refusal::invalid(format_args!("a node has at most {MAX_LABELS} labels")));
         }
-        if new == member.labels {
-            return Ok(UNCHANGED);
-        }
-        member.labels = new;
-        Ok(CHANGED)
+        Ok(store(&mut member.labels, new))
     }
 }
 
@@ -193,5 +181,5 @@ fn is_address(addr: &str) -> Result<(), Refusal> {
 
 pub(super) fn no_node(node: NodeId) -> Refusal {
     let hint = "`covey nodes` lists the nodes";
-    Refusal::new("not_found", format_args!("there is no node {node} in the roster"), Some(hint))
+    Refusal::not_found(format_args!("there is no node {node} in the roster"), hint)
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Answer, Command, Ledger, Refusal, Sealed,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{CHANGED, Context, UNCHANGED, store},
 };
 use crate::ids::{CellId, NodeId, Principal};
 
@@ -160,7 +160,7 @@ impl Ledger {
                 self.tokens.retain(|_, token| token.is_for_metrics);
             }
             RotationStep::Reseal { new, values } if is_at(new, RotationStage::Switch) => {
-                return Ok(if self.reseal(&rotation.old, values) { CHANGED } else { UNCHANGED });
+                return Ok(Answer::done(self.reseal(&rotation.old, values)));
             }
             RotationStep::End { new }
                 if is_at(new, RotationStage::Switch) && self.sealed_to(&rotation.old).next().is_none() =>
@@ -172,11 +172,7 @@ impl Ledger {
             }
             _ => {}
         }
-        if self.rotation.as_deref() == Some(&rotation) {
-            return Ok(UNCHANGED);
-        }
-        self.rotation = Some(Arc::new(rotation));
-        Ok(CHANGED)
+        Ok(store(&mut self.rotation, Some(Arc::new(rotation))))
     }
 
     fn start_rotation(&mut self, at: &Context<'_>, old: &CellId, grace_ms: u64) -> Result<Answer, Refusal> {

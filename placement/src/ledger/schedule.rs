@@ -5,10 +5,7 @@ use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{
-    Answer, Completion, JobRecord, Ledger, Refusal, UnknownFields,
-    apply::{CHANGED, Context, UNCHANGED},
-};
+use super::{Answer, Completion, JobRecord, Ledger, Refusal, UnknownFields, apply::Context};
 use crate::{
     ids::{JobKey, Uid},
     job::{
@@ -178,11 +175,7 @@ impl Ledger {
                 "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
                 key.owner
             );
-            return Err(Refusal::new(
-                "over_quota",
-                message,
-                Some("use a longer interval, or a service with a loop"),
-            ));
+            return Err(Refusal::over_quota(message, "use a longer interval, or a service with a loop"));
         }
         Ok(has_schedule.then(|| {
             let mut state = old.and_then(|old| old.schedule.clone()).unwrap_or_default();
@@ -222,7 +215,7 @@ impl Ledger {
             }
         }
         owners.iter().for_each(|owner| self.shrink_ended(owner));
-        if owners.is_empty() { UNCHANGED } else { CHANGED }
+        Answer::done(!owners.is_empty())
     }
 
     /// Starts a run for a user, also while the schedule is paused.
@@ -258,10 +251,8 @@ impl Ledger {
             return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint));
         };
         if parent.count() == 0 {
-            return Err(Refusal::conflict(
-                format_args!("job {key} has the count 0"),
-                "`covey scale` sets another",
-            ));
+            let message = format_args!("job {key} has the count 0");
+            return Err(Refusal::conflict(message, "`covey scale` sets another"));
         }
         let open: Vec<_> = self.jobs.range(key.runs()).filter(|(_, run)| !run.is_ended()).collect();
         if let Some((run, _)) =

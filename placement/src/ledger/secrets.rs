@@ -107,7 +107,7 @@ impl Refusal {
     /// The secret does not exist.
     pub fn no_secret(key: &SecretKey) -> Refusal {
         let hint = format!("`covey secret set {key} < FILE` creates it");
-        Refusal::new("not_found", format_args!("there is no secret {key}"), Some(&hint))
+        Refusal::not_found(format_args!("there is no secret {key}"), &hint)
     }
 }
 
@@ -166,7 +166,7 @@ impl Ledger {
         let owner = &key.owner;
         if !is_label(owner) || !is_secret_name(&key.name) {
             let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
-            return Err(Refusal::new("invalid", message, Some(SECRET_NAME_RULE)));
+            return Err(Refusal::invalid(message).with_hint(SECRET_NAME_RULE));
         }
         if self.secrets.get(key).is_some_and(|old| old.sealed == *sealed) {
             return Ok(UNCHANGED);
@@ -178,7 +178,7 @@ impl Ledger {
             let most = MAX_OWNER_BYTES >> 20;
             let message =
                 format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
-            return Err(Refusal::new("over_quota", message, Some("`covey secret rm NAME` deletes one")));
+            return Err(Refusal::over_quota(message, "`covey secret rm NAME` deletes one"));
         }
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
         let (by, sealed) = (at.by.cloned(), sealed.clone());
@@ -203,10 +203,7 @@ impl Ledger {
 
     pub(super) fn remove_secret(&mut self, key: &SecretKey) -> Result<Answer, Refusal> {
         if self.secrets.get(key).is_none() {
-            return Err(Refusal {
-                hint: Some("`covey secret ls` lists all".into()),
-                ..Refusal::no_secret(key)
-            });
+            return Err(Refusal::no_secret(key).with_hint("`covey secret ls` lists all"));
         }
         if let Some((job, _)) =
             self.jobs_of(&key.owner).find(|(_, job)| job.needed_secrets().contains(&key.name))

@@ -6,8 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields,
-    apply::{CHANGED, UNCHANGED},
+    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields, apply::store,
 };
 
 /// Allowed values of `lost_after_ms`. Shorter ones would move tasks after each short network failure; longer ones are
@@ -158,10 +157,6 @@ impl Ledger {
             brake_rate: node_loss.brake_rate.or(new.node_loss.brake_rate),
             rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),
         };
-        if new == self.settings {
-            return Ok(UNCHANGED);
-        }
-        self.settings = new;
-        Ok(CHANGED)
+        Ok(store(&mut self.settings, new))
     }
 }

@@ -12,9 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState,
-    apply::{CHANGED, Context, UNCHANGED},
-    summary::SUMMARY_LEVEL,
+    Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState, apply::Context, summary::SUMMARY_LEVEL,
 };
 use crate::ids::JobKey;
 
@@ -74,7 +72,7 @@ impl Ledger {
             (self.jobs, self.last_service_address) = (before, address);
             return Err(refusal);
         }
-        Ok(if changed { CHANGED } else { UNCHANGED })
+        Ok(Answer::done(changed))
     }
 
     /// Marks the updates of jobs that `after` connects, so that they go back together.
@@ -122,17 +120,13 @@ impl Ledger {
                     if to == start {
                         let message =
                             format_args!("job {job} would wait for itself: {key} is to start after it");
-                        return Err(Refusal::new(
-                            "invalid",
-                            message,
-                            Some("remove one of them from `after`"),
-                        ));
+                        return Err(Refusal::invalid(message).with_hint("remove one of them from `after`"));
                     }
                     if from == start && !self.jobs.contains_key(other) {
                         let message =
                             format_args!("job {job} is to start after {other}, which does not exist");
                         let hint = "submit both together: covey run FILE FILE";
-                        return Err(Refusal::new("invalid", message, Some(hint)));
+                        return Err(Refusal::invalid(message).with_hint(hint));
                     }
                     if !core::mem::replace(&mut seen[to], true) {
                         next.push(to);

@@ -179,7 +179,7 @@ impl Ledger {
             return CHANGED;
         }
         if let Some(changed) = record.step_without_update(at, id, step) {
-            return if changed { CHANGED } else { UNCHANGED };
+            return Answer::done(changed);
         }
         let count = record.count();
         let expected = if *step == UpdateStep::Begin { UpdateState::Queued } else { UpdateState::Moving };

@@ -12,11 +12,7 @@ use alloc::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, Ledger, Member, Refusal,
-    apply::{CHANGED, UNCHANGED},
-    roster::no_node,
-};
+use super::{Answer, Ledger, Member, Refusal, apply::UNCHANGED, roster::no_node};
 use crate::{
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     job::Band,
@@ -205,10 +201,8 @@ impl Ledger {
                 member.leaving = true;
             }
             (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
-                return Err(Refusal::conflict(
-                    format_args!("{} is the placer", old.name),
-                    "repeat the command",
-                ));
+                let message = format_args!("{} is the placer", old.name);
+                return Err(Refusal::conflict(message, "repeat the command"));
             }
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
@@ -257,7 +251,7 @@ impl Ledger {
         if member != old {
             self.roster.insert(node, member);
         }
-        Ok(if is_same { UNCHANGED } else { CHANGED })
+        Ok(Answer::done(!is_same))
     }
 
     fn check_other_full_node(&self, node: NodeId) -> Result<(), Refusal> {

@@ -128,13 +128,13 @@ impl Ledger {
                 let names: Vec<&str> = self.jobs_of(owner).map(|(key, _)| key.name.as_str()).collect();
                 let hint = nearest(name, &names).map(|near| format!("did you mean `{near}`?"));
                 let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
-                Err(Refusal::new("not_found", about("does not exist"), Some(hint)))
+                Err(Refusal::not_found(about("does not exist"), hint))
             }
             Some(record)
                 if rule.is_about_metric() && !record.is_ended() && !has_metrics(&record.document) =>
             {
                 let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
-                Err(Refusal::new("invalid", about("has no metrics"), Some(hint)))
+                Err(Refusal::invalid(about("has no metrics")).with_hint(hint))
             }
             Some(_) => Ok(()),
         }
@@ -171,7 +171,7 @@ impl Ledger {
         } else {
             return Ok(());
         };
-        Err(Refusal::new("over_quota", message, Some("`covey alert rm NAME` deletes one")))
+        Err(Refusal::over_quota(message, "`covey alert rm NAME` deletes one"))
     }
 }
 
@@ -181,11 +181,7 @@ pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Resul
         own.insert(name.into(), None);
     } else if own.remove(name).is_none() {
         let hint = "`covey alert ls` lists the rules; one in a job is removed from the job's file";
-        return Err(Refusal::new(
-            "not_found",
-            format_args!("`{owner}` has set no rule `{name}`"),
-            Some(hint),
-        ));
+        return Err(Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint));
     }
     from.rules.retain(|_, own| !own.is_empty());
     Ok(())
