@@ -194,11 +194,10 @@ impl DesiredJob {
         // Of a schedule, only the runs have tasks.
         let job = parse(&record.document)
             .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
-        let settled = record.open_update().and_then(|update| {
-            let old = record.versions.iter().find(|old| old.version == update.from)?;
+        let settled = record.settled_record().map(|old| {
             let job = parse(&with_job_settings(&old.document.value(), &record.document));
             let changes = changes(key, record, old.version, (&job, &old.images));
-            Some(SettledVersion { version: old.version, images: old.images.clone(), job, changes })
+            SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });
         let changes = changes(key, record, record.version, (&job, &record.images));
         let unread = DesiredJob {

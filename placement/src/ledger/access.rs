@@ -123,6 +123,14 @@ pub struct PrincipalRecord {
     pub unknown_fields: UnknownFields,
 }
 
+impl PrincipalRecord {
+    /// Without logins and grants.
+    pub(super) fn new(role: Role, created_ms: u64, by: Option<Principal>) -> PrincipalRecord {
+        let (logins, grants, unknown_fields) = Default::default();
+        PrincipalRecord { role, created_ms, by, logins, restored: false, grants, unknown_fields }
+    }
+}
+
 /// A login of a principal, on one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
@@ -257,15 +265,7 @@ impl Ledger {
         let mut changed = false;
         self.principals.entry(principal.clone()).or_insert_with(|| {
             changed = true;
-            PrincipalRecord {
-                role,
-                created_ms: at.ms,
-                by,
-                logins: Vec::new(),
-                restored: false,
-                grants: BTreeSet::new(),
-                unknown_fields: UnknownFields::new(),
-            }
+            PrincipalRecord::new(role, at.ms, by)
         });
         changed |= self.count_use(token_hash, key.into());
         if self.level >= LOGIN_LEVEL

@@ -6,7 +6,6 @@ use super::{
     Answer, Cell, Command, Completion, Entry, Ledger, Refusal,
     access::NewToken,
     roster::NewNode,
-    several,
     summary::{SHRINK_INTERVAL_MS, SUMMARY_LEVEL},
 };
 use crate::ids::{Activation, CellId, JobKey, NodeId, Principal};
@@ -125,30 +124,19 @@ impl Ledger {
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
-                self.check_domains([(job, document)].into_iter())?;
-                if !force {
-                    several::check_contracts(self, [(job, document)])?;
-                }
-                self.check_published([(job, document)])?;
+                self.check_against_others(&command.documents(), *force)?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, (expect, *again))?;
                 if let (Err(refusal), true) =
                     (self.check_order([job]), matches!(answer, Answer::Done { changed: true, .. }))
                 {
-                    match before {
-                        Some(before) => drop(self.jobs.insert(job.clone(), before)),
-                        None => drop(self.jobs.remove(job)),
-                    }
+                    self.put_back(job, before);
                     return Err(refusal);
                 }
                 Ok(answer)
             }
             Command::SubmitAll { jobs, again, force } => {
-                self.check_domains(jobs.iter().map(|new| (&new.job, &new.document)))?;
-                if !force {
-                    several::check_contracts(self, jobs.iter().map(|new| (&new.job, &new.document)))?;
-                }
-                self.check_published(jobs.iter().map(|new| (&new.job, &new.document)))?;
+                self.check_against_others(&command.documents(), *force)?;
                 self.submit_all(at, jobs, *again)
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),

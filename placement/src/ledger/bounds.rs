@@ -82,11 +82,8 @@ impl Ledger {
         let index = self.update_index().owner(owner);
         let (now, most) = (index.share(self.roster.len()), self.bounds_of(owner));
         let (message, hint, option) = if now.jobs > was.jobs.max(most.jobs) {
-            (
-                format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs)),
-                "`covey stop JOB` ends one",
-                "--jobs N",
-            )
+            let message = format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs));
+            (message, "`covey stop JOB` ends one", "--jobs N")
         } else if now.tasks > was.tasks.max(most.tasks) {
             let message = format!(
                 "the jobs of `{owner}` would have {} tasks; the maximum is {}",
@@ -102,11 +99,8 @@ impl Ledger {
             && now.jobs > was.jobs
             && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
         {
-            (
-                format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs"),
-                "`covey rm JOB` deletes one",
-                "--jobs N",
-            )
+            let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
+            (message, "`covey rm JOB` deletes one", "--jobs N")
         } else {
             return Ok(());
         };
@@ -119,9 +113,7 @@ impl Ledger {
     }
 
     pub(super) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Refusal> {
-        if !name::is_label(owner) {
-            return Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug())));
-        }
+        check_owner(owner)?;
         let old = self.bounds_of(owner);
         let new = Share {
             jobs: new.jobs.unwrap_or(old.jobs),
@@ -138,5 +130,13 @@ impl Ledger {
             )));
         }
         Ok(Answer::done(new != old))
+    }
+}
+
+/// Refuses a name that no owner can have.
+pub(super) fn check_owner(owner: &str) -> Result<(), Refusal> {
+    match name::is_label(owner) {
+        true => Ok(()),
+        false => Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))),
     }
 }

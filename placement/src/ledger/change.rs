@@ -1,12 +1,6 @@
 //! Commands that change jobs.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
 use serde_json::Value;
 
 use super::{
@@ -86,6 +80,14 @@ impl Ledger {
                 Ok(answer)
             }
         }
+    }
+
+    /// Gives a job the record that it had before a refused change.
+    pub(super) fn put_back(&mut self, key: &JobKey, before: Option<Arc<JobRecord>>) {
+        match before {
+            Some(record) => self.jobs.insert(key.clone(), record),
+            None => self.jobs.remove(key),
+        };
     }
 
     /// Stops the job, or one index until it is restarted or the job is changed. Does nothing if it has ended.
@@ -288,30 +290,13 @@ impl JobRecord {
     ) -> Self {
         let mut record = JobRecord {
             uid: Uid { cell: at.cell, index: at.index, part: at.part },
-            version: Version::default(),
-            document: Value::Null,
-            images: BTreeMap::new(),
             revision: u64::from(at.level >= FIRST_REVISION_LEVEL),
-            update: None,
             queued: at.level >= UPDATE_LEVEL && first_state(&document) == UpdateState::Queued,
-            asked: None,
-            nodes: Default::default(),
-            versions: Vec::new(),
-            stopped: false,
-            stopped_indexes: BTreeSet::new(),
-            restarts: BTreeMap::new(),
-            finished: BTreeMap::new(),
-            schedule: None,
-            run: None,
-            began_ms: None,
-            earlier_limits: BTreeMap::new(),
-            failure: None,
             created_ms: at.ms,
             changed_ms: at.ms,
             service_address,
             closed_by_default: at.level >= CLOSED_LEVEL,
-            summary: None,
-            unknown_fields: UnknownFields::new(),
+            ..JobRecord::default()
         };
         record.change(at, document, images);
         record

@@ -197,17 +197,14 @@ impl Ledger {
     }
 
     /// Checks that these jobs may have their routes, beside those of all other jobs.
-    pub(super) fn check_domains<'a>(
-        &self,
-        jobs: impl Iterator<Item = (&'a JobKey, &'a Value)> + Clone,
-    ) -> Result<(), Refusal> {
+    pub(super) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let mut new =
-            jobs.clone().flat_map(|(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
+            jobs.iter().flat_map(|&(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
         if new.peek().is_none() {
             return Ok(());
         }
         let (index, mut taken) = (self.index(), Vec::new());
-        for key in index.with_domain.keys().filter(|key| jobs.clone().all(|(own, _)| own != *key)) {
+        for key in index.with_domain.keys().filter(|key| jobs.iter().all(|&(own, _)| own != *key)) {
             let Some(record) = self.jobs.get(key) else { continue };
             taken.extend(routes_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
         }

@@ -55,20 +55,15 @@ impl JobIndex {
         let before = core::mem::replace(&mut self.jobs, jobs.clone());
         let changes = jobs.changes_since(&before);
         // Removals first: another job may have taken over the uid.
-        changes
-            .iter()
-            .filter_map(|(key, old, _)| Some((key, (*old)?)))
-            .for_each(|(key, old)| self.count(key, old, -1));
-        changes
-            .iter()
-            .filter_map(|(key, _, new)| Some((key, (*new)?)))
-            .for_each(|(key, new)| self.count(key, new, 1));
+        for (key, old, _) in &changes {
+            old.iter().for_each(|old| self.count(key, old, -1));
+        }
+        for (key, _, new) in &changes {
+            new.iter().for_each(|new| self.count(key, new, 1));
+        }
         for (key, ..) in changes.iter().filter(|(.., new)| new.is_none()) {
-            if self
-                .owners
-                .get(&key.owner)
-                .is_some_and(|owner| owner.share.jobs == 0 && owner.ended.is_empty())
-            {
+            let owner = self.owners.get(&key.owner);
+            if owner.is_some_and(|owner| owner.share.jobs == 0 && owner.ended.is_empty()) {
                 self.owners.remove(&key.owner);
             }
         }
@@ -106,12 +101,8 @@ impl OwnerIndex {
             add(&mut self.share.ledger_bytes, RECORD_BYTES);
             let age = (Reverse((record.changed_ms, record.uid)), key.name.clone());
             if record.summary.is_none() {
-                set(
-                    &mut self.complete,
-                    age.clone(),
-                    record.bytes() + record.index_bytes() - RECORD_BYTES,
-                    sign,
-                );
+                let bytes = record.bytes() + record.index_bytes() - RECORD_BYTES;
+                set(&mut self.complete, age.clone(), bytes, sign);
             }
             return set(&mut self.ended, age, (), sign);
         }

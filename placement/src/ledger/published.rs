@@ -13,11 +13,8 @@ const MAX_PUBLISHED_OF_OWNER: usize = 250;
 
 impl Ledger {
     /// Refuses a submission that publishes a port of another job that is not stopped. One that has finished can be restarted.
-    pub(super) fn check_published<'a>(
-        &self,
-        jobs: impl IntoIterator<Item = (&'a JobKey, &'a Value)>,
-    ) -> Result<(), Refusal> {
-        let jobs: BTreeMap<&JobKey, &Value> = jobs.into_iter().collect();
+    pub(super) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
+        let jobs: BTreeMap<&JobKey, &Value> = jobs.iter().copied().collect();
         if jobs.values().all(|document| document.get("publish").or(document.get("domain")).is_none()) {
             return Ok(());
         }

@@ -18,6 +18,7 @@ use super::level::REPLACED_LEVEL;
 use super::{
     Answer, JobRecord, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
+    bounds::check_owner,
 };
 use crate::{
     ids::{JobKey, Principal, base_name},
@@ -99,9 +100,7 @@ impl JobRecord {
     /// else others could take what the new version gives back, and the job could not go back.
     /// A system job counts once for each of the `members`.
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
-        let from = self.open_update().map(|update| update.from);
-        let from = self.versions.iter().find(|known| Some(known.version) == from);
-        let from = from.map(|known| known.document.value());
+        let from = self.settled_record().map(|known| known.document.value());
         let documents = [Some(&self.document), from.as_ref()];
         let jobs: Vec<Job> = documents
             .into_iter()
@@ -212,12 +211,7 @@ impl Ledger {
                 .and_then(|()| self.check_allocs(&records))
                 .and_then(|()| self.check_quota(owner, &asked, &asks, None));
             if let Err(refusal) = checked {
-                for (job, record) in records {
-                    match record {
-                        Some(record) => drop(self.jobs.insert(job.clone(), record)),
-                        None => drop(self.jobs.remove(job)),
-                    }
-                }
+                records.into_iter().for_each(|(job, record)| self.put_back(job, record));
                 return Err(refusal);
             }
         }
@@ -266,8 +260,7 @@ impl Ledger {
             next.demand(self.roster.len())
                 .into_iter()
                 .for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
-            let version = next.versions.iter().find(|known| known.version == next.version);
-            submitted_ms = submitted_ms.max(version.map(|known| known.at_ms));
+            submitted_ms = submitted_ms.max(next.version_record(next.version).map(|known| known.at_ms));
         }
         self.check_quota(&job.owner, &before, &after, submitted_ms)
     }
@@ -323,9 +316,7 @@ impl Ledger {
         (owner, band): (&str, Band),
         new: &NewQuota,
     ) -> Result<Answer, Refusal> {
-        if !name::is_label(owner) {
-            return Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug())));
-        }
+        check_owner(owner)?;
         if band == Band::Free {
             let hint =
                 "free tasks run in what others leave; set the quota of batch, production or monitoring";

@@ -19,11 +19,7 @@ impl Ledger {
     /// Ends a login, which is named by the beginning of its key's hash. Not the last one: without any, all keys would be accepted.
     fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Refusal> {
         let who = &principal.0;
-        let logins = self.principals.get_mut(principal).map(|record| &mut record.logins);
-        let Some(logins) = logins else {
-            let message = format_args!("this cell knows no user `{}`", who.escape_debug());
-            return Err(Refusal::not_found(message, "`covey user ls` lists all"));
-        };
+        let logins = &mut self.principals.get_mut(principal).ok_or_else(|| no_user(principal))?.logins;
         let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
         match (named.next(), named.next()) {
             (Some(at), None) if logins.len() > 1 => {
@@ -52,10 +48,7 @@ impl Ledger {
         if let Some(id) = login {
             return self.remove_login(principal, id);
         }
-        if self.principals.remove(principal).is_none() {
-            let message = format_args!("this cell knows no user `{}`", principal.0.escape_debug());
-            return Err(Refusal::not_found(message, "`covey user ls` lists all"));
-        }
+        self.principals.remove(principal).ok_or_else(|| no_user(principal))?;
         if self.level >= REMOVAL_LEVEL || self.has_live_jobs(&principal.0) {
             self.removed_users.insert(principal.clone());
         }
@@ -116,4 +109,9 @@ impl Ledger {
             self.secrets.of(owner).next().map(|(key, _)| ("secrets", format!("covey secret rm {key}")));
         job.or(band.map(|band| ("a quota", format!("covey quota rm {owner} {band}")))).or(secret)
     }
+}
+
+fn no_user(principal: &Principal) -> Refusal {
+    let message = format_args!("this cell knows no user `{}`", principal.0.escape_debug());
+    Refusal::not_found(message, "`covey user ls` lists all")
 }

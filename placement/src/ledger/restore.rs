@@ -16,12 +16,13 @@ use serde::{Deserialize, Serialize};
 pub use self::plan::RestorePlan;
 use super::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Refusal,
-    Role, Settings, Share, Submission, SystemNodes, UnknownFields,
+    Role, Settings, Share, Submission, SystemNodes,
     apply::{CHANGED, Context},
+    bounds::check_owner,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal},
-    job::{Band, name::is_label},
+    job::Band,
     task::{Cause, Exit},
 };
 
@@ -117,9 +118,8 @@ impl Ledger {
             // It may have been deleted since.
             let _ = new.stop(at, job, None);
         }
-        let documents = || part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
-        new.check_domains(documents())?;
-        new.check_published(documents())?;
+        let documents = part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
+        new.check_against_others(&documents.collect::<Vec<_>>(), true)?;
         for (part, job) in (0..).zip(&part.jobs) {
             new.restore_job(&Context { part, ..*at }, job).map_err(|refusal| Refusal {
                 message: format!("{}: {}", job.submission.job, refusal.message),
@@ -172,13 +172,8 @@ impl Ledger {
         }
         self.check_principal(&name.0, user.role)?;
         let record = self.principals.entry(name.clone()).or_insert_with(|| PrincipalRecord {
-            role: user.role,
-            created_ms: at.ms,
-            by: at.by.cloned(),
-            logins: Vec::new(),
             restored: true,
-            grants: BTreeSet::new(),
-            unknown_fields: UnknownFields::new(),
+            ..PrincipalRecord::new(user.role, at.ms, at.by.cloned())
         });
         record.grants.clear();
         self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
@@ -205,12 +200,5 @@ impl Ledger {
             record.complete(&Completion { uid, index, exit, success: true, restart_at: 0 });
         }
         Ok(())
-    }
-}
-
-fn check_owner(owner: &str) -> Result<(), Refusal> {
-    match is_label(owner) {
-        true => Ok(()),
-        false => Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))),
     }
 }

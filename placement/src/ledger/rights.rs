@@ -32,41 +32,34 @@ impl Ledger {
     /// # Errors
     /// `denied`, with who may do it.
     pub fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Refusal> {
-        match self.role(principal) {
-            Some(role) => {
-                let may_change = |job: &JobKey| self.may_change(principal, &job.owner);
-                may(principal, role, command, may_change)?;
-                match command {
-                    Command::Submit { job, document, .. } if role != Role::Admin => {
-                        self.authorize_submission(principal, job, document)
-                    }
-                    Command::SubmitAll { jobs, .. } if role != Role::Admin => {
-                        jobs.iter().try_for_each(|new| {
-                            if !may_change(&new.job) {
-                                return Err(not_owner(principal.name(), &new.job));
-                            }
-                            self.authorize_submission(principal, &new.job, &new.document)
-                        })
-                    }
-                    Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
-                    Command::Trigger { job, .. }
-                    | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
-                        if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
-                    {
-                        self.authorize_growth(principal, job, u32::MAX)
-                    }
-                    Command::Restart { job, index } if self.revives(job, *index) => {
-                        self.authorize_growth(principal, job, u32::MAX)
-                    }
-                    Command::ControlUpdate { job, verb: UpdateVerb::Rollback { to } } => {
-                        self.authorize_rollback(principal, job, *to)
-                    }
-                    _ => Ok(()),
-                }?;
-                self.authorize_identities(principal, command)
+        let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
+        let may_change = |job: &JobKey| self.may_change(principal, &job.owner);
+        may(principal, role, command, may_change)?;
+        match command {
+            Command::Submit { job, document, .. } if role != Role::Admin => {
+                self.authorize_submission(principal, job, document)
             }
-            None => Err(self.unknown_principal(principal)),
-        }
+            Command::SubmitAll { jobs, .. } if role != Role::Admin => jobs.iter().try_for_each(|new| {
+                if !may_change(&new.job) {
+                    return Err(not_owner(principal.name(), &new.job));
+                }
+                self.authorize_submission(principal, &new.job, &new.document)
+            }),
+            Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
+            Command::Trigger { job, .. } | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
+                if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
+            {
+                self.authorize_growth(principal, job, u32::MAX)
+            }
+            Command::Restart { job, index } if self.revives(job, *index) => {
+                self.authorize_growth(principal, job, u32::MAX)
+            }
+            Command::ControlUpdate { job, verb: UpdateVerb::Rollback { to } } => {
+                self.authorize_rollback(principal, job, *to)
+            }
+            _ => Ok(()),
+        }?;
+        self.authorize_identities(principal, command)
     }
 
     /// Whether a principal may change the jobs of an owner: his own, those of a team, or all.
@@ -115,13 +108,8 @@ impl Ledger {
     fn authorize_growth(&self, principal: &Principal, key: &JobKey, count: u32) -> Result<(), Refusal> {
         let record = self.jobs.get(key).filter(|record| count > record.count() && !record.stopped);
         let Some(record) = record else { return Ok(()) };
-        let from = record.open_update().map(|update| update.from);
-        let old = record
-            .versions
-            .iter()
-            .filter(|known| Some(known.version) == from)
-            .map(|known| Job::from_document(&known.document.value()));
-        let mut jobs = old.chain([record.job()]).flatten();
+        let old = record.settled_record().map(|known| Job::from_document(&known.document.value()));
+        let mut jobs = old.into_iter().chain([record.job()]).flatten();
         jobs.try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
     }
 
@@ -136,8 +124,7 @@ impl Ledger {
             let record =
                 self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
             let version = record.version_that_ran(key, to, self.level).ok()?;
-            let known = record.versions.iter().find(|known| known.version == version)?;
-            let mut job = Job::from_document(&known.document.value()).ok()?;
+            let mut job = Job::from_document(&record.version_record(version)?.document.value()).ok()?;
             // The quota decides about the band, also one that has expired.
             if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {
                 job.band = Band::Batch;

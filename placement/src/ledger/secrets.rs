@@ -141,8 +141,7 @@ impl JobRecord {
         if self.is_ended() {
             return Vec::new();
         }
-        let from = self.open_update().map(|update| update.from);
-        let old = self.versions.iter().filter(|old| Some(old.version) == from);
+        let old = self.settled_record().into_iter();
         old.flat_map(|old| secrets_in(&old.document.value())).chain(secrets_in(&self.document)).collect()
     }
 
@@ -183,9 +182,9 @@ impl Ledger {
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
         let (by, sealed) = (at.by.cloned(), sealed.clone());
         let record = SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed };
-        let own = Arc::make_mut(&mut self.secrets.0).entry(owner.clone()).or_default();
+        self.secrets.insert(key, record);
         // Tasks wait for the first version, so it restarts none.
-        if own.insert(key.name.clone(), Arc::new(record)).is_some() {
+        if version > 1 {
             self.restart_for(at, key);
         }
         Ok(CHANGED)

@@ -29,6 +29,19 @@ pub struct Submission {
 }
 
 impl Ledger {
+    /// Checks the domains, contracts and published ports of new documents. `force`: not the contracts.
+    pub(super) fn check_against_others(
+        &self,
+        jobs: &[(&JobKey, &Value)],
+        force: bool,
+    ) -> Result<(), Refusal> {
+        self.check_domains(jobs)?;
+        if !force {
+            check_contracts(self, jobs)?;
+        }
+        self.check_published(jobs)
+    }
+
     pub(super) fn submit_all(
         &mut self,
         at: &Context<'_>,
@@ -156,7 +169,7 @@ impl Ledger {
         for (key, record) in &self.jobs.clone() {
             if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
                 let mut next = JobRecord::clone(record);
-                next.go_back_or_undo(now_ms, &reason);
+                next.go_back(now_ms, &reason);
                 match record.open_update() {
                     Some(_) => drop(self.jobs.insert(key.clone(), Arc::new(next))),
                     None => complete.push((key.clone(), next)),
@@ -178,12 +191,9 @@ pub(super) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
 }
 
 /// What a job may rely on, and what others need: a refusal names a job that would be left without it.
-pub(super) fn check_contracts<'a>(
-    ledger: &Ledger,
-    jobs: impl IntoIterator<Item = (&'a JobKey, &'a Value)>,
-) -> Result<(), Refusal> {
+fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
     let mut index = None;
-    for (job, document) in jobs {
+    for &(job, document) in jobs {
         let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { continue };
         let lost = &contracts(&now.document, "provides") - &contracts(document, "provides");
         if lost.is_empty() {

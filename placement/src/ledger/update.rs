@@ -38,7 +38,7 @@ pub(crate) const UPDATE_LEVEL: u32 = 2;
 const MAX_REASON_BYTES: usize = 400;
 
 /// An update that is open, or the last one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Update {
     /// The ledger index of the entry that began it.
     pub id: u64,
@@ -90,11 +90,12 @@ pub struct Update {
     pub unknown_fields: UnknownFields,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateState {
     /// It waits for other jobs (`after`).
     Queued,
+    #[default]
     Moving,
     /// By a user. Nothing is changed, what runs stays.
     Paused,
@@ -236,27 +237,7 @@ impl Ledger {
 
 impl Update {
     pub(super) fn new(at: &Context<'_>, from: Version, to: Version, given_up: BTreeSet<Version>) -> Update {
-        Update {
-            id: at.index,
-            from,
-            to,
-            state: UpdateState::Moving,
-            reason: None,
-            failed: None,
-            released: BTreeSet::new(),
-            stage: 0,
-            seq: 0,
-            group: 0,
-            retried: BTreeMap::new(),
-            given_up,
-            lost_nodes: BTreeMap::new(),
-            losses: 0,
-            began_ms: at.ms,
-            progress_ms: at.ms,
-            ended_ms: None,
-            extensions: 0,
-            unknown_fields: UnknownFields::new(),
-        }
+        Update { id: at.index, from, to, given_up, began_ms: at.ms, progress_ms: at.ms, ..Update::default() }
     }
 
     /// Whether the loss of a node with this copy is counted.
@@ -285,6 +266,11 @@ impl JobRecord {
 
     pub(crate) fn version_record(&self, version: Version) -> Option<&VersionRecord> {
         self.versions.iter().find(|record| record.version == version)
+    }
+
+    /// The version to which the open update can go back.
+    pub(crate) fn settled_record(&self) -> Option<&VersionRecord> {
+        self.version_record(self.open_update()?.from)
     }
 
     /// Counts a change by a user, for compare-and-set.
@@ -320,24 +306,14 @@ impl JobRecord {
         record.is_some_and(|record| !core::mem::replace(&mut record.passed, true))
     }
 
-    /// Gives all tasks the old version again. The settings of the job stay as they are now.
+    /// Gives all tasks the old version again, also if the update is complete. The settings of the job stay as they are now.
     pub(super) fn go_back(&mut self, now_ms: u64, reason: &str) {
-        let Some(update) = self.update.as_mut().filter(|update| update.state.is_open()) else { return };
+        let Some(update) = self.update.as_mut().filter(|update| update.state != UpdateState::Back) else {
+            return;
+        };
         let (from, to) = (update.from, update.to);
         update.end(UpdateState::Back, now_ms, Some(reason.to_string()));
         self.set_version(from, to, reason);
-    }
-
-    /// Also if its update is complete.
-    pub(super) fn go_back_or_undo(&mut self, now_ms: u64, reason: &str) {
-        match &mut self.update {
-            Some(update) if update.state == UpdateState::Done => {
-                let (from, to) = (update.from, update.to);
-                update.end(UpdateState::Back, now_ms, Some(reason.to_string()));
-                self.set_version(from, to, reason);
-            }
-            _ => self.go_back(now_ms, reason),
-        }
     }
 
     /// Makes `version` the present one, instead of `left`.

@@ -101,9 +101,7 @@ fn kind(document: &Value) -> (&str, bool) {
 
 /// Of a job with an open update, the version that had passed: the new one may be broken.
 fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
-    let from =
-        record.open_update().and_then(|update| record.versions.iter().find(|it| it.version == update.from));
-    let (document, images) = match from {
+    let (document, images) = match record.settled_record() {
         Some(old) => (with_job_settings(&old.document.value(), &record.document), old.images.clone()),
         None => (record.document.clone(), record.images.clone()),
     };

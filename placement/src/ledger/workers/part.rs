@@ -93,14 +93,10 @@ impl Ledger {
         let is_needed =
             |right: &&String| [HOST_PATH, HOST_WRITE, HOST_NETWORK].iter().any(|it| right.starts_with(it));
         let rights = PrincipalRecord {
-            role: record.role,
-            created_ms: 0,
-            by: None,
-            logins: Vec::new(),
             // So no key is accepted.
             restored: true,
             grants: record.grants.iter().filter(is_needed).cloned().collect(),
-            unknown_fields: Default::default(),
+            ..PrincipalRecord::new(record.role, 0, None)
         };
         Some((owner, rights))
     }
