@@ -105,6 +105,12 @@ pub struct PlannedOffer {
 }
 
 impl PlannedOffer {
+    /// An offer that replaces nothing, and has no victims.
+    fn new(node: NodeId, key: TaskKey, version: Version, spec: Arc<TaskSpec>) -> PlannedOffer {
+        let (remark, beside, victims, alternatives) = Default::default();
+        PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives }
+    }
+
     /// What the view records when it is sent with this generation.
     pub fn open(&self, generation: Generation) -> OpenOffer {
         OpenOffer {
@@ -193,6 +199,21 @@ impl Plan {
             + self.forgets.len()
             + self.complete.len()
             + self.steps.len()
+    }
+
+    /// Whether a task has no place, or cannot be replaced.
+    pub(crate) fn waits(&self, key: TaskKey) -> bool {
+        self.pending.contains_key(&key) || self.blocked.contains_key(&key)
+    }
+
+    /// Why it does.
+    pub(crate) fn obstacles_of(&self, key: TaskKey) -> &[Obstacle] {
+        let pending = self.pending.get(&key).map(|pending| &pending.obstacles);
+        pending.or_else(|| self.blocked.get(&key)).map_or(&[], |obstacles| obstacles)
+    }
+
+    fn block(&mut self, key: TaskKey, obstacle: Obstacle) {
+        self.blocked.insert(key, Arc::new(Vec::from([obstacle])));
     }
 
     fn wake_at(&mut self, wall_ms: u64) {

@@ -23,7 +23,6 @@ use crate::{
     task::Report,
     text::truncate,
     view::{NodeStatus, NodeView, View},
-    why::obstacles_of,
 };
 
 /// The most nodes that one question adds.
@@ -147,7 +146,7 @@ pub fn whatif(
         if !has_time() {
             return Err(out_of_time());
         }
-        let texts = obstacles_of(&rest, key).iter().map(ToString::to_string).chain(remarks.remove(&key));
+        let texts = rest.obstacles_of(key).iter().map(ToString::to_string).chain(remarks.remove(&key));
         let [node, to] = [old, new].map(|copy| copy.map(|(_, name, _)| name.to_string()));
         let (evicted_by, text) = (
             evicted.remove(&key),

@@ -29,7 +29,7 @@ pub use self::{
 use crate::{
     feasible::Obstacles,
     forecast::{Forecast, HasTime},
-    ids::{JobKey, TaskKey},
+    ids::JobKey,
     intent::{DesiredJob, Verdict},
     job::{Template, update::Stage},
     ledger::UpdateState,
@@ -105,9 +105,7 @@ pub fn why_each(
     let mut bytes = 0;
     let mut each = |index: u32| {
         let key = case.wanted.task(index);
-        if bytes > MAX_TEXT_BYTES
-            && (case.now.pending.contains_key(&key) || case.now.blocked.contains_key(&key))
-        {
+        if bytes > MAX_TEXT_BYTES && case.now.waits(key) {
             let text = format!("the answer is too long; ask with `covey why {}/INDEX`", case.name);
             return Why {
                 obstacles: Vec::from([Obstacle::everywhere(Infeasible::Job(text))]),
@@ -204,12 +202,6 @@ impl<'a> Case<'a> {
 /// The name of a job as the asker would write it.
 fn short_name(job: &JobKey, asker: &str) -> String {
     if job.owner == asker { job.name.clone() } else { job.to_string() }
-}
-
-/// Why a task has no place, or cannot be replaced.
-pub(crate) fn obstacles_of(plan: &Plan, key: TaskKey) -> &[Obstacle] {
-    let pending = plan.pending.get(&key).map(|pending| &pending.obstacles);
-    pending.or_else(|| plan.blocked.get(&key)).map_or(&[], |obstacles| obstacles)
 }
 
 /// The largest number for which `holds` is true, by bisection. It is taken to hold for the first.

@@ -194,6 +194,5 @@ fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Res
     if let Some(link) = &mut spec.alloc {
         (link.uid, link.generation) = (alloc.key.uid, alloc.generation);
     }
-    let (remark, beside, victims, alternatives) = Default::default();
-    Ok(PlannedOffer { node: id, key, version, spec: Arc::new(spec), remark, beside, victims, alternatives })
+    Ok(PlannedOffer::new(id, key, version, Arc::new(spec)))
 }

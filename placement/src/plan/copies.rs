@@ -66,18 +66,12 @@ impl Copy<'_> {
 
     /// Its node says that it is ready. Nodes of earlier versions only say that no check has failed.
     pub(super) fn serves(&self) -> bool {
-        let says_so = self.node.info.as_ref().is_some_and(|info| info.ledger_level >= 2);
-        self.is_healthy(false) && (self.report.ready || !says_so)
+        self.is_healthy(false) && (self.report.ready || !self.node.knows_level(2))
     }
 
     /// It is running and healthy, but may not have settled yet.
     pub(super) fn is_healthy(&self, checked: bool) -> bool {
-        self.report.state == State::Running
-            && !self.is_stopping()
-            && match self.report.healthy {
-                Some(healthy) => healthy,
-                None => !checked,
-            }
+        self.report.state == State::Running && !self.is_stopping() && self.report.healthy.unwrap_or(!checked)
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a plan leaves undone while the cell is frozen: all that no command has asked for since (docs/freeze.md).
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::vec::Vec;
 
 use super::{
     Plan,
@@ -37,8 +37,7 @@ pub(super) fn hold_copies(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
             copies.retain(|copy| {
                 let goes_on = if_asked && is_asked(wanted, copy.report.key.index) || copy.is_drained();
                 if !goes_on {
-                    let obstacle = Obstacle::everywhere(Infeasible::Frozen(step));
-                    plan.blocked.insert(copy.report.key, Arc::new(Vec::from([obstacle])));
+                    plan.block(copy.report.key, Obstacle::everywhere(Infeasible::Frozen(step)));
                 }
                 goes_on
             });

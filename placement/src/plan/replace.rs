@@ -75,7 +75,7 @@ fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, p
     for alloc in outdated.iter().filter(|copy| copy.is_connected()) {
         if let Some(obstacle) = budgets.blocker_in(alloc).filter(|_| !alloc.node.is_overdue(wall_ms)) {
             alloc.node.drain_deadline_ms.into_iter().for_each(|ms| plan.wake_at(ms));
-            plan.blocked.insert(alloc.report.key, Arc::new(Vec::from([obstacle])));
+            plan.block(alloc.report.key, obstacle);
             continue;
         }
         let stops = plan.stops.len();
@@ -163,9 +163,7 @@ fn start_beside(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
             now.down.add(copy.report.key.index, DownCause::Ordered);
             plan.offers.push(*offer);
         }
-        Start::Later(obstacle) => {
-            plan.blocked.insert(copy.report.key, Arc::new(Vec::from([obstacle])));
-        }
+        Start::Later(obstacle) => plan.block(copy.report.key, obstacle),
     }
     true
 }

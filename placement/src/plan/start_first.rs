@@ -1,7 +1,7 @@
 //! Start first: the successor of a copy runs beside it, on the same node, and takes over once it is ready (docs/protocol.md, Start
 //! first). So a bad version takes nothing down, and a job of one task loses no request.
 
-use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, sync::Arc};
 
 use super::{PlannedOffer, copies::Copy};
 use crate::{
@@ -48,7 +48,7 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     }
     let task = job.template(key.index);
     let chosen = settings.update.start_first;
-    let knows = copy.node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);
+    let knows = copy.node.knows_level(MIN_NODE_LEVEL);
     let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, task, key.index);
     // Beside a copy that does not serve nothing is gained.
     if !job.kind.is_service() || !knows || !is_safe || !copy.is_settled(false) || copy.node.draining {
@@ -66,18 +66,8 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     let shortage = table.shortage(row, &demand);
     if is_open && shortage.is_none() {
         table.allocate(row, &demand);
-        let beside = Some(report.generation);
-        let offer = PlannedOffer {
-            node: copy.id,
-            key,
-            version,
-            spec: Arc::new(spec),
-            remark: None,
-            beside,
-            victims: Vec::new(),
-            alternatives: None,
-        };
-        return Start::Beside(Box::new(offer));
+        let offer = PlannedOffer::new(copy.id, key, version, Arc::new(spec));
+        return Start::Beside(Box::new(PlannedOffer { beside: Some(report.generation), ..offer }));
     }
     // A copy that serves does not end for a version that has failed beside it.
     let has_failed = report.successor.as_ref().is_some_and(|next| next.version == version);

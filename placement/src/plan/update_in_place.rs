@@ -1,7 +1,7 @@
 //! Updates copies in place if they need no new run. All at once, since it interrupts nothing. Copies whose node has too
 //! little free capacity for the update are replaced like those of other old versions.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::{Plan, PlannedUpdate, allocs, settle::JobProgress};
@@ -30,14 +30,14 @@ pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         let spec = match wanted.spec(index) {
             Ok(spec) => spec,
             Err(why) => {
-                plan.blocked.insert(key, Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))])));
+                plan.block(key, Obstacle::everywhere(Infeasible::Job(why)));
                 continue;
             }
         };
         let more = match allocs::growth_on_node(&copy, &spec.limit) {
             Ok(more) => more,
             Err(obstacle) => {
-                plan.blocked.insert(key, Arc::new(Vec::from([obstacle])));
+                plan.block(key, obstacle);
                 continue;
             }
         };
@@ -51,7 +51,7 @@ pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         }
         if let Some(refusal) = copy.node.refusal(key, version, copy.report.restart_at, view.now_ms) {
             let obstacle = Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &copy.node.name);
-            plan.blocked.insert(key, Arc::new(Vec::from([obstacle])));
+            plan.block(key, obstacle);
             continue;
         }
         table.allocate(row, &demand);

@@ -423,10 +423,7 @@ fn failed_tasks(
 
 /// What a task of the new version waits for.
 fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> String {
-    let key = wanted.task(task.index);
-    let obstacle =
-        plan.pending.get(&key).map(|pending| &pending.obstacles).or_else(|| plan.blocked.get(&key));
-    let reason = obstacle.and_then(|obstacles| obstacles.first()).map(Obstacle::text);
+    let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
     let report = task.copy.map(|copy| copy.report);
     let reason = reason.or_else(|| report.and_then(|report| report.reason.clone()));
     // Its gate has no figure before it is ready.

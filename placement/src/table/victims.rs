@@ -74,7 +74,7 @@ impl Table {
             amounts: self.columns.iter().enumerate().map(|column| held(copy, column)).collect(),
         };
         // An older agent would ignore the victims of an offer.
-        let preempts = node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);
+        let preempts = node.knows_level(MIN_NODE_LEVEL);
         let holders = copies().filter(|copy| preempts && may_preempt(u32::MAX, copy.band, copy.priority));
         self.rows[row].holders = holders.map(holder).collect();
         self.sum_holders(row);

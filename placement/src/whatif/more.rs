@@ -14,7 +14,7 @@ use crate::{
     ids::{JobKey, TaskKey},
     ledger::{Answer, Command, Entry, Expect, Refusal, Share},
     plan::Plan,
-    why::{largest, obstacles_of},
+    why::largest,
 };
 
 /// The answer to `covey whatif more`.
@@ -69,7 +69,7 @@ pub fn more(
     let rest = cell.settle(has_time, observe).ok_or_else(out_of_time)?;
     answer.evicted = evicted.len() as u32;
     let last = TaskKey { uid, index: max_count.saturating_sub(1) };
-    answer.obstacles = obstacles_of(&rest, last).iter().map(ToString::to_string).collect();
+    answer.obstacles = rest.obstacles_of(last).iter().map(ToString::to_string).collect();
 
     let allowed = largest(0..=answer.more_with_evictions.into(), |more| {
         let entry = Entry::new(None, cell.view.wall_ms, scale(count + more as u32));

@@ -43,7 +43,7 @@ pub fn fits(view: &View) -> Vec<Fit> {
 }
 
 fn fit(node: &NodeView, band: Band, evicts: bool) -> Option<Fit> {
-    let priority = band.min_priority() + 50;
+    let priority = band.default_priority();
     let mut free = node.free_capacity();
     if evicts && node.info.as_ref()?.ledger_level >= MIN_NODE_LEVEL {
         let victims = holders(node).filter(|copy| may_preempt(priority, copy.band, copy.priority));

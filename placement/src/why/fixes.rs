@@ -8,7 +8,7 @@ use alloc::{
 };
 use serde_json::{Value, json};
 
-use super::{Fix, largest, obstacles_of, search::search, short_name, waiting_update};
+use super::{Fix, largest, search::search, short_name, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, Principal, TaskKey},
@@ -188,7 +188,7 @@ impl Question<'_> {
     fn restart(&self, index: u32) -> Option<Fix> {
         let key = self.wanted.task(index);
         let is_refused =
-            obstacles_of(self.rest, key).iter().any(|o| matches!(o.reason, Infeasible::Refused(_)));
+            self.rest.obstacles_of(key).iter().any(|o| matches!(o.reason, Infeasible::Refused(_)));
         let text = match self.wanted.verdict(index) {
             Verdict::Finished if !self.wanted.record.has_succeeded(index) => "retries it",
             Verdict::Unwanted(_) if self.wanted.record.stopped_indexes.contains(&index) => "starts it again",
@@ -231,7 +231,7 @@ impl Question<'_> {
     fn raise_max_per(&self, index: u32) -> Option<Fix> {
         let raised = |by: u64| -> Vec<(String, Value)> {
             let reached =
-                obstacles_of(self.rest, self.wanted.task(index)).iter().filter_map(|why| match &why.reason {
+                self.rest.obstacles_of(self.wanted.task(index)).iter().filter_map(|why| match &why.reason {
                     Infeasible::MaxPer { label, most } => {
                         Some((format!("max_per.{label}"), json!(u64::from(*most) + by)))
                     }
@@ -241,9 +241,7 @@ impl Question<'_> {
         };
         let works = |by: u64| {
             self.after([self.set(&raised(by)).0]).is_some_and(|after| {
-                self.wanted
-                    .indexes()
-                    .all(|index| obstacles_of(&after.rest, self.wanted.task(index)).is_empty())
+                self.wanted.indexes().all(|index| after.rest.obstacles_of(self.wanted.task(index)).is_empty())
             })
         };
         let count = self.wanted.record.count().into();

@@ -87,7 +87,7 @@ impl<'a> Site<'a> {
         let is_stopped = |copy: &Report| {
             remedies.iter().any(|remedy| matches!(remedy, Remedy::Stop(job, _) if *job == copy.job))
         };
-        let can_preempt = self.node.info.as_ref().is_some_and(|info| info.ledger_level >= MIN_NODE_LEVEL);
+        let can_preempt = self.node.knows_level(MIN_NODE_LEVEL);
         let mut free = self.free.clone();
         for copy in holders(self.node).filter(|copy| Some(copy.key.uid) != self.uid) {
             if is_stopped(copy) || can_preempt && may_preempt(priority, copy.band, copy.priority) {

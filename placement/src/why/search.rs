@@ -21,7 +21,7 @@ use crate::{
     job::{Band, Job, Op},
     node::DETECTED_LABELS,
     obstacle::Infeasible,
-    plan::{Plan, current_failure, is_current},
+    plan::{current_failure, is_current},
     resources::{MEMORY, Resources},
     view::{NodeStatus, NodeView},
 };
@@ -102,9 +102,9 @@ impl<'a> Search<'a> {
         let is_alike = |key: TaskKey| {
             key.uid == wanted.uid() && core::ptr::eq(job.template(key.index), job.template(index))
         };
-        let reasons = |key: TaskKey| super::obstacles_of(rest, key).iter();
+        let reasons = |key: TaskKey| rest.obstacles_of(key).iter();
         let keys = wanted.indexes().map(|index| wanted.task(index));
-        let mut waiting: BTreeSet<TaskKey> = keys.filter(|key| is_alike(*key) && waits(rest, *key)).collect();
+        let mut waiting: BTreeSet<TaskKey> = keys.filter(|key| is_alike(*key) && rest.waits(*key)).collect();
         reasons(wanted.task(index)).find(|obstacle| !obstacle.reason.is_passing())?;
 
         let mut failing = Vec::new();
@@ -254,18 +254,14 @@ impl<'a> Search<'a> {
         remedies.first()?;
         let commands = self.question.commands(self.job, remedies).into_iter().map(|(command, _)| command);
         let after = self.question.after(commands)?;
-        let counts = |key: &TaskKey| self.waiting.contains(key) || !waits(rest, *key);
+        let counts = |key: &TaskKey| self.waiting.contains(key) || !rest.waits(*key);
         let stays = |(key, id): &(TaskKey, NodeId)| {
             after.cell.view.nodes.get(id).is_some_and(|n| n.tasks.contains_key(key))
         };
         let mut keys = wanted.indexes().map(|index| wanted.task(index)).filter(counts);
-        (!keys.any(|key| waits(&after.rest, key)) && !self.failing.iter().any(stays))
+        (!keys.any(|key| after.rest.waits(key)) && !self.failing.iter().any(stays))
             .then_some(after.evicted.len())
     }
-}
-
-fn waits(plan: &Plan, key: TaskKey) -> bool {
-    plan.pending.contains_key(&key) || plan.blocked.contains_key(&key)
 }
 
 /// The unions of no, one and two of the sets, in their order.
