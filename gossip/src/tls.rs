@@ -36,7 +36,7 @@ pub use verify::{PinnedAuthority, validity};
 /// ALPN protocol between members of the cell, which both have certificates.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();
 /// ALPN protocol for clients with a token and no certificate. They may only join.
-pub const ALPN_JOIN: &[u8] = b"covey-join/1";
+pub(crate) const ALPN_JOIN: &[u8] = b"covey-join/1";
 
 /// A key or certificate cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -233,7 +233,7 @@ impl Transport {
     }
 
     /// Opens a connection before it is needed. Never blocks.
-    pub fn preconnect(&self, to: Peer) {
+    pub(crate) fn preconnect(&self, to: Peer) {
         if self.shared.links.get(&to).is_none() {
             let transport = self.clone();
             self.shared.runtime.spawn(async move { transport.connection(to).await.map(drop) });

@@ -319,7 +319,7 @@ impl Bundle {
         }
     }
     /// Write `state.json`, as a hard link to the lock file, which exists and is empty. This saves an inode.
-    pub fn write_state(&self, lock: &File, state: &State) -> Result<(), Error> {
+    pub(crate) fn write_state(&self, lock: &File, state: &State) -> Result<(), Error> {
         let path = self.dir.join("state.json");
         let text = serde_json::to_vec(state).map_err(|source| Error::Parse { path: path.clone(), source })?;
         // Complete before it gets its name.
@@ -345,7 +345,7 @@ impl Bundle {
         written.map_err(|source| Error::Io { op: "write", path, source })
     }
     /// Reserve disk space for the exit record, so that it can be written even when the disk is full.
-    pub fn reserve_exit_record(&self) -> Result<(), Error> {
+    pub(crate) fn reserve_exit_record(&self) -> Result<(), Error> {
         let path = self.dir.join("exit.json.tmp");
         let reserve = || {
             let mut file =
@@ -356,7 +356,7 @@ impl Bundle {
         reserve().map_err(|source| Error::Io { op: "reserve", path: path.clone(), source })
     }
     /// Write `exit.json`. It is not flushed to disk: see [`waiter::record`].
-    pub fn write_exit_record(&self, record: &ExitRecord) -> Result<(), Error> {
+    pub(crate) fn write_exit_record(&self, record: &ExitRecord) -> Result<(), Error> {
         self.write("exit.json", record)
     }
 

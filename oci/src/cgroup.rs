@@ -250,7 +250,7 @@ impl Placement {
     }
 
     /// Move the calling process to the cgroup of the node's shims.
-    pub fn join_shims(&self) -> Result<(), Error> {
+    pub(crate) fn join_shims(&self) -> Result<(), Error> {
         let shims: BTreeSet<PathBuf> =
             self.trees.values().map(|tree| node_tree(tree).join("shims")).collect();
         for dir in shims {

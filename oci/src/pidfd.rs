@@ -19,7 +19,7 @@ pub fn open(pid: i32) -> io::Result<OwnedFd> {
 /// Free the memory of a killed process at once. The process would do so itself, but only when it gets the CPU, and a
 /// preemptible one may wait for that while others need its memory. Since Linux 5.15; fails when there is nothing to
 /// free.
-pub fn release_memory(process: &OwnedFd) -> io::Result<()> {
+pub(crate) fn release_memory(process: &OwnedFd) -> io::Result<()> {
     // SAFETY: a plain system call.
     let freed = unsafe { libc::syscall(libc::SYS_process_mrelease, process.as_raw_fd(), 0) };
     if freed < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }

@@ -26,7 +26,7 @@ pub struct FreeCapacity {
 }
 
 /// Whether the node can reclaim the resource from a running task, by throttling or by eviction.
-pub fn is_reclaimable(resource: &str) -> bool {
+pub(crate) fn is_reclaimable(resource: &str) -> bool {
     resource == CPU || resource == MEMORY
 }
 

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Nodes assign ports from 20000 to 31999.
-pub const MAX_PORTS_PER_NODE: u32 = 12_000;
+pub(crate) const MAX_PORTS_PER_NODE: u32 = 12_000;
 
 /// The name of this bound in obstacles and refusals.
 pub const TASKS: &str = "tasks";
@@ -173,7 +173,7 @@ impl Obstacles {
         self.add(obstacle.reason, None);
     }
 
-    pub fn into_list(self) -> Vec<Obstacle> {
+    pub(crate) fn into_list(self) -> Vec<Obstacle> {
         self.of.into_values().collect()
     }
 }

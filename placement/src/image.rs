@@ -41,7 +41,7 @@ impl Architecture {
 }
 
 /// Whether two values of a label mean the same: they are equal, or they are names of one architecture.
-pub fn is_same_value(label: &str, a: &str, b: &str) -> bool {
+pub(crate) fn is_same_value(label: &str, a: &str, b: &str) -> bool {
     a == b || label == ARCH && Architecture::named(a).is_some_and(|a| Architecture::named(b) == Some(a))
 }
 

@@ -331,13 +331,13 @@ impl DesiredJob {
     }
 
     /// Whether the last update was to this version, and has gone back.
-    pub fn was_taken_back(&self, version: Version) -> bool {
+    pub(crate) fn was_taken_back(&self, version: Version) -> bool {
         let update = self.record.update.as_ref();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Back)
     }
 
     /// Whether an update to this version is being made, which can still go back.
-    pub fn is_tried(&self, version: Version) -> bool {
+    pub(crate) fn is_tried(&self, version: Version) -> bool {
         let update = self.record.open_update();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Moving)
     }
@@ -372,7 +372,7 @@ impl DesiredJob {
     }
 
     /// Whether the job's file has `update.stages`. Without it, only changes that restart tasks go in stages.
-    pub fn names_stages(&self) -> bool {
+    pub(crate) fn names_stages(&self) -> bool {
         self.record.document.get("update").is_some_and(|update| update.get("stages").is_some())
     }
 
@@ -387,7 +387,7 @@ impl DesiredJob {
 
     /// For a copy whose machine went down in its watch: whether the open update to its version has counted that, as far as it counts.
     /// None: there is no such update.
-    pub fn knows_loss(&self, node: NodeId, copy: &Report) -> Option<bool> {
+    pub(crate) fn knows_loss(&self, node: NodeId, copy: &Report) -> Option<bool> {
         let update = self.record.open_update().filter(|update| update.to == copy.version)?;
         let is_other_program = self.update_change(copy.key.index) == Some(Change::Restart);
         is_other_program
@@ -403,7 +403,7 @@ impl DesiredJob {
 
     /// Whether an index may start on a node with these labels now. While a stage is for nodes with a label, released indexes start
     /// only on those.
-    pub fn may_start_on<'n>(&self, index: u32, label: impl Fn(&str) -> Option<&'n str>) -> bool {
+    pub(crate) fn may_start_on<'n>(&self, index: u32, label: impl Fn(&str) -> Option<&'n str>) -> bool {
         let (Some(update), Ok(job)) = (self.record.open_update(), &self.job) else { return true };
         if self.settled(index).is_some() || update.stage as usize >= job.update.stages.len() {
             return true;

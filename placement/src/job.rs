@@ -40,13 +40,13 @@ use self::{
 use crate::{ids::BadId, resources::Resources};
 
 /// How often an index of a batch job is restarted after a failure. Default of `retries`.
-pub const DEFAULT_BATCH_RETRIES: u32 = 3;
+pub(crate) const DEFAULT_BATCH_RETRIES: u32 = 3;
 /// How long a service's task without health checks must run before it counts as settled, in milliseconds. Default of
 /// `settle`.
-pub const DEFAULT_SETTLE_MS: u64 = 3_000;
+pub(crate) const DEFAULT_SETTLE_MS: u64 = 3_000;
 
 /// How long a task of a new version must be ready before an update goes on, in milliseconds. Default of `update.watch`.
-pub const DEFAULT_WATCH_MS: u64 = 10_000;
+pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
 
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]

@@ -57,7 +57,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use crate::text::truncate;
-pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
+pub use access::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, Role, TokenRecord};
 pub use alerts::{
     ActiveRule, Alert, AlertKey, AlertSettings, AlertState, DeliveryFailure, Episode, Monitoring,
     PendingAlert, Receiver, RuleSource, Subject,
@@ -85,7 +85,7 @@ pub use roster::Member;
 pub use rotation::{NewAuthority, ROTATION_LEVEL, Rotation, RotationStage, RotationStep};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
-pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
+pub use settings::{HostNetwork, NodeLossSettings, Settings};
 pub use several::Submission;
 pub use stored_document::StoredDocument;
 pub use summary::Summary;

@@ -217,7 +217,7 @@ impl Obstacle {
     }
 
     /// On `count` nodes with these names.
-    pub fn on_many<'n>(
+    pub(crate) fn on_many<'n>(
         reason: Infeasible,
         names: impl IntoIterator<Item = &'n str>,
         count: usize,

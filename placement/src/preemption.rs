@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Nodes of a lower ledger level ignore victims, so their offers name none.
-pub const MIN_NODE_LEVEL: u32 = 3;
+pub(crate) const MIN_NODE_LEVEL: u32 = 3;
 /// Victims of one offer.
 pub const MAX_VICTIMS: usize = 256;
 

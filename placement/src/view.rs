@@ -256,7 +256,7 @@ impl NodeView {
     }
 
     /// Whether the deadline of its drain has passed.
-    pub fn is_overdue(&self, wall_ms: u64) -> bool {
+    pub(crate) fn is_overdue(&self, wall_ms: u64) -> bool {
         self.drain_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= wall_ms)
     }
 
@@ -286,7 +286,7 @@ impl NodeView {
     }
 
     /// Number of ports that are in use or offered.
-    pub fn used_ports(&self) -> u32 {
+    pub(crate) fn used_ports(&self) -> u32 {
         let used: usize =
             self.tasks.values().filter(|t| t.state.holds_resources()).map(|t| t.ports.len()).sum();
         self.offers.values().fold(used as u32, |sum, o| sum.saturating_add(o.ports))

@@ -125,7 +125,7 @@ impl LedgerFile {
 
     /// Whether the log is larger than any normal one. A ledger with much content has a large snapshot, but no
     /// large log.
-    pub fn has_large_log(&self) -> bool {
+    pub(crate) fn has_large_log(&self) -> bool {
         let bytes = || {
             self.inner.read(|database| match database.begin_read()?.open_table(LOG) {
                 Err(TableError::TableDoesNotExist(_)) => Ok(0),

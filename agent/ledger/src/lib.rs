@@ -45,8 +45,7 @@ pub use file::LedgerFile;
 pub use generation::Halted;
 pub use handle::{LedgerHandle, ProposeError, Role};
 pub use log::RaftLog;
-pub use network::RaftTransport;
-pub use network::{RpcFuture, SendRpc, VoterUnreachable, no_transport};
+pub use network::{RaftTransport, RpcFuture, SendRpc, VoterUnreachable};
 pub use newer_copy::NewerCopy;
 pub use responses::{ResponseTracker, track_responses};
 pub use rpc::{MAX_RPC_BYTES, RaftCall, RaftCallError, RaftReply, handle_rpc};
@@ -84,7 +83,7 @@ openraft::declare_raft_types!(
 impl LedgerTypeConfig for TokioTypeConfig {}
 
 /// Log entries between two snapshots.
-pub const SNAPSHOT_INTERVAL_ENTRIES: u64 = 5_000;
+const SNAPSHOT_INTERVAL_ENTRIES: u64 = 5_000;
 /// Log entries that are kept although a snapshot covers them, so that a voter that lags a little needs no
 /// snapshot.
 const MAX_ENTRIES_BEHIND_SNAPSHOT: u64 = 1_000;

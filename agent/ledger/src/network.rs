@@ -52,7 +52,7 @@ pub struct VoterUnreachable {
 }
 
 /// No transport, for a cell with one voter.
-pub fn no_transport() -> SendRpc {
+pub(crate) fn no_transport() -> SendRpc {
     Arc::new(|node, _| {
         let why = "this ledger was opened without a transport to other voters".into();
         Box::pin(std::future::ready(Err(VoterUnreachable { node, why })))

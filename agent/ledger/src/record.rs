@@ -127,7 +127,7 @@ impl LogRecord {
         }
     }
 
-    pub fn into_entry<C: LedgerTypeConfig>(self) -> Entry<C> {
+    pub(crate) fn into_entry<C: LedgerTypeConfig>(self) -> Entry<C> {
         Entry {
             log_id: self.at.into(),
             payload: match self.payload {

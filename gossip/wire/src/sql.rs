@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::{documents::Coverage, history::FileId, series::Amounts};
 
 /// The longest statement, in bytes.
-pub const MAX_SQL_BYTES: usize = 64 << 10;
+pub(crate) const MAX_SQL_BYTES: usize = 64 << 10;
 
 /// A statement that only reads.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -84,7 +84,7 @@ pub enum Fault {
 
 impl Fault {
     /// Whether the layer has more than its image may have.
-    pub fn is_over_limit(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         matches!(self, Fault::TooLarge { .. } | Fault::TooMany { .. })
     }
 

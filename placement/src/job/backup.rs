@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::cron::Calendar;
 
 /// The keys of a job that a [`BackupPolicy`] is read from.
-pub const BACKUP_KEYS: [&str; 2] = ["backup", "before_backup"];
+pub(crate) const BACKUP_KEYS: [&str; 2] = ["backup", "before_backup"];
 /// Default of `keep`.
 pub const DEFAULT_KEPT_BACKUPS: u32 = 24;
 /// The largest `keep`.
-pub const MAX_KEPT_BACKUPS: u32 = 1_000;
+pub(crate) const MAX_KEPT_BACKUPS: u32 = 1_000;
 const DEFAULT_MAX_PAUSE_MS: u64 = 30_000;
 const MAX_SCHEDULE_BYTES: usize = 400;
 

@@ -50,7 +50,7 @@ use super::{
 /// The most tasks that a user may ask for in one job: one answer must be able to show all of them.
 pub const MAX_JOB_TASKS: u32 = 10_000;
 /// The largest count that the ledger accepts.
-pub const MAX_COUNT: u32 = 100_000;
+pub(crate) const MAX_COUNT: u32 = 100_000;
 /// Maximum size of the text in a document, keys included: it is a ledger entry, and every node stores several versions
 /// of it.
 pub const MAX_DOCUMENT_BYTES: usize = 256 << 10;
@@ -210,7 +210,7 @@ pub fn is_same_version(a: &Value, b: &Value) -> bool {
 }
 
 /// The document of another version with the settings that the job has now.
-pub fn with_job_settings(version: &Value, now: &Value) -> Value {
+pub(crate) fn with_job_settings(version: &Value, now: &Value) -> Value {
     let mut document = version.clone();
     if let Some(map) = document.as_object_mut() {
         for &key in JOB_SETTINGS {

@@ -62,7 +62,7 @@ pub fn variables(text: &str) -> Result<Vec<&str>, BadExpansion> {
 }
 
 /// The length of `text` without its variables, in bytes: its expansion is not shorter.
-pub fn min_length(text: &str) -> usize {
+pub(crate) fn min_length(text: &str) -> usize {
     let text_length = |piece: &Piece<'_>| if let Piece::Text(text) = piece { text.len() } else { 0 };
     pieces(text).map_or(text.len(), |pieces| pieces.iter().map(text_length).sum())
 }

@@ -136,13 +136,13 @@ impl Files {
     }
 
     /// Whether a new value of this secret restarts the task.
-    pub fn restarts_for(&self, secret: &str) -> bool {
+    pub(crate) fn restarts_for(&self, secret: &str) -> bool {
         self.restarting().flat_map(File::secrets).any(|name| name == secret)
             || self.variables.iter().any(|variable| variable.restart && variable.secret == secret)
     }
 
     /// Whether a running task with these files can get `new` instead.
-    pub fn can_become(&self, new: &Files) -> bool {
+    pub(crate) fn can_become(&self, new: &Files) -> bool {
         fn mounts(files: &Files) -> BTreeSet<(&str, bool)> {
             files.mounts().map(|file| (file.path.as_str(), file.content == Content::Directory)).collect()
         }

@@ -10,7 +10,7 @@ use super::{quantity::format_duration, update::Gate};
 use crate::text::thousandths;
 
 /// The most rules in one job. `covey alert set` may add as many about its metrics.
-pub const MAX_JOB_RULES: usize = 10;
+pub(crate) const MAX_JOB_RULES: usize = 10;
 
 /// What a rule may name as its `problem`: the kinds of `covey why --json`.
 pub const PROBLEM_KINDS: [&str; 13] = [

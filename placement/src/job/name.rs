@@ -16,20 +16,20 @@ pub fn is_node(text: &str) -> bool {
 }
 
 /// The name of an environment variable. The kernel and C programs allow everything but `=` and NUL.
-pub fn is_variable(text: &str) -> bool {
+pub(crate) fn is_variable(text: &str) -> bool {
     !text.is_empty() && !text.contains(['=', '\0'])
 }
 
 /// The name of a variable that `${NAME}` can refer to: letters, digits, `_` and `.`, not starting with a digit. Shells use
 /// the other characters as operators (`${A:-b}`, `${A-b}`), which covey does not have.
-pub fn is_reference(text: &str) -> bool {
+pub(crate) fn is_reference(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'.')
 }
 
 /// The name of a port, which becomes the variable `PORT_name`: a letter, then letters, digits and `_`, at most 63
 /// characters.
-pub fn is_port(text: &str) -> bool {
+pub(crate) fn is_port(text: &str) -> bool {
     text.len() <= 63 && text.starts_with(|c: char| c.is_ascii_alphabetic()) && is_word(text)
 }
 

@@ -5,13 +5,13 @@ use alloc::string::String;
 use super::cron::{Calendar, Cron};
 
 /// The keys that only a job with a schedule has. Its runs do not have them.
-pub const SCHEDULE_KEYS: [&str; 5] = ["schedule", "timezone", "overlap", "missed", "keep_runs"];
+pub(crate) const SCHEDULE_KEYS: [&str; 5] = ["schedule", "timezone", "overlap", "missed", "keep_runs"];
 /// The other keys of [`Timing`].
-pub const RUN_KEYS: [&str; 2] = ["deadline", "after_failure"];
+pub(crate) const RUN_KEYS: [&str; 2] = ["deadline", "after_failure"];
 /// The variables of a scheduled run's tasks: its number, and the time that it is for.
-pub const RUN_VARIABLES: [&str; 2] = ["COVEY_RUN_NUMBER", "COVEY_RUN_TIME"];
+pub(crate) const RUN_VARIABLES: [&str; 2] = ["COVEY_RUN_NUMBER", "COVEY_RUN_TIME"];
 /// Most runs of one schedule that have not ended.
-pub const MAX_OPEN_RUNS: usize = 100;
+pub(crate) const MAX_OPEN_RUNS: usize = 100;
 
 /// The default for all but batch jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -17,7 +17,7 @@ pub enum Share {
 }
 
 /// The share of a job's tasks that covey may take down at a time, if its file says nothing.
-pub const DEFAULT_MAX_UNAVAILABLE: Share = Share::Percent(10);
+pub(crate) const DEFAULT_MAX_UNAVAILABLE: Share = Share::Percent(10);
 
 impl Share {
     /// The number of tasks of a job with this count: rounded down, but at least 1.

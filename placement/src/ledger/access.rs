@@ -23,7 +23,7 @@ use crate::{ids::Principal, job::name};
 /// Maximum number of stored tokens: usable ones, and used-up ones until they expire.
 const MAX_TOKENS: usize = 1000;
 /// Maximum number of uses of a token. Each user is stored.
-pub const MAX_TOKEN_USES: u32 = 10_000;
+const MAX_TOKEN_USES: u32 = 10_000;
 /// Maximum lifetime of a token: a year.
 pub const MAX_TOKEN_TTL_MS: u64 = 365 * 24 * 3_600_000;
 /// Maximum number of principals in a cell.
@@ -51,7 +51,7 @@ pub enum Role {
 
 impl Role {
     /// Whether a machine joins with such a token. With the others, a person logs in.
-    pub fn is_for_nodes(self) -> bool {
+    pub(crate) fn is_for_nodes(self) -> bool {
         matches!(self, Role::Node | Role::Worker)
     }
 }

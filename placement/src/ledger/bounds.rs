@@ -33,7 +33,7 @@ pub struct Share {
 
 impl Share {
     /// The bounds of an owner for whom none were set.
-    pub const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
+    const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
 }
 
 /// New bounds. Absent ones keep their value.

@@ -76,7 +76,7 @@ impl JobRecord {
     }
 
     /// Whether the step must wait while the cell is frozen. Those that only note a fact do not.
-    pub fn step_waits_for_thaw(&self, step: &UpdateStep) -> bool {
+    pub(crate) fn step_waits_for_thaw(&self, step: &UpdateStep) -> bool {
         let changes_tasks = match step {
             UpdateStep::Passed { .. }
             | UpdateStep::Replaced { .. }

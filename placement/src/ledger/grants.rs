@@ -22,7 +22,7 @@ use serde_json::Value;
 pub const MAX_RIGHTS: usize = 200;
 
 /// Change and stop all jobs.
-pub const ADMIN_JOBS: &str = "admin.jobs";
+pub(crate) const ADMIN_JOBS: &str = "admin.jobs";
 /// See the environment, commands, logs and versions of all jobs.
 pub const READ_JOBS: &str = "read.jobs";
 /// Prefix, followed by the owner of jobs that may be changed.
@@ -30,11 +30,11 @@ pub const JOBS: &str = "jobs:";
 /// Prefix, followed by a band of production: its tasks may run there without quota.
 const BAND: &str = "band.";
 /// Run containers without a user namespace: root in the container is root on the node.
-pub const HOST_USERS: &str = "kernel.host_users";
+const HOST_USERS: &str = "kernel.host_users";
 /// Use the network of nodes, where the cell's settings make that a right; and forward any port of it.
 pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Reserve the full limits of tasks, whatever they use.
-pub const NO_ESTIMATE: &str = "estimate.off";
+const NO_ESTIMATE: &str = "estimate.off";
 /// Give tasks a `grace` above [`MAX_GRACE_MS`]. Tasks that stop hold their resources, but count for no quota.
 const LONG_GRACE: &str = "grace.long";
 const MAX_GRACE_MS: u64 = 300_000;
@@ -68,7 +68,7 @@ pub const RIGHTS: [(&str, &str); 14] = [
 ];
 
 /// The syntax of all rights, for error messages.
-pub fn known_rights() -> String {
+pub(crate) fn known_rights() -> String {
     RIGHTS.map(|(right, _)| right).join(", ")
 }
 

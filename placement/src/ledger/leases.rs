@@ -98,7 +98,7 @@ fn raised(token: u64, offset: u64) -> Option<u64> {
 
 impl Ledger {
     /// No fencing token that it has given out is higher.
-    pub fn last_fencing_token(&self) -> u64 {
+    pub(crate) fn last_fencing_token(&self) -> u64 {
         let generation = self.cell.as_ref().map_or(0, |cell| cell.generation);
         token(generation, self.applied)
             .and_then(|token| raised(token, self.fencing_offset))

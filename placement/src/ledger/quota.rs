@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     ids::{JobKey, Principal, base_name},
-    job::{Band, Job, name},
+    job::{Band, Job},
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
 };
@@ -77,7 +77,7 @@ impl Quota {
         all
     }
 
-    pub fn has_expired(&self, now_ms: u64) -> bool {
+    fn has_expired(&self, now_ms: u64) -> bool {
         self.until_ms.is_some_and(|until| until <= now_ms)
     }
 }

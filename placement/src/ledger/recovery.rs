@@ -107,7 +107,7 @@ impl Recoveries {
     }
 
     /// Whether the ledger has had this job of another cell generation. If it lacks the job now, the job was deleted.
-    pub fn has_known(&self, job: Uid) -> bool {
+    pub(crate) fn has_known(&self, job: Uid) -> bool {
         self.known_jobs.contains(&job)
             || self.list.iter().any(|recovery| recovery.from == job.cell && job.index <= recovery.index)
     }

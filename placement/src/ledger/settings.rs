@@ -11,7 +11,7 @@ use super::{
 
 /// Allowed values of `lost_after_ms`. Shorter ones would move tasks after each short network failure; longer ones are
 /// typing errors.
-pub const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
+const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
 /// With a shorter `recover_after_ms`, an election or the restart of an agent would lead to a recovery.
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 

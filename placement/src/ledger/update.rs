@@ -241,7 +241,7 @@ impl Update {
     }
 
     /// Whether the loss of a node with this copy is counted.
-    pub fn knows_loss(&self, node: NodeId, copy: Generation) -> bool {
+    pub(crate) fn knows_loss(&self, node: NodeId, copy: Generation) -> bool {
         self.lost_nodes.get(&node).is_some_and(|newest| *newest >= copy)
     }
 

@@ -172,7 +172,7 @@ impl Member {
 
 impl Ledger {
     /// Whether a node is a worker, or was one when it was removed. None: this ledger does not know the node.
-    pub fn knows_worker(&self, node: NodeId) -> Option<bool> {
+    fn knows_worker(&self, node: NodeId) -> Option<bool> {
         let removed = || self.removed.contains(&node).then(|| self.entrusted.contains_key(&node));
         self.roster.get(&node).map(|member| member.worker.is_some()).or_else(removed)
     }

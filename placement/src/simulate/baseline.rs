@@ -2,11 +2,12 @@
 
 use alloc::vec::Vec;
 
-use super::{Node, Outcome, Policy, Task, sum};
+use super::{Node, Outcome, Policy, Task};
 use crate::resources::Resources;
 
 pub(super) fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn FnMut()) -> Outcome {
-    let all = sum(nodes.iter().map(|node| &node.capacity).chain(tasks.iter().map(|task| &task.limit)));
+    let all: Resources =
+        nodes.iter().map(|node| &node.capacity).chain(tasks.iter().map(|task| &task.limit)).sum();
     let amounts = |of: &Resources| -> Vec<u64> { all.0.keys().map(|name| of.get(name)).collect() };
     let capacity: Vec<Vec<u64>> = nodes.iter().map(|node| amounts(&node.capacity)).collect();
     let mut free = capacity.clone();

@@ -41,7 +41,7 @@ impl OomKills {
     }
 
     /// A higher memory limit to try, as in a job file. None if it would not help, or if the limit was raised already.
-    pub fn higher_limit(&self, now: &Resources) -> Option<String> {
+    pub(crate) fn higher_limit(&self, now: &Resources) -> Option<String> {
         let helps = self.cause == Cause::OomLimit && (1..=self.limit_bytes).contains(&now.get(MEMORY));
         helps.then(|| format_amount(MEMORY, self.limit_bytes.saturating_mul(2)))
     }

@@ -11,7 +11,7 @@ use super::{
         field::{DocumentError, Field, Table},
         keys::{IO, PRIVILEGES, PROCESS, SIGNAL, VOLUME},
         name,
-        signal::{Signal, SignalSource},
+        signal::{PressureResource, Signal, SignalSource},
     },
     DAY_MS, MAX_MEMORY, bytes, duration,
     health::{path, port},
@@ -64,8 +64,8 @@ fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
     let table = f.table(&SIGNAL)?;
     let of = match (table.get("pressure"), table.get("http")) {
         (Some(f), None) => {
-            use PressureResource::{Cpu, Io, Memory};
-            SignalSource::Pressure { pressure: f.one_of(&[("cpu", Cpu), ("memory", Memory), ("io", Io)])? }
+            let resources = [("cpu", PressureResource::Cpu), ("memory", PressureResource::Memory), ("io", PressureResource::Io)];
+SignalSource::Pressure { pressure: f.one_of(&resources)? }
         }
         (None, Some(f)) => SignalSource::Metric {
             http: path(&f)?,
