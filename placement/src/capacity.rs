@@ -26,7 +26,7 @@ pub struct FreeCapacity {
 }
 
 /// Whether the node can reclaim the resource from a running task, by throttling or by eviction.
-pub fn is_reclaimable(resource: &str) -> bool {
+pub(crate) fn is_reclaimable(resource: &str) -> bool {
     resource == CPU || resource == MEMORY
 }
 
@@ -106,10 +106,6 @@ impl FreeCapacity {
             (name.as_str(), *amount, self.available(band, name))
         };
         wanted.0.iter().map(of).find(|(_, amount, here)| amount > here)
-    }
-
-    pub fn capacity(&self) -> &Resources {
-        &self.capacity
     }
 }
 

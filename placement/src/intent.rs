@@ -194,11 +194,10 @@ impl DesiredJob {
         // Of a schedule, only the runs have tasks.
         let job = parse(&record.document)
             .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
-        let settled = record.open_update().and_then(|update| {
-            let old = record.versions.iter().find(|old| old.version == update.from)?;
+        let settled = record.settled_record().map(|old| {
             let job = parse(&with_job_settings(&old.document.value(), &record.document));
             let changes = changes(key, record, old.version, (&job, &old.images));
-            Some(SettledVersion { version: old.version, images: old.images.clone(), job, changes })
+            SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });
         let changes = changes(key, record, record.version, (&job, &record.images));
         let unread = DesiredJob {
@@ -245,7 +244,7 @@ impl DesiredJob {
         let new = DesiredJob {
             record: record.clone(),
             newest: newest.max(record.version),
-            passed: has_passed(record),
+            passed: record.version_record(record.version).is_some_and(|known| known.passed),
             ..self
         };
         DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
@@ -308,7 +307,7 @@ impl DesiredJob {
 
     /// The templates of all versions that tasks may have now.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        self.versions().flat_map(|job| job.overrides.values().map(|task| &**task).chain([&job.task]))
+        self.versions().flat_map(Job::templates)
     }
 
     /// The specification that a node is offered for this index.
@@ -332,13 +331,13 @@ impl DesiredJob {
     }
 
     /// Whether the last update was to this version, and has gone back.
-    pub fn was_taken_back(&self, version: Version) -> bool {
+    pub(crate) fn was_taken_back(&self, version: Version) -> bool {
         let update = self.record.update.as_ref();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Back)
     }
 
     /// Whether an update to this version is being made, which can still go back.
-    pub fn is_tried(&self, version: Version) -> bool {
+    pub(crate) fn is_tried(&self, version: Version) -> bool {
         let update = self.record.open_update();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Moving)
     }
@@ -363,7 +362,7 @@ impl DesiredJob {
         if self.record.open_update().is_some_and(stays) {
             return Change::None;
         }
-        self.settled(index).map_or(&self.changes, |settled| &settled.changes).change(version, index)
+        change_of(self.settled(index).map_or(&self.changes, |settled| &settled.changes), version, index)
     }
 
     /// Whether the index should have a new version of which no task has passed its watch yet.
@@ -373,7 +372,7 @@ impl DesiredJob {
     }
 
     /// Whether the job's file has `update.stages`. Without it, only changes that restart tasks go in stages.
-    pub fn names_stages(&self) -> bool {
+    pub(crate) fn names_stages(&self) -> bool {
         self.record.document.get("update").is_some_and(|update| update.get("stages").is_some())
     }
 
@@ -383,12 +382,12 @@ impl DesiredJob {
 
     /// The change that the open update makes to an index. None: no update is open.
     pub fn update_change(&self, index: u32) -> Option<Change> {
-        Some(self.changes.change(self.settled.as_ref()?.version, index))
+        Some(change_of(&self.changes, self.settled.as_ref()?.version, index))
     }
 
     /// For a copy whose machine went down in its watch: whether the open update to its version has counted that, as far as it counts.
     /// None: there is no such update.
-    pub fn knows_loss(&self, node: NodeId, copy: &Report) -> Option<bool> {
+    pub(crate) fn knows_loss(&self, node: NodeId, copy: &Report) -> Option<bool> {
         let update = self.record.open_update().filter(|update| update.to == copy.version)?;
         let is_other_program = self.update_change(copy.key.index) == Some(Change::Restart);
         is_other_program
@@ -404,7 +403,7 @@ impl DesiredJob {
 
     /// Whether an index may start on a node with these labels now. While a stage is for nodes with a label, released indexes start
     /// only on those.
-    pub fn may_start_on<'n>(&self, index: u32, label: impl Fn(&str) -> Option<&'n str>) -> bool {
+    pub(crate) fn may_start_on<'n>(&self, index: u32, label: impl Fn(&str) -> Option<&'n str>) -> bool {
         let (Some(update), Ok(job)) = (self.record.open_update(), &self.job) else { return true };
         if self.settled(index).is_some() || update.stage as usize >= job.update.stages.len() {
             return true;
@@ -426,17 +425,6 @@ impl DesiredJob {
     }
 }
 
-trait ChangeOf {
-    fn change(&self, version: Version, index: u32) -> Change;
-}
-
-impl ChangeOf for Changes {
-    fn change(&self, version: Version, index: u32) -> Change {
-        let changed = self.get(&version);
-        changed.map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
-    }
-}
-
-fn has_passed(record: &JobRecord) -> bool {
-    record.versions.iter().any(|known| known.version == record.version && known.passed)
+fn change_of(changes: &Changes, version: Version, index: u32) -> Change {
+    changes.get(&version).map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
 }

@@ -40,13 +40,13 @@ use self::{
 use crate::{ids::BadId, resources::Resources};
 
 /// How often an index of a batch job is restarted after a failure. Default of `retries`.
-pub const DEFAULT_BATCH_RETRIES: u32 = 3;
+pub(crate) const DEFAULT_BATCH_RETRIES: u32 = 3;
 /// How long a service's task without health checks must run before it counts as settled, in milliseconds. Default of
 /// `settle`.
-pub const DEFAULT_SETTLE_MS: u64 = 3_000;
+pub(crate) const DEFAULT_SETTLE_MS: u64 = 3_000;
 
 /// How long a task of a new version must be ready before an update goes on, in milliseconds. Default of `update.watch`.
-pub const DEFAULT_WATCH_MS: u64 = 10_000;
+pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
 
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -321,6 +321,11 @@ impl Job {
         self.overrides.get(&index).map_or(&self.task, |task| task)
     }
 
+    /// The template of each index with an override, and then that of all others.
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.overrides.values().map(|task| &**task).chain([&self.task])
+    }
+
     /// Whether the task of this index is latency-sensitive.
     pub fn is_latency_sensitive(&self, index: u32) -> bool {
         self.template(index).container.is_latency_sensitive(self.band)
@@ -328,9 +333,9 @@ impl Job {
 
     /// The images of all indexes, including overrides beyond the count.
     pub fn images(&self) -> BTreeSet<&str> {
-        let tasks = self.overrides.values().map(|task| &**task).chain([&self.task]);
-        let images =
-            tasks.flat_map(|task| task.container.images().map(|(name, _)| name).chain([&*task.image]));
+        let images = self
+            .templates()
+            .flat_map(|task| task.container.images().map(|(name, _)| name).chain([&*task.image]));
         images.filter(|_| self.kind != Kind::Alloc).collect()
     }
 }

@@ -57,12 +57,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use crate::text::truncate;
-pub use access::{Login, MAX_TOKEN_TTL_MS, MAX_TOKEN_USES, PrincipalRecord, ROOT, Role, TokenRecord};
+pub use access::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, Role, TokenRecord};
 pub use alerts::{
     ActiveRule, Alert, AlertKey, AlertSettings, AlertState, DeliveryFailure, Episode, Monitoring,
     PendingAlert, Receiver, RuleSource, Subject,
 };
-pub(crate) use allocs::ALLOC_LEVEL;
+
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use backups::{BackupSettings, BackupStep, BackupStore, SnapshotSchedule};
 pub use bounds::{NewBounds, Share};
@@ -73,7 +73,7 @@ pub use domains::{
 };
 pub use freeze::{Asked, Freeze};
 pub use held::{Held, HeldChange, Item, Surplus};
-pub(crate) use identity::IDENTITY_LEVEL;
+
 pub use index::JobIndex;
 pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
@@ -85,7 +85,7 @@ pub use roster::Member;
 pub use rotation::{NewAuthority, ROTATION_LEVEL, Rotation, RotationStage, RotationStep};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
-pub use settings::{HostNetwork, LOST_AFTER_RANGE_MS, NodeLossSettings, Settings};
+pub use settings::{HostNetwork, NodeLossSettings, Settings};
 pub use several::Submission;
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
@@ -156,7 +156,7 @@ pub struct Ledger {
     /// This is not the whole ledger, but the part for that worker. No entry can be applied to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part_of: Option<NodeId>,
-    #[serde(default, skip_serializing_if = "Settings::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub settings: Settings,
     /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

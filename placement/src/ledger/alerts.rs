@@ -12,31 +12,21 @@ use alloc::{
 };
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 pub use self::rules::{ActiveRule, RuleSource};
 use super::{
     Answer, Ledger, ROOT, Refusal, Role, Sealed,
     access::NewToken,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{CHANGED, Context, store},
 };
 use crate::{
     ids::JobKey,
-    job::{
-        document::has_metrics,
-        monitoring::{AlertSeverity, ReceiverKind, Rule},
-    },
+    job::monitoring::{AlertSeverity, ReceiverKind, Rule},
+    text::hex,
 };
 
-/// The ledger level from which there are alerts, and metrics of tasks.
-pub(super) const ALERT_LEVEL: u32 = 8;
 const MAX_RECEIVERS: usize = 32;
-
-/// Whether a job has keys that voters of level 7 refuse.
-pub(super) fn has_monitoring(document: &Value) -> bool {
-    document.get("alert").is_some() || has_metrics(document)
-}
 
 /// The entries about alerts and metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -170,8 +160,7 @@ pub enum Subject {
 impl AlertKey {
     /// 16 hex digits, the same on each node and at each time. `cell`: the cell's id.
     pub fn id(&self, cell: &str) -> String {
-        let hash = Sha256::digest(serde_json::to_vec(&(cell, self)).unwrap_or_default());
-        hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        hex(&Sha256::digest(serde_json::to_vec(&(cell, self)).unwrap_or_default())[..8])
     }
 
     /// The owner whom it concerns: that of its job, or else that of its rule.
@@ -245,21 +234,17 @@ impl Ledger {
                 }
                 if new.receivers.len() > MAX_RECEIVERS {
                     let message = format_args!("a cell has at most {MAX_RECEIVERS} receivers");
-                    return Err(Refusal::new("over_quota", message, Some("covey alert rm --receiver NAME")));
+                    return Err(Refusal::over_quota(message, "covey alert rm --receiver NAME"));
                 }
             }
             Monitoring::RemoveRule { owner, name } => rules::remove(&mut new, owner, name)?,
             Monitoring::RemoveReceiver { name } => {
                 let message = format_args!("there is no receiver `{name}`");
-                let missing = Refusal::new("not_found", message, Some("`covey alert ls` lists them"));
+                let missing = Refusal::not_found(message, "`covey alert ls` lists them");
                 new.receivers.remove(name).ok_or(missing)?;
             }
         }
-        if new == *self.settings.alerts {
-            return Ok(UNCHANGED);
-        }
-        self.settings.alerts = Arc::new(new);
-        Ok(CHANGED)
+        Ok(store(&mut self.settings.alerts, Arc::new(new)))
     }
 
     /// It is stored as a token without any use, so that `covey token ls` and `rm` know it, and nobody joins or logs in with it.

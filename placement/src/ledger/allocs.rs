@@ -11,8 +11,6 @@ use crate::{
     resources::Resources,
 };
 
-/// The ledger level from which voters and nodes know allocs.
-pub(crate) const ALLOC_LEVEL: u32 = 3;
 /// Most jobs in one alloc set that have not ended.
 const MAX_JOBS_IN_SET: usize = 64;
 
@@ -32,10 +30,8 @@ impl Ledger {
                 let band = |record: &JobRecord| Job::from_document(&record.document).ok().map(|job| job.band);
                 if before.is_some_and(|before| band(before) != band(record)) {
                     let hint = format!("`covey stop {key}`, then run it again");
-                    return Err(Refusal::conflict(
-                        format_args!("the band of the alloc set {key} cannot change"),
-                        &hint,
-                    ));
+                    let message = format_args!("the band of the alloc set {key} cannot change");
+                    return Err(Refusal::conflict(message, &hint));
                 }
                 if let Some(before) = before {
                     self.check_shrinking(key, &before.job()?, &record.job()?)?;
@@ -75,11 +71,7 @@ impl Ledger {
         let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
             let hint =
                 "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
-            return Err(Refusal::new(
-                "invalid",
-                format_args!("there is no running alloc set {key}"),
-                Some(hint),
-            ));
+            return Err(Refusal::invalid(format_args!("there is no running alloc set {key}")).with_hint(hint));
         };
         let records = self.jobs_of(&key.owner).map(|(_, record)| record);
         let inside = records.filter(|record| record.document["alloc"] == key.name.as_str());
@@ -95,7 +87,7 @@ impl Ledger {
                 job.name, job.band, job.priority, set.name, set.band, set.priority
             );
             let hint = "a job needs the band of its alloc set, and at most its priority";
-            return Err(Refusal::new("invalid", message, Some(hint)));
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         let needed = needed(&jobs);
         let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
@@ -108,11 +100,8 @@ impl Ledger {
             resource_name(resource),
             set.name
         );
-        Err(Refusal::new(
-            "invalid",
-            message,
-            Some("raise the limit of the alloc set, or lower those of its jobs"),
-        ))
+        Err(Refusal::invalid(message)
+            .with_hint("raise the limit of the alloc set, or lower those of its jobs"))
     }
 }
 
@@ -122,8 +111,7 @@ fn needed(jobs: &[Job]) -> Resources {
     for job in jobs {
         let mut service = Resources::default();
         let largest = if job.kind == Kind::Batch { &mut batch } else { &mut service };
-        let mut tasks: Vec<_> =
-            job.overrides.values().map(|task| &task.limit).chain([&job.task.limit]).collect();
+        let mut tasks: Vec<_> = job.templates().map(|task| &task.limit).collect();
         tasks.dedup();
         tasks.into_iter().for_each(|limit| largest.add(&growth(largest, limit)));
         sum.add(&service);

@@ -6,7 +6,6 @@ use super::{
     Answer, Cell, Command, Completion, Entry, Ledger, Refusal,
     access::NewToken,
     roster::NewNode,
-    several,
     summary::{SHRINK_INTERVAL_MS, SUMMARY_LEVEL},
 };
 use crate::ids::{Activation, CellId, JobKey, NodeId, Principal};
@@ -125,30 +124,19 @@ impl Ledger {
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
-                self.check_domains([(job, document)].into_iter())?;
-                if !force {
-                    several::check_contracts(self, [(job, document)])?;
-                }
-                self.check_published([(job, document)])?;
+                self.check_against_others(&command.documents(), *force)?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, (expect, *again))?;
                 if let (Err(refusal), true) =
                     (self.check_order([job]), matches!(answer, Answer::Done { changed: true, .. }))
                 {
-                    match before {
-                        Some(before) => drop(self.jobs.insert(job.clone(), before)),
-                        None => drop(self.jobs.remove(job)),
-                    }
+                    self.put_back(job, before);
                     return Err(refusal);
                 }
                 Ok(answer)
             }
             Command::SubmitAll { jobs, again, force } => {
-                self.check_domains(jobs.iter().map(|new| (&new.job, &new.document)))?;
-                if !force {
-                    several::check_contracts(self, jobs.iter().map(|new| (&new.job, &new.document)))?;
-                }
-                self.check_published(jobs.iter().map(|new| (&new.job, &new.document)))?;
+                self.check_against_others(&command.documents(), *force)?;
                 self.submit_all(at, jobs, *again)
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
@@ -162,11 +150,7 @@ impl Ledger {
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
-            Command::Rebalancing(open) => Ok(if core::mem::replace(&mut self.rebalancing, *open) == *open {
-                UNCHANGED
-            } else {
-                CHANGED
-            }),
+            Command::Rebalancing(open) => Ok(store(&mut self.rebalancing, *open)),
             Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
             Command::RemoveSecret { secret } => self.remove_secret(secret),
             Command::Monitoring(command) => self.monitor(at, command),
@@ -226,7 +210,7 @@ impl Ledger {
                 }
             }
         }
-        if changed { CHANGED } else { UNCHANGED }
+        Answer::done(changed)
     }
 }
 
@@ -244,5 +228,21 @@ fn growing_jobs(command: &Command) -> Vec<&JobKey> {
 /// The ledger level from which there are quotas.
 const QUOTA_LEVEL: u32 = 2;
 
-pub(super) const CHANGED: Answer = Answer::Done { job: None, access: None, changed: true };
-pub(super) const UNCHANGED: Answer = Answer::Done { job: None, access: None, changed: false };
+impl Answer {
+    /// For an entry that concerns no single job.
+    pub(super) const fn done(changed: bool) -> Answer {
+        Answer::Done { job: None, access: None, changed }
+    }
+}
+
+pub(super) const CHANGED: Answer = Answer::done(true);
+pub(super) const UNCHANGED: Answer = Answer::done(false);
+
+/// Replaces a part of the ledger, and answers whether that is a change. An equal value stays, since clones may share it.
+pub(super) fn store<T: PartialEq>(place: &mut T, new: T) -> Answer {
+    if *place == new {
+        return UNCHANGED;
+    }
+    *place = new;
+    CHANGED
+}

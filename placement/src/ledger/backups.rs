@@ -3,16 +3,9 @@
 use alloc::{boxed::Box, string::String};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::{
-    Answer, Command, Ledger, Refusal, RestorePart, Sealed,
-    apply::{CHANGED, Context, UNCHANGED},
-};
-use crate::job::backup::{BACKUP_KEYS, BackupSchedule, MAX_KEPT_BACKUPS};
-
-/// The ledger level from which there are backups and restored snapshots.
-pub(super) const BACKUP_LEVEL: u32 = 8;
+use super::{Answer, Ledger, Refusal, RestorePart, Sealed, apply::Context};
+use crate::job::backup::{BackupSchedule, MAX_KEPT_BACKUPS};
 
 /// A part of the cell's settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,24 +45,6 @@ pub enum BackupStep {
     Restore(Box<RestorePart>),
 }
 
-impl BackupSettings {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == BackupSettings::default()
-    }
-}
-
-impl Command {
-    /// Whether it submits a job with a key of backups.
-    pub(super) fn has_backup_keys(&self) -> bool {
-        let has = |document: &Value| BACKUP_KEYS.iter().any(|key| document.get(key).is_some());
-        match self {
-            Command::Submit { document, .. } => has(document),
-            Command::SubmitAll { jobs, .. } => jobs.iter().any(|new| has(&new.document)),
-            _ => false,
-        }
-    }
-}
-
 impl Ledger {
     pub(super) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Refusal> {
         let before = self.settings.backups.clone();
@@ -78,7 +53,7 @@ impl Ledger {
             BackupStep::Snapshots(snapshots) => self.schedule_snapshots(snapshots.as_ref())?,
             BackupStep::Restore(part) => return self.restore(at, part),
         }
-        Ok(if self.settings.backups == before { UNCHANGED } else { CHANGED })
+        Ok(Answer::done(self.settings.backups != before))
     }
 
     pub(super) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Refusal> {

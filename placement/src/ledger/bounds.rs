@@ -4,11 +4,7 @@ use alloc::{format, string::String, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, JobRecord, Ledger, Refusal,
-    apply::{CHANGED, UNCHANGED},
-    summary::SUMMARY_LEVEL,
-};
+use super::{Answer, JobRecord, Ledger, Refusal, summary::SUMMARY_LEVEL};
 use crate::{
     ids::JobKey,
     job::{document::memory_bytes, name, quantity::format_bytes},
@@ -37,7 +33,7 @@ pub struct Share {
 
 impl Share {
     /// The bounds of an owner for whom none were set.
-    pub const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
+    const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
 }
 
 /// New bounds. Absent ones keep their value.
@@ -86,11 +82,8 @@ impl Ledger {
         let index = self.update_index().owner(owner);
         let (now, most) = (index.share(self.roster.len()), self.bounds_of(owner));
         let (message, hint, option) = if now.jobs > was.jobs.max(most.jobs) {
-            (
-                format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs)),
-                "`covey stop JOB` ends one",
-                "--jobs N",
-            )
+            let message = format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs));
+            (message, "`covey stop JOB` ends one", "--jobs N")
         } else if now.tasks > was.tasks.max(most.tasks) {
             let message = format!(
                 "the jobs of `{owner}` would have {} tasks; the maximum is {}",
@@ -106,11 +99,8 @@ impl Ledger {
             && now.jobs > was.jobs
             && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
         {
-            (
-                format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs"),
-                "`covey rm JOB` deletes one",
-                "--jobs N",
-            )
+            let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
+            (message, "`covey rm JOB` deletes one", "--jobs N")
         } else {
             return Ok(());
         };
@@ -119,13 +109,11 @@ impl Ledger {
             true => format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}"),
             false => hint.into(),
         };
-        Err(Refusal::new("over_quota", message, Some(&hint)))
+        Err(Refusal::over_quota(message, &hint))
     }
 
     pub(super) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Refusal> {
-        if !name::is_label(owner) {
-            return Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug())));
-        }
+        check_owner(owner)?;
         let old = self.bounds_of(owner);
         let new = Share {
             jobs: new.jobs.unwrap_or(old.jobs),
@@ -141,6 +129,14 @@ impl Ledger {
                 "at most {MAX_OWNERS} owners have bounds of their own"
             )));
         }
-        Ok(if new == old { UNCHANGED } else { CHANGED })
+        Ok(Answer::done(new != old))
+    }
+}
+
+/// Refuses a name that no owner can have.
+pub(super) fn check_owner(owner: &str) -> Result<(), Refusal> {
+    match name::is_label(owner) {
+        true => Ok(()),
+        false => Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))),
     }
 }

@@ -20,8 +20,6 @@ use super::{
 };
 use crate::{ids::JobKey, job::domain::Route};
 
-/// The ledger level from which there are domains.
-pub(super) const DOMAIN_LEVEL: u32 = 6;
 /// Routes of all jobs together. The proxy's configuration, with all certificates, is one secret of at most 1 MiB.
 pub const MAX_CELL_ROUTES: usize = 100;
 /// Routes of an owner other than root.
@@ -199,17 +197,14 @@ impl Ledger {
     }
 
     /// Checks that these jobs may have their routes, beside those of all other jobs.
-    pub(super) fn check_domains<'a>(
-        &self,
-        jobs: impl Iterator<Item = (&'a JobKey, &'a Value)> + Clone,
-    ) -> Result<(), Refusal> {
+    pub(super) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let mut new =
-            jobs.clone().flat_map(|(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
+            jobs.iter().flat_map(|&(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
         if new.peek().is_none() {
             return Ok(());
         }
         let (index, mut taken) = (self.index(), Vec::new());
-        for key in index.with_domain.keys().filter(|key| jobs.clone().all(|(own, _)| own != *key)) {
+        for key in index.with_domain.keys().filter(|key| jobs.iter().all(|&(own, _)| own != *key)) {
             let Some(record) = self.jobs.get(key) else { continue };
             taken.extend(routes_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
         }
@@ -231,11 +226,7 @@ impl Ledger {
                 let message = format_args!(
                     "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
                 );
-                return Err(Refusal::new(
-                    "over_quota",
-                    message,
-                    Some("stopped jobs count too: covey rm JOB"),
-                ));
+                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB"));
             }
             taken.push((key.clone(), route, false));
         }

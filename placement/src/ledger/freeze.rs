@@ -7,15 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Answer, Command, JobRecord, Ledger, Refusal, UpdateState, UpdateStep, UpdateVerb,
-    apply::{CHANGED, Context, UNCHANGED},
+    apply::{CHANGED, Context, UNCHANGED, store},
 };
 use crate::{
     ids::{JobKey, Principal},
     shared_map::SharedMap,
 };
 
-/// The ledger level from which a cell can be frozen.
-pub(super) const FREEZE_LEVEL: u32 = 8;
 /// Allowed lengths of a freeze that ends by itself: a second to a year.
 const LENGTH_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
 
@@ -78,7 +76,7 @@ impl JobRecord {
     }
 
     /// Whether the step must wait while the cell is frozen. Those that only note a fact do not.
-    pub fn step_waits_for_thaw(&self, step: &UpdateStep) -> bool {
+    pub(crate) fn step_waits_for_thaw(&self, step: &UpdateStep) -> bool {
         let changes_tasks = match step {
             UpdateStep::Passed { .. }
             | UpdateStep::Replaced { .. }
@@ -128,12 +126,11 @@ impl Ledger {
     pub(super) fn begin_freeze(&mut self, at: &Context<'_>, for_ms: Option<u64>) -> Result<Answer, Refusal> {
         if for_ms.is_some_and(|ms| !LENGTH_RANGE_MS.contains(&ms)) {
             let hint = "without --for, it lasts until `covey thaw`";
-            return Err(Refusal::new("invalid", "a freeze lasts from a second to a year", Some(hint)));
+            return Err(Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint));
         }
         let until_ms = for_ms.map(|ms| at.ms.saturating_add(ms));
         let begun = self.freeze.clone().unwrap_or(Freeze { since_ms: at.ms, until_ms, by: at.by.cloned() });
-        let new = Some(Freeze { until_ms, ..begun });
-        Ok(if core::mem::replace(&mut self.freeze, new.clone()) == new { UNCHANGED } else { CHANGED })
+        Ok(store(&mut self.freeze, Some(Freeze { until_ms, ..begun })))
     }
 
     /// Ends the freeze. With `until_ms` only one that ends then: a user may have prolonged it since the placer looked.

@@ -7,10 +7,7 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{
-    Answer, JobRecord, Ledger, Refusal, Role,
-    apply::{CHANGED, UNCHANGED},
-};
+use super::{Answer, JobRecord, Ledger, Refusal, Role, apply::store};
 use crate::{
     ids::Principal,
     job::{
@@ -25,7 +22,7 @@ use serde_json::Value;
 pub const MAX_RIGHTS: usize = 200;
 
 /// Change and stop all jobs.
-pub const ADMIN_JOBS: &str = "admin.jobs";
+pub(crate) const ADMIN_JOBS: &str = "admin.jobs";
 /// See the environment, commands, logs and versions of all jobs.
 pub const READ_JOBS: &str = "read.jobs";
 /// Prefix, followed by the owner of jobs that may be changed.
@@ -33,11 +30,11 @@ pub const JOBS: &str = "jobs:";
 /// Prefix, followed by a band of production: its tasks may run there without quota.
 const BAND: &str = "band.";
 /// Run containers without a user namespace: root in the container is root on the node.
-pub const HOST_USERS: &str = "kernel.host_users";
+const HOST_USERS: &str = "kernel.host_users";
 /// Use the network of nodes, where the cell's settings make that a right; and forward any port of it.
 pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Reserve the full limits of tasks, whatever they use.
-pub const NO_ESTIMATE: &str = "estimate.off";
+const NO_ESTIMATE: &str = "estimate.off";
 /// Give tasks a `grace` above [`MAX_GRACE_MS`]. Tasks that stop hold their resources, but count for no quota.
 const LONG_GRACE: &str = "grace.long";
 const MAX_GRACE_MS: u64 = 300_000;
@@ -71,7 +68,7 @@ pub const RIGHTS: [(&str, &str); 14] = [
 ];
 
 /// The syntax of all rights, for error messages.
-pub fn known_rights() -> String {
+pub(crate) fn known_rights() -> String {
     RIGHTS.map(|(right, _)| right).join(", ")
 }
 
@@ -100,15 +97,15 @@ pub(super) fn is_right(text: &str) -> bool {
 
 /// The rights that a job's tasks need.
 pub fn required_rights(job: &Job) -> BTreeSet<String> {
-    let templates = || job.overrides.values().map(|task| &**task).chain([&job.task]);
-    let mut needed: BTreeSet<String> = templates().flat_map(|task| of_container(&task.container)).collect();
-    if templates().any(|task| !task.estimate) {
+    let mut needed: BTreeSet<String> =
+        job.templates().flat_map(|task| of_container(&task.container)).collect();
+    if job.templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
     }
     if job.publish.iter().any(|published| published.port < 1024) {
         needed.insert(LOW_PORTS.to_string());
     }
-    if templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
+    if job.templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
         needed.insert(LONG_GRACE.to_string());
     }
     needed
@@ -156,12 +153,12 @@ impl Ledger {
     ) -> Result<Answer, Refusal> {
         if let Some(bad) = give.iter().find(|right| !is_right(right)) {
             let hint = format!("rights are {}", known_rights());
-            return Err(Refusal::new("invalid", format_args!("`{bad}` is not a right"), Some(&hint)));
+            return Err(Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint));
         }
         let Some(record) = self.principals.get_mut(principal) else {
             let message = format_args!("this cell knows no user `{}`", principal.0);
             let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
-            return Err(Refusal::new("not_found", message, Some(hint)));
+            return Err(Refusal::not_found(message, hint));
         };
         let mut rights = record.grants.clone();
         rights.retain(|right| !take.contains(right));
@@ -169,11 +166,7 @@ impl Ledger {
         if rights.len() > MAX_RIGHTS {
             return Err(Refusal::invalid(format_args!("a user has at most {MAX_RIGHTS} rights")));
         }
-        if rights == record.grants {
-            return Ok(UNCHANGED);
-        }
-        record.grants = rights;
-        Ok(CHANGED)
+        Ok(store(&mut record.grants, rights))
     }
 
     /// Owners of jobs in production when the cell begins to ask for rights keep theirs.
@@ -206,8 +199,8 @@ impl Ledger {
     /// The rights that the job's containers need, and the principal lacks.
     pub(super) fn missing_for_job(&self, principal: &Principal, owner: &str, job: &Job) -> Vec<String> {
         let mut needed = required_rights(job);
-        let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
-        let uses_nodes = !job.publish.is_empty() || templates.any(|task| task.container.network.is_host());
+        let uses_nodes =
+            !job.publish.is_empty() || job.templates().any(|task| task.container.network.is_host());
         if !self.settings.host_network.is_for_all() && uses_nodes {
             needed.insert(HOST_NETWORK.to_string());
         }
@@ -247,6 +240,6 @@ impl Ledger {
                 "an admin can set a quota: {quota}; or grant it without limits: covey grant {who} {rights}"
             );
         }
-        Err(Refusal::new("denied", message, Some(&hint)))
+        Err(Refusal::denied(message, &hint))
     }
 }

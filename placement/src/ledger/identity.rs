@@ -17,29 +17,12 @@ use crate::{
     job::{
         Job, Template,
         container::{Container, Source},
-        document::{has_identity_keys, identity_in},
+        document::{identity_in, task_tables},
     },
 };
 
-/// The ledger level from which jobs can have an identity.
-pub(crate) const IDENTITY_LEVEL: u32 = 8;
 /// covey's own jobs and secrets belong to root, and their names begin with this.
 const OWN_PREFIX: &str = "covey-";
-
-impl Command {
-    /// Whether it submits a job with `identity` or `no_links`.
-    pub(super) fn has_identity_keys(&self) -> bool {
-        self.documents().into_iter().any(|(_, document)| has_identity_keys(document))
-    }
-
-    fn documents(&self) -> Vec<(&JobKey, &Value)> {
-        match self {
-            Command::Submit { job, document, .. } => Vec::from([(job, document)]),
-            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),
-            _ => Vec::new(),
-        }
-    }
-}
 
 impl Ledger {
     /// The job of a task, if it has an identity now.
@@ -84,7 +67,7 @@ impl Ledger {
         let who = principal.name();
         if !principal.is_task() {
             let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
-            return Refusal::new("denied", format_args!("this cell knows no user `{who}`"), Some(hint));
+            return Refusal::denied(format_args!("this cell knows no user `{who}`"), hint);
         }
         let why = match self.removed_users.contains(&Principal(principal.owner().into())) {
             true => "its owner was removed",
@@ -98,11 +81,7 @@ impl Ledger {
         let (who, names) = (principal.name(), rights.join(" "));
         let hint =
             format!("its job must list them in `identity`, and `{}` must have them", principal.owner());
-        Refusal::new(
-            "denied",
-            format_args!("the task {who} lacks rights that {what} needs: {names}"),
-            Some(&hint),
-        )
+        Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
     }
 
     /// The owner of a job must have the rights that its `identity` lists, and so must who submits it.
@@ -116,7 +95,7 @@ impl Ledger {
         if let Some(bad) = listed.iter().find(|right| !is_right(right)) {
             let message =
                 format_args!("`{}` in the identity of the job {name} is not a right", bad.escape_debug());
-            return Err(Refusal::new("invalid", message, Some(&format!("rights are {}", known_rights()))));
+            return Err(Refusal::invalid(message).with_hint(&format!("rights are {}", known_rights())));
         }
         let what = format!("the identity of the job {name}");
         for who in [&Principal(owner.into()), principal] {
@@ -127,11 +106,7 @@ impl Ledger {
             if self.role(who).is_none() {
                 let message =
                     format_args!("{what} lists rights, but its owner `{owner}` is no user and has none");
-                return Err(Refusal::new(
-                    "denied",
-                    message,
-                    Some("write identity = true, or let a user own the job"),
-                ));
+                return Err(Refusal::denied(message, "write identity = true, or let a user own the job"));
             }
             return Err(self.lacks(who, &what, &missing));
         }
@@ -270,8 +245,7 @@ impl Ledger {
             if principal.is_task() {
                 let job = Job::from_document(&document)?;
                 self.require(principal, &what, self.missing_for_job(principal, &key.owner, &job))?;
-                let mut templates = job.overrides.values().map(|task| &**task).chain([&job.task]);
-                templates.try_for_each(|task| check_no_links(&what, &task.container))?;
+                job.templates().try_for_each(|task| check_no_links(&what, &task.container))?;
             }
         }
         Ok(())
@@ -297,14 +271,13 @@ impl Ledger {
         }
         let (who, rights) = (&principal.0, rights.join(" "));
         let hint = format!("an admin can grant it: covey grant {who} {rights}");
-        Refusal::new("denied", format_args!("`{who}` lacks rights that {what} needs: {rights}"), Some(&hint))
+        Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }
 }
 
 /// The names of a job, of those whose volumes it uses, and of its alloc set. Two jobs with a name in common can share files.
 fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a str> {
-    let tasks = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    let others = tasks.map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
+    let others = task_tables(document).map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
     others.filter_map(Value::as_str).chain([base_name(&key.name)])
 }
 
@@ -314,14 +287,14 @@ fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format_args!("a task may not use {key}: names that begin with `{OWN_PREFIX}` are covey's");
-    Err(Refusal::new("denied", message, Some("choose another name")))
+    Err(Refusal::denied(message, "choose another name"))
 }
 
 /// What a job that a task submits must not have.
 fn check_job_of_task(key: &JobKey, document: &Value) -> Result<(), Refusal> {
     // An unreadable document is refused later, with a better message.
     let Ok(job) = Job::from_document(document) else { return Ok(()) };
-    for Template { container, .. } in job.overrides.values().map(|task| &**task).chain([&job.task]) {
+    for Template { container, .. } in job.templates() {
         for name in container.files.secret_names() {
             check_not_own(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
         }
@@ -340,5 +313,5 @@ fn check_no_links(what: &str, container: &Container) -> Result<(), Refusal> {
         "a task may use paths of the node only without symbolic links, and {what} allows them at {}",
         volume.path
     );
-    Err(Refusal::new("denied", message, Some("add no_links = true to that volume")))
+    Err(Refusal::denied(message, "add no_links = true to that volume"))
 }

@@ -18,10 +18,11 @@ use super::level::REPLACED_LEVEL;
 use super::{
     Answer, JobRecord, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
+    bounds::check_owner,
 };
 use crate::{
     ids::{JobKey, Principal, base_name},
-    job::{Band, Job, name},
+    job::{Band, Job},
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
 };
@@ -76,7 +77,7 @@ impl Quota {
         all
     }
 
-    pub fn has_expired(&self, now_ms: u64) -> bool {
+    fn has_expired(&self, now_ms: u64) -> bool {
         self.until_ms.is_some_and(|until| until <= now_ms)
     }
 }
@@ -99,9 +100,7 @@ impl JobRecord {
     /// else others could take what the new version gives back, and the job could not go back.
     /// A system job counts once for each of the `members`.
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
-        let from = self.open_update().map(|update| update.from);
-        let from = self.versions.iter().find(|known| Some(known.version) == from);
-        let from = from.map(|known| known.document.value());
+        let from = self.settled_record().map(|known| known.document.value());
         let documents = [Some(&self.document), from.as_ref()];
         let jobs: Vec<Job> = documents
             .into_iter()
@@ -212,12 +211,7 @@ impl Ledger {
                 .and_then(|()| self.check_allocs(&records))
                 .and_then(|()| self.check_quota(owner, &asked, &asks, None));
             if let Err(refusal) = checked {
-                for (job, record) in records {
-                    match record {
-                        Some(record) => drop(self.jobs.insert(job.clone(), record)),
-                        None => drop(self.jobs.remove(job)),
-                    }
-                }
+                records.into_iter().for_each(|(job, record)| self.put_back(job, record));
                 return Err(refusal);
             }
         }
@@ -266,8 +260,7 @@ impl Ledger {
             next.demand(self.roster.len())
                 .into_iter()
                 .for_each(|(band, demand)| after.entry(band).or_default().add(&demand));
-            let version = next.versions.iter().find(|known| known.version == next.version);
-            submitted_ms = submitted_ms.max(version.map(|known| known.at_ms));
+            submitted_ms = submitted_ms.max(next.version_record(next.version).map(|known| known.at_ms));
         }
         self.check_quota(&job.owner, &before, &after, submitted_ms)
     }
@@ -309,7 +302,7 @@ impl Ledger {
                     "an admin can raise it to {}: `covey quota set {owner} {band} …`; `band = \"free\"` needs no quota",
                     show(wants)
                 );
-                return Err(Refusal::new("over_quota", message, Some(&hint)));
+                return Err(Refusal::over_quota(message, &hint));
             }
         }
         Ok(())
@@ -323,17 +316,15 @@ impl Ledger {
         (owner, band): (&str, Band),
         new: &NewQuota,
     ) -> Result<Answer, Refusal> {
-        if !name::is_label(owner) {
-            return Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug())));
-        }
+        check_owner(owner)?;
         if band == Band::Free {
             let hint =
                 "free tasks run in what others leave; set the quota of batch, production or monitoring";
-            return Err(Refusal::new("invalid", "the band free needs no quota", Some(hint)));
+            return Err(Refusal::invalid("the band free needs no quota").with_hint(hint));
         }
         if new.limits.is_empty() || new.limits.0.len() > MAX_RESOURCES {
             let message = format_args!("a quota names 1 to {MAX_RESOURCES} resources");
-            return Err(Refusal::new("invalid", message, Some("for instance cpu=20 memory=64GiB")));
+            return Err(Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB"));
         }
         if new.until_ms.is_some_and(|until| until <= self.clock_ms) {
             return Err(Refusal::invalid("this quota would end in the past"));
@@ -347,7 +338,7 @@ impl Ledger {
             new.limits.0.keys().find(is_unknown).filter(|_| !new.force && at.level >= ROLLBACK_LEVEL)
         {
             let message = format_args!("no node has the resource `{}`", name.escape_debug());
-            return Err(Refusal::new("invalid", message, Some("write cpu, memory or disk; or add --force")));
+            return Err(Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force"));
         }
         let short = band.is_prod().then(|| self.promised_without(owner, band)).and_then(|mut promised| {
             promised.add(&new.limits);
@@ -391,7 +382,7 @@ impl Ledger {
         let bands = self.quotas.get_mut(owner);
         if bands.and_then(|bands| bands.remove(&band)).is_none() {
             let message = format_args!("`{}` has no {band} quota", owner.escape_debug());
-            return Err(Refusal::new("not_found", message, Some("`covey quota ls` lists all")));
+            return Err(Refusal::not_found(message, "`covey quota ls` lists all"));
         }
         self.quotas.retain(|_, bands| !bands.is_empty());
         Ok(CHANGED)
@@ -399,11 +390,8 @@ impl Ledger {
 
     /// What the quotas of production and monitoring promise together.
     pub fn promised(&self) -> Resources {
-        let mut sum = Resources::default();
         let prod = self.quotas.values().flatten().filter(|(band, _)| band.is_prod());
-        prod.filter(|(_, quota)| !quota.has_expired(self.clock_ms))
-            .for_each(|(_, quota)| sum.add(&quota.limits));
-        sum
+        prod.filter(|(_, quota)| !quota.has_expired(self.clock_ms)).map(|(_, quota)| &quota.limits).sum()
     }
 
     fn promised_without(&self, owner: &str, band: Band) -> Resources {

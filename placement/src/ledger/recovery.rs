@@ -9,10 +9,7 @@ use alloc::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, Held, Ledger, Refusal,
-    apply::{CHANGED, Context, UNCHANGED},
-};
+use super::{Answer, Held, Ledger, Refusal, apply::Context};
 use crate::ids::{NodeId, Uid};
 
 /// The ledger level from which there are recoveries.
@@ -110,7 +107,7 @@ impl Recoveries {
     }
 
     /// Whether the ledger has had this job of another cell generation. If it lacks the job now, the job was deleted.
-    pub fn has_known(&self, job: Uid) -> bool {
+    pub(crate) fn has_known(&self, job: Uid) -> bool {
         self.known_jobs.contains(&job)
             || self.list.iter().any(|recovery| recovery.from == job.cell && job.index <= recovery.index)
     }
@@ -197,7 +194,7 @@ impl Ledger {
                 true
             }
         };
-        Ok(if changed { CHANGED } else { UNCHANGED })
+        Ok(Answer::done(changed))
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
     ids::{CellId, JobKey, Principal},
     job::{
         Job, Template,
+        document::task_tables,
         files::{SECRET_NAME_RULE, is_secret_name},
         name::is_label,
     },
@@ -106,14 +107,13 @@ impl Refusal {
     /// The secret does not exist.
     pub fn no_secret(key: &SecretKey) -> Refusal {
         let hint = format!("`covey secret set {key} < FILE` creates it");
-        Refusal::new("not_found", format_args!("there is no secret {key}"), Some(&hint))
+        Refusal::not_found(format_args!("there is no secret {key}"), &hint)
     }
 }
 
 /// Whether a job has the key `files` or `secrets`.
-pub(super) fn has_files(document: &Value) -> bool {
-    let mut tables = document["override"].as_array().into_iter().flatten().chain([&document["task"]]);
-    tables.any(|table| table.get("files").is_some() || table.get("secrets").is_some())
+fn has_files(document: &Value) -> bool {
+    task_tables(document).any(|table| table.get("files").is_some() || table.get("secrets").is_some())
 }
 
 /// The different templates of a job.
@@ -141,8 +141,7 @@ impl JobRecord {
         if self.is_ended() {
             return Vec::new();
         }
-        let from = self.open_update().map(|update| update.from);
-        let old = self.versions.iter().filter(|old| Some(old.version) == from);
+        let old = self.settled_record().into_iter();
         old.flat_map(|old| secrets_in(&old.document.value())).chain(secrets_in(&self.document)).collect()
     }
 
@@ -166,7 +165,7 @@ impl Ledger {
         let owner = &key.owner;
         if !is_label(owner) || !is_secret_name(&key.name) {
             let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
-            return Err(Refusal::new("invalid", message, Some(SECRET_NAME_RULE)));
+            return Err(Refusal::invalid(message).with_hint(SECRET_NAME_RULE));
         }
         if self.secrets.get(key).is_some_and(|old| old.sealed == *sealed) {
             return Ok(UNCHANGED);
@@ -178,14 +177,14 @@ impl Ledger {
             let most = MAX_OWNER_BYTES >> 20;
             let message =
                 format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
-            return Err(Refusal::new("over_quota", message, Some("`covey secret rm NAME` deletes one")));
+            return Err(Refusal::over_quota(message, "`covey secret rm NAME` deletes one"));
         }
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
         let (by, sealed) = (at.by.cloned(), sealed.clone());
         let record = SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed };
-        let own = Arc::make_mut(&mut self.secrets.0).entry(owner.clone()).or_default();
+        self.secrets.insert(key, record);
         // Tasks wait for the first version, so it restarts none.
-        if own.insert(key.name.clone(), Arc::new(record)).is_some() {
+        if version > 1 {
             self.restart_for(at, key);
         }
         Ok(CHANGED)
@@ -203,10 +202,7 @@ impl Ledger {
 
     pub(super) fn remove_secret(&mut self, key: &SecretKey) -> Result<Answer, Refusal> {
         if self.secrets.get(key).is_none() {
-            return Err(Refusal {
-                hint: Some("`covey secret ls` lists all".into()),
-                ..Refusal::no_secret(key)
-            });
+            return Err(Refusal::no_secret(key).with_hint("`covey secret ls` lists all"));
         }
         if let Some((job, _)) =
             self.jobs_of(&key.owner).find(|(_, job)| job.needed_secrets().contains(&key.name))

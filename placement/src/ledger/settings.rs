@@ -6,13 +6,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields,
-    apply::{CHANGED, UNCHANGED},
+    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields, apply::store,
 };
 
 /// Allowed values of `lost_after_ms`. Shorter ones would move tasks after each short network failure; longer ones are
 /// typing errors.
-pub const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
+const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
 /// With a shorter `recover_after_ms`, an election or the restart of an agent would lead to a recovery.
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 
@@ -29,7 +28,7 @@ pub struct Settings {
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "DomainSettings::is_empty")]
     pub domains: DomainSettings,
-    #[serde(skip_serializing_if = "BackupSettings::is_empty")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub backups: BackupSettings,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub alerts: Arc<AlertSettings>,
@@ -122,12 +121,6 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
-    pub(super) fn is_default(&self) -> bool {
-        *self == Settings::default()
-    }
-}
-
 impl Ledger {
     /// Changes the settings that are given.
     pub(super) fn set(
@@ -164,10 +157,6 @@ impl Ledger {
             brake_rate: node_loss.brake_rate.or(new.node_loss.brake_rate),
             rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),
         };
-        if new == self.settings {
-            return Ok(UNCHANGED);
-        }
-        self.settings = new;
-        Ok(CHANGED)
+        Ok(store(&mut self.settings, new))
     }
 }

@@ -12,11 +12,7 @@ use alloc::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Answer, Ledger, Member, Refusal,
-    apply::{CHANGED, UNCHANGED},
-    roster::no_node,
-};
+use super::{Answer, Ledger, Member, Refusal, apply::UNCHANGED, roster::no_node};
 use crate::{
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     job::Band,
@@ -25,8 +21,6 @@ use crate::{
     task::TaskSpec,
 };
 
-/// The ledger level from which there are workers.
-pub(super) const WORKER_LEVEL: u32 = 8;
 /// A node keeps the logs of so many ended runs.
 const MAX_ENDED: usize = 200;
 /// Beyond so many jobs with volumes on one worker, those that were deleted are forgotten.
@@ -178,7 +172,7 @@ impl Member {
 
 impl Ledger {
     /// Whether a node is a worker, or was one when it was removed. None: this ledger does not know the node.
-    pub fn knows_worker(&self, node: NodeId) -> Option<bool> {
+    fn knows_worker(&self, node: NodeId) -> Option<bool> {
         let removed = || self.removed.contains(&node).then(|| self.entrusted.contains_key(&node));
         self.roster.get(&node).map(|member| member.worker.is_some()).or_else(removed)
     }
@@ -207,10 +201,8 @@ impl Ledger {
                 member.leaving = true;
             }
             (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
-                return Err(Refusal::conflict(
-                    format_args!("{} is the placer", old.name),
-                    "repeat the command",
-                ));
+                let message = format_args!("{} is the placer", old.name);
+                return Err(Refusal::conflict(message, "repeat the command"));
             }
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
@@ -259,7 +251,7 @@ impl Ledger {
         if member != old {
             self.roster.insert(node, member);
         }
-        Ok(if is_same { UNCHANGED } else { CHANGED })
+        Ok(Answer::done(!is_same))
     }
 
     fn check_other_full_node(&self, node: NodeId) -> Result<(), Refusal> {
