@@ -62,7 +62,6 @@ pub use alerts::{
     ActiveRule, Alert, AlertKey, AlertSettings, AlertState, DeliveryFailure, Episode, Monitoring,
     PendingAlert, Receiver, RuleSource, Subject,
 };
-
 pub use answer::{Access, Answer, AnsweredRequest, Refusal};
 pub use backups::{BackupSettings, BackupStep, BackupStore, SnapshotSchedule};
 pub use bounds::{NewBounds, Share};
@@ -73,7 +72,6 @@ pub use domains::{
 };
 pub use freeze::{Asked, Freeze};
 pub use held::{Held, HeldChange, Item, Surplus};
-
 pub use index::JobIndex;
 pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};

@@ -45,6 +45,7 @@ pub use file::LedgerFile;
 pub use generation::Halted;
 pub use handle::{LedgerHandle, ProposeError, Role};
 pub use log::RaftLog;
+use network::no_transport;
 pub use network::{RaftTransport, RpcFuture, SendRpc, VoterUnreachable};
 pub use newer_copy::NewerCopy;
 pub use responses::{ResponseTracker, track_responses};

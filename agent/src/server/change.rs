@@ -67,16 +67,9 @@ async fn execute(
 ) -> Result<Value, ForwardError> {
     let images = images.cloned().unwrap_or_default();
     match call {
-        &ChangeCall::Run {
-            ref document,
-            ref owner,
-            create,
-            read,
-            keep_images,
-            keep_origin,
-            again,
-            force,
-        } => {
+        ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
+            let (create, read, again, force) = (*create, *read, *again, *force);
+            let (keep_images, keep_origin) = (*keep_images, *keep_origin);
             let wish = Wish { owner: owner.as_ref(), create, read, keep_images, keep_origin, again, force };
             run(services, stamp, document, wish, images).await
         }

@@ -36,7 +36,6 @@ pub use self::files::MAX_FILES;
 pub use self::hidden::CONTENT_KEYS;
 pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
-
 use self::task::template;
 pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 use super::{

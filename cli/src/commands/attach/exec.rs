@@ -1,8 +1,8 @@
 //! `covey exec`.
 
 use std::{
-    env,
-    io::{self, IsTerminal, Read, Write},
+    env, fs,
+    io::{self, Read, Write},
     thread,
     time::Duration,
 };
@@ -31,10 +31,10 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     let TaskName { job, index } = task::running(args.target, session).await?;
     let mut env: std::collections::BTreeMap<String, String> =
         args.env.into_iter().map(|variable| (variable.0, variable.1)).collect();
-    // A terminal would change the bytes of a file or pipe, and take some of them for Ctrl-C.
-    let tty = args.tty && io::stdin().is_terminal();
+    // A terminal would change the bytes of a file, and take some of them for Ctrl-C. Through a pipe, a program may be typing.
+    let tty = args.tty && !fs::metadata("/proc/self/fd/0").is_ok_and(|input| input.is_file());
     if args.tty && !tty {
-        say!("note: -t has no effect, since standard input is not a terminal");
+        say!("note: -t has no effect, since standard input is a file");
     }
     if tty && let Ok(term) = env::var("TERM") {
         env.entry("TERM".to_owned()).or_insert(term);

@@ -64,8 +64,12 @@ fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
     let table = f.table(&SIGNAL)?;
     let of = match (table.get("pressure"), table.get("http")) {
         (Some(f), None) => {
-            let resources = [("cpu", PressureResource::Cpu), ("memory", PressureResource::Memory), ("io", PressureResource::Io)];
-SignalSource::Pressure { pressure: f.one_of(&resources)? }
+            let resources = [
+                ("cpu", PressureResource::Cpu),
+                ("memory", PressureResource::Memory),
+                ("io", PressureResource::Io),
+            ];
+            SignalSource::Pressure { pressure: f.one_of(&resources)? }
         }
         (None, Some(f)) => SignalSource::Metric {
             http: path(&f)?,
