@@ -97,7 +97,7 @@ fn with_harmless_suggestions(mut error: clap::Error) -> clap::Error {
 }
 
 /// What people try who know other tools, and what it is called here.
-const USUAL_VERBS: [(&[&str], &str); 11] = [
+const USUAL_VERBS: [(&[&str], &str); 17] = [
     (&["ps", "ls", "list", "get", "status"], "jobs"),
     (&["describe", "inspect"], "job NAME"),
     (&["apply", "deploy", "submit", "create", "update"], "run FILE"),
@@ -106,6 +106,12 @@ const USUAL_VERBS: [(&[&str], &str); 11] = [
     (&["volumes"], "volume ls"),
     (&["users"], "user ls"),
     (&["node ls", "node list"], "nodes"),
+    (&["node add", "node join"], "init', which prints the line for the new machine, or 'covey join --help"),
+    (&["node drain", "cordon"], "drain NODE"),
+    (&["node label"], "label NODE KEY=VALUE"),
+    (&["backup", "backups"], "volume backup JOB/INDEX', or for jobs and settings 'covey snapshot save"),
+    (&["restore"], "volume restore JOB/INDEX', or for jobs and settings 'covey snapshot restore"),
+    (&["domain", "domains", "ingress"], "set JOB domain=NAME"),
     (&["user add", "user create"], "token --role user --name NAME"),
     (&["whoami", "logout"], "context --help"),
     (&["version"], "--version"),

@@ -35,6 +35,7 @@ pub use self::alerts::alert_findings;
 pub(crate) use self::alerts::failing_receivers;
 pub use self::backups::without_store;
 pub(crate) use self::brake::brake_text;
+pub(crate) use self::domains::failing_domains;
 pub use self::open_ports::open_jobs;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;

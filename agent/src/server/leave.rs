@@ -58,8 +58,7 @@ pub(super) async fn leave(
     // votes.
     insist(services, request, "vote", drain(true)).await?;
     if services.cell.ledger.voters().contains(&me) {
-        out.send(&Reply::Progress { what: "its vote goes to another node".into(), done: 0, total: 1 })
-            .await?;
+        out.send(&Reply::Progress { what: "votes handed over".into(), done: 0, total: 1 }).await?;
     }
     if let Err(refusal) = hand_over(services, me).await {
         insist(services, request, "vote-kept", drain(false)).await?;

@@ -170,7 +170,7 @@ pub(crate) struct Label {
 /// same. `covey undrain` cancels the drain and its deadline.
 ///
 /// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. One with data in a volume
-/// waits for this node.
+/// waits for this node: `covey volume move` takes it to another one with its data.
 ///
 /// A node that is a voter keeps its vote if no other node can take it; the command then says what shutting the node down would
 /// mean.

@@ -77,6 +77,7 @@ fn begun(done: &Drained, waits: bool) -> String {
     text.extend(done.next_loss.iter().map(|next_loss| format!("note: {}\n", printable(next_loss))));
     text.extend(done.drain.iter().map(|drain| drain_notes(&done.name, drain)));
     if done.drain.as_ref().is_some_and(|drain| drain.deadline.is_none() && !drain.blocked.is_empty()) {
+        text += "`covey volume move JOB/INDEX NODE` moves a task that has volumes, with its data\n";
         text += &format!("`covey drain {name} --deadline 10m` stops what has not moved by then\n");
     }
     if !waits {

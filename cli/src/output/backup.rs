@@ -196,7 +196,7 @@ pub(crate) fn restore_plan(
     if !plan.with_volumes.is_empty() {
         let jobs = named(&plan.with_volumes);
         lines.push(format!(
-            "note: volumes that no node has start empty; run `covey volume restore` first for {jobs}"
+            "note: jobs with volumes: {jobs}; unless a node has their data, as after `covey volume restore`, they start empty"
         ));
     }
     lines.iter().fold(title(snapshot), |all, line| all + &paragraph(line))

@@ -121,6 +121,12 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         let labels: Vec<String> = job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         text.push_str(&paragraph(&format!("labels: {}", printable(&labels.join(" ")))));
     }
+    let domain = &details.document["domain"];
+    let routes = domain.as_array().map_or(std::slice::from_ref(domain), Vec::as_slice);
+    let routes: Vec<&str> = routes.iter().filter_map(|route| route.as_str()).collect();
+    if !routes.is_empty() {
+        text.push_str(&paragraph(&format!("domain: {}", printable(&routes.join(" ")))));
+    }
     for why in job.excluded.iter().filter(|_| job.count > 0) {
         text.push_str(&paragraph(&format!("not on all nodes: {}", printable(why))));
     }

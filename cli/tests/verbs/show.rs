@@ -46,6 +46,16 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
 }
 
 #[test]
+fn a_job_shows_its_domains() {
+    for domain in [json!("a.org"), json!(["a.org", "b.org/api"])] {
+        let expected = if domain.is_array() { "\ndomain: a.org b.org/api\n" } else { "\ndomain: a.org\n" };
+        let details = json!({"name": "web", "document": {"domain": domain}});
+        let done = FakeAgent::new(move |_, _| vec![item(details.clone()), end()]).covey(&["job", "web"]);
+        assert!(done.out.contains(expected), "{done:?}");
+    }
+}
+
+#[test]
 fn values_of_variables_are_hidden_unless_asked_for() {
     let document = json!({"name": "web", "task": {"image": "a:1", "env": {"PASSWORD": "secret"}}});
     let version = json!({"version": 1, "document": document.clone()});
@@ -205,6 +215,8 @@ fn a_mistyped_verb_never_leads_to_one_that_stops_or_deletes() {
     let said = |args: &[&str]| fake.covey(args).err;
     assert!(said(&["job5"]).contains("'jobs'"), "{}", said(&["job5"]));
     assert!(said(&["user", "add", "ann"]).contains("try 'covey token --role user"));
+    assert!(said(&["backup"]).contains("try 'covey volume backup JOB/INDEX', or for jobs"));
+    assert!(said(&["node", "drain", "h1"]).contains("try 'covey drain NODE'"));
     assert!(said(&["node", "h1"]).contains("'covey events --about h1'"));
     assert!(said(&["usage", "web"]).contains("try 'covey usage --by job'"));
     assert!(said(&["jobs", "web"]).contains("try 'covey job web'"));

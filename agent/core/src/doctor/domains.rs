@@ -1,12 +1,28 @@
 //! Findings about domains: why one has no HTTPS, or soon will have none.
 
-use placement::ledger::JobRoute;
+use placement::ledger::{JobRoute, Ledger};
 
 use super::{Finding, approximate_duration, finding, note};
 use crate::domains::{Domains, orders, proxy};
 
 const IMAGE_HINT: &str =
     "covey events --kind warning says why; for another image: covey cell set proxy-image=IMAGE";
+
+/// The problems that the ledger alone shows. Tasks of the proxy that are not ready are a problem of its job.
+pub(crate) fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+    let known = Domains {
+        routes: ledger.routes(),
+        records: ledger.domains.clone(),
+        settings: ledger.settings.domains.clone(),
+        proxy: ledger.jobs.get(&proxy::key()).cloned(),
+        ready_proxies: u32::MAX,
+        ..Domains::default()
+    };
+    let mut found = Vec::new();
+    domains(&known, now_ms, &mut found);
+    found.retain(|finding| finding.severity.is_problem());
+    found
+}
 
 pub(super) fn domains(domains: &Domains, now_ms: u64, found: &mut Vec<Finding>) {
     let names = domains.names();

@@ -81,7 +81,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
             name(),
             format!("the disk of {} has {free} left", node.name),
             "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote",
-            "free space on the file system with its data directory: covey image rm, logs of other programs",
+            "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes",
         ));
     }
     let behind = facts.newest_ledger_index().saturating_sub(node.applied);
@@ -121,7 +121,8 @@ pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> O
         by.iter().map(|(version, nodes)| format!("{version} on {}", list(nodes))).collect();
     let text = format!("versions differ: {}", each.join("; "));
     let means = "this is normal during an upgrade of the cell, node by node";
-    (by.len() > 1).then(|| note("versions", Vec::new(), text, means, "finish the upgrade"))
+    let hint = "covey upgrade BINARY, or install the newer package on the other nodes";
+    (by.len() > 1).then(|| note("versions", Vec::new(), text, means, hint))
 }
 
 /// The agents' own warnings. Nodes with the same warning share one finding.

@@ -94,7 +94,7 @@ pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
                 vec![name.clone()],
                 format!("{name} is up but does not report to the placer {}", placer.name),
                 "after a while it counts as gone, and its tasks are also started on other nodes",
-                "check its agent's log and whether the placer reaches it; then restart its agent",
+                "after the start of an agent, check again in a moment; else check its agent's log and whether the placer reaches it; then restart its agent",
             ));
         }
     }

@@ -62,6 +62,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.brake());
     found.extend(cell.freeze());
     found.extend(cell.receivers());
+    found.extend(cell.domains());
     found
 }
 
@@ -150,6 +151,9 @@ impl Cell<'_> {
         cause += "; running tasks continue, but the cell takes no changes and places no tasks";
         let mut found = Found::new(Broken, kind, subject.into(), cause);
         found.fix("covey doctor", "shows which voters to bring back, and why they do not answer");
+        if kind == ProblemKind::NoMajority {
+            found.fix("covey recover", "on a voter that is left, and only if the others never come back");
+        }
         // Only a placer can tell a task that waits from one that runs on a silent node.
         if let Some((job, _)) = self.add_silent(&mut found, silent) {
             let (key, tasks) = (&job.wanted.key, counted(found.problem.tasks as usize, "task"));
@@ -232,6 +236,11 @@ impl Cell<'_> {
             Found { nodes, ..Found::new(Waiting, ProblemKind::DrainBlocked, String::new(), cause) };
         (found.problem.subject, found.problem.tasks) = (self.subject(&found.nodes), stuck.len() as u32);
         found.jobs = stuck.iter().map(|(_, _, copy, _)| copy.key.uid).collect();
+        let mut obstacles = blocked.get(&copy.key)?.iter();
+        if obstacles.any(|obstacle| matches!(obstacle.reason, Infeasible::Volume { .. })) {
+            let command = format!("covey volume move {}/{} NODE", copy.job, copy.key.index);
+            found.fix(command, "moves the task with its data");
+        }
         if node.drain_deadline_ms.is_none() {
             found.fix(format!("covey drain {} --deadline 10m", node.name), "then stops what has not moved");
         }
@@ -293,6 +302,14 @@ impl Cell<'_> {
         doctor::failing_receivers(&self.seen.ledger, self.seen.now.wall_ms).into_iter().map(|finding| {
             let mut found = Found::new(Waiting, ProblemKind::Finding, "receivers".into(), finding.text);
             found.fix("covey alert ls", "shows the receivers, and the alerts that wait for them");
+            found
+        })
+    }
+
+    fn domains(&self) -> impl Iterator<Item = Found> {
+        doctor::failing_domains(&self.seen.ledger, self.seen.now.wall_ms).into_iter().map(|finding| {
+            let mut found = Found::new(Waiting, ProblemKind::Finding, "domains".into(), finding.text);
+            found.fix("covey doctor", finding.hint);
             found
         })
     }

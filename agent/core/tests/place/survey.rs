@@ -264,6 +264,29 @@ fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
 }
 
 #[test]
+fn a_drain_that_waits_for_a_volume_names_the_command_that_moves_it() {
+    let mut cell = Cell::new(2);
+    cell.submit("db", 1, "1", json!({"task": {"volumes": [{"name": "data", "path": "/data"}]}}));
+    let node = cell.change("db", 0, |_, _| {});
+    cell.entry(Command::Drain { node, on: true, leaves: false });
+    assert!(cell.only_problem().ends_with("=> covey volume move ann/db/0 NODE"));
+}
+
+#[test]
+fn a_domain_without_a_proxy_is_a_problem() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 1, "1", json!({"domain": "example.org", "task": {"ports": ["http"]}}));
+    assert!(cell.only_problem().starts_with("waiting domains, 0 tasks: the proxy root/covey-proxy is not"));
+}
+
+#[test]
+fn a_lost_majority_names_the_recovery() {
+    let mut cell = Cell::new(3);
+    cell.without_placer(1);
+    assert_eq!(cell.survey().problems(ALL).items[0].fixes[1].command, "covey recover");
+}
+
+#[test]
 fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
     let mut cell = Cell::new(3);
     cell.submit("web", 3, "2", json!({}));

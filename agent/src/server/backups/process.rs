@@ -114,7 +114,9 @@ pub(super) async fn run(
     };
     let hint = match code {
         "unreachable" => Some("earlier backups are unchanged; repair the store, and repeat the command"),
-        "invalid" => Some("covey volume store set --help"),
+        "invalid" => {
+            Some("a directory must exist on all nodes; `covey volume store set --help` has the details")
+        }
         "not_found" => Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"),
         _ => None,
     };
