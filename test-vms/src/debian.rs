@@ -155,6 +155,26 @@ pub fn cache() -> PathBuf {
     }
 }
 
+/// The root directory of a minimal Debian 12, made once. Its systemd 252 is older than `DelegateSubgroup=`, and still has cgroup v1.
+///
+/// # Errors
+/// When `debootstrap` or the archive is not available.
+pub fn bookworm() -> Result<PathBuf> {
+    let root = cache().join("bookworm-systemd-1");
+    let lock = fs::create_dir_all(cache()).and_then(|()| File::create(root.with_extension("lock")));
+    let _lock = lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(Error::file("lock", &root))?;
+    if !root.exists() {
+        // As on a new machine, it has no package lists. In an emulator, reading them would take most of the time.
+        let script = r#"
+            rm -rf --one-file-system "$0.part"
+            /usr/sbin/debootstrap --variant=minbase --include=systemd-sysv,nftables bookworm "$0.part"
+            rm -rf "$0.part"/var/lib/apt/lists/* "$0.part"/var/cache/apt/archives/*.deb
+            mv "$0.part" "$0""#;
+        output_of(Command::new("sh").args(["-ec", script]).arg(&root))?;
+    }
+    Ok(root)
+}
+
 /// The package that a meta-package currently depends on.
 ///
 /// # Errors

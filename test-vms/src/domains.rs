@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::Error;
 use crate::debian::{PackageSet, with_dependencies};
 use crate::error::output_of;
 use crate::https::Client;
-use crate::image::ImageBuilder;
+use crate::image::{ImageBuilder, ImageLayout};
 use crate::lab::{self, Lab, Result};
 use crate::steady_load::enter_network;
 
@@ -26,12 +26,11 @@ const FILE_CAPABILITY: &str = "0x0100000200040000000000000000000000000000";
 pub const ACME_HOST: &str = "h1";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Loads the Caddy of trixie-backports into the cell, under the name of the official image, and makes it the proxy's. Debian 12's
-/// is too old.
+/// The Caddy of trixie-backports, under the name of the official image. Debian 12's is too old.
 ///
 /// # Errors
-/// When the package is not available, or the cell refuses the image.
-pub fn load_caddy(lab: &Lab) -> Result<()> {
+/// When the package is not available.
+pub fn caddy_image() -> Result<ImageLayout> {
     let set = PackageSet::of_suite("caddy-1", &[("caddy", "version")], "trixie-backports", &["caddy"])?;
     let root = tempfile::tempdir().map_err(failed)?;
     let copy = r#"cd "$1"; chmod 755 .; install -D "$0" usr/bin/caddy; cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') ."#;
@@ -42,7 +41,15 @@ pub fn load_caddy(lab: &Lab) -> Result<()> {
             .args(["-n", "security.capability", "-v", FILE_CAPABILITY])
             .arg(root.path().join("usr/bin/caddy")),
     )?;
-    let image = ImageBuilder::new(CADDY, json!({})).dir(root.path()).finish();
+    Ok(ImageBuilder::new(CADDY, json!({})).dir(root.path()).finish())
+}
+
+/// Loads [`caddy_image`] into the cell, and makes it the proxy's.
+///
+/// # Errors
+/// When the package is not available, or the cell refuses the image.
+pub fn load_caddy(lab: &Lab) -> Result<()> {
+    let image = caddy_image()?;
     lab.covey(ACME_HOST, &["image", "load", &image.path().display().to_string(), "--name", CADDY])?;
     lab.covey(ACME_HOST, &["cell", "set", &format!("proxy-image={CADDY}")]).map(drop)
 }
@@ -67,6 +74,16 @@ impl Pebble {
     /// # Errors
     /// When the package is not available, or the server does not start.
     pub fn start(lab: &Lab, names: &[(&str, &str)]) -> Result<(Self, Client)> {
+        let (running, client, [server, authority]) = Self::serve(lab, names)?;
+        lab.covey(ACME_HOST, &["cell", "set", &server, &authority])?;
+        Ok((running, client))
+    }
+
+    /// The same without a cell. Also returns the settings that a cell needs for it.
+    ///
+    /// # Errors
+    /// As [`Pebble::start`].
+    pub fn serve(lab: &Lab, names: &[(&str, &str)]) -> Result<(Self, Client, [String; 2])> {
         let set = PackageSet::get("pebble-1", &[], &|| with_dependencies("pebble"))?;
         let (dir, at) = (lab::directory(lab.name()), address(lab, ACME_HOST, 14000)?);
         let write = |name: &str, text: &str| {
@@ -80,8 +97,7 @@ impl Pebble {
             "listenAddress": at, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
             "certificate": certificate, "privateKey": write("pebble.key", &own.signing_key.serialize_pem())?,
         }});
-        let line = |(name, host): &(&str, &str)| Ok(format!("{} {name}\n", address(lab, host, 0)?.ip()));
-        let hosts = write("pebble.hosts", &names.iter().map(line).collect::<Result<String>>()?)?;
+        let hosts = write_names(lab, names)?;
         let mut pebble = lab.exec(ACME_HOST, "unshare")?;
         pebble.args(["--mount", "sh", "-ec", r#"mount --bind "$0" /etc/hosts; exec "$1" -config "$2""#]);
         pebble.args([hosts, set.root.join("usr/bin/pebble"), write("pebble.json", &config.to_string())?]);
@@ -89,19 +105,36 @@ impl Pebble {
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         let running = Self(pebble.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(failed)?);
         let client = root(lab, management, &own.cert.pem())?;
-        set_acme(lab, at, &certificate)?;
-        Ok((running, client))
+        Ok((
+            running,
+            client,
+            [format!("acme=https://{at}/dir"), format!("acme-ca={}", certificate.display())],
+        ))
+    }
+
+    /// Lets the names lead to other hosts. The server notices that within five seconds.
+    ///
+    /// # Errors
+    /// When the lab has no such host.
+    pub fn lead(&self, lab: &Lab, names: &[(&str, &str)]) -> Result<()> {
+        write_names(lab, names).map(drop)
     }
 }
 
-fn set_acme(lab: &Lab, at: SocketAddr, certificate: &Path) -> Result<()> {
-    let settings = [format!("acme=https://{at}/dir"), format!("acme-ca={}", certificate.display())];
-    lab.covey(ACME_HOST, &["cell", "set", &settings[0], &settings[1]]).map(drop)
+/// Writes the server's `/etc/hosts`.
+fn write_names(lab: &Lab, names: &[(&str, &str)]) -> Result<PathBuf> {
+    let line = |(name, host): &(&str, &str)| Ok(format!("{} {name}\n", address(lab, host, 0)?.ip()));
+    let (path, text) = (
+        lab::directory(lab.name()).join("pebble.hosts"),
+        names.iter().map(line).collect::<Result<String>>()?,
+    );
+    fs::write(&path, text).map_err(Error::file("write", &path))?;
+    Ok(path)
 }
 
 /// Waits until the server answers, and returns a client that trusts its root.
 fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
-    let (inside, client) = (lab.agent_pid(ACME_HOST)?.unwrap_or(0), Client::trusting(own).map_err(failed)?);
+    let (inside, client) = (lab.holder_pid(ACME_HOST)?, Client::trusting(own).map_err(failed)?);
     let asked = spawn(move || {
         enter_network(inside)?;
         let until = Instant::now() + START_TIMEOUT;

@@ -227,6 +227,15 @@ impl Lab {
         Ok(self.running_host(&self.state()?, host)?.agent_pid())
     }
 
+    /// The PID of a process that has a host's namespaces as long as it is powered on.
+    ///
+    /// # Errors
+    /// When there is no such host, or it is powered off.
+    pub fn holder_pid(&self, host: &str) -> Result<i32> {
+        let holder = self.running_host(&self.state()?, host)?.namespaces.holder();
+        holder.ok_or_else(|| Error::PoweredOff(host.to_owned()))
+    }
+
     /// All processes of a host. For a virtual machine these are the emulator and virtiofsd.
     ///
     /// # Errors

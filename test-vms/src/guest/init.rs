@@ -47,6 +47,13 @@ pub(crate) struct Settings {
 /// Sets up the virtual machine whose files are in `host` and serves the lab's requests. Returns only on failure, which
 /// powers the machine off.
 pub fn init(host: &Path) -> ExitCode {
+    // Only the initramfs of a host with Debian writes this unit.
+    if Path::new("/etc/systemd/system/lab.service").exists() && host.join("debian").exists() {
+        if let Err(why) = serve_under_systemd(host) {
+            println!("covey-lab: cannot start the guest: {why}");
+        }
+        return ExitCode::FAILURE;
+    }
     if std::process::id() != 1 {
         eprintln!("covey-lab: `guest` only works as the first process of a virtual machine");
         return ExitCode::from(2);
@@ -63,6 +70,18 @@ pub fn init(host: &Path) -> ExitCode {
 
 enum Never {}
 
+/// systemd has set up all but the network.
+fn serve_under_systemd(host: &Path) -> io::Result<()> {
+    fs::create_dir_all(EXEC_CGROUP)?;
+    serve(&set_up_network(&read_settings(host)?)?);
+    Ok(())
+}
+
+fn read_settings(host: &Path) -> io::Result<Settings> {
+    let path = host.join(SETTINGS_FILE);
+    Ok(serde_json::from_slice(&fs::read(&path).map_err(with_path(&path))?)?)
+}
+
 fn prepare(host: &Path) -> io::Result<Settings> {
     use MsFlags as Ms;
     let plain = Ms::MS_NOSUID | Ms::MS_NODEV | Ms::MS_NOEXEC;
@@ -78,8 +97,7 @@ fn prepare(host: &Path) -> io::Result<Settings> {
     }
     let _ = std::os::unix::fs::symlink("/proc/self/fd", "/dev/fd");
 
-    let settings = fs::read(host.join(SETTINGS_FILE)).map_err(with_path(&host.join(SETTINGS_FILE)))?;
-    let settings: Settings = serde_json::from_slice(&settings)?;
+    let settings = read_settings(host)?;
     mount_at("/dev/vda", &settings.data, "ext4", Ms::empty(), "prjquota")?;
     let none = None::<&str>;
     mount(Some(&settings.names), "/etc/hosts", none, Ms::MS_BIND, none)?;

@@ -1,6 +1,11 @@
 //! Hosts on which covey can be installed.
 
-use super::{Lab, Result};
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use super::{Lab, Limits, Result};
+use crate::Error;
 use crate::error::output_of;
 
 /// `$1` is the host's disk. It becomes the data directory, which cannot be on an overlay.
@@ -18,6 +23,41 @@ const SCRIPT: &str = r#"
     mount --bind /run/changes/disk /var/lib/covey"#;
 
 impl Lab {
+    /// Adds a host without covey. With `debian` it is a virtual machine that boots a copy of that directory with its systemd,
+    /// and has this machine's files in `/machine`. Otherwise it has [its own files](Lab::give_own_files). Hosts that boot
+    /// later get these limits too.
+    ///
+    /// # Errors
+    /// When the host exists, or cannot be created.
+    pub fn add_bare_host(&self, host: &str, limits: Limits, debian: Option<&Path>) -> Result<()> {
+        let (lock, mut state) = self.lock_state()?;
+        state.limits = limits;
+        self.files.save(&state)?;
+        drop(lock);
+        let Some(root) = debian else {
+            return self.create_host(host, false).and_then(|()| self.give_own_files(host));
+        };
+        let (dir, disk) = (self.dir(host), self.dir(host).join("disk"));
+        let created = fs::create_dir(&dir)
+            .and_then(|()| fs::write(dir.join("debian"), ""))
+            .and_then(|()| File::create(&disk)?.set_len(limits.disk_bytes));
+        created.map_err(Error::file("create", &disk))?;
+        let mut mke2fs = Command::new("mke2fs");
+        mke2fs.args([
+            "-q",
+            "-F",
+            "-t",
+            "ext4",
+            "-m",
+            "0",
+            "-E",
+            "lazy_itable_init=1,lazy_journal_init=1",
+            "-d",
+        ]);
+        output_of(mke2fs.arg(root).arg(&disk))?;
+        self.create_host(host, true)
+    }
+
     /// Gives a host without an agent its own `/etc`, `/usr` and `/var`: it sees the files of this machine, and its changes end
     /// when it is powered off. It has no systemd.
     ///

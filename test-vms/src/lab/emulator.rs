@@ -73,10 +73,24 @@ pub const MODULES: [&str; 28] = [
     "sch_tbf",
 ];
 
+/// A host with the file `debian` in its directory boots its own disk. There the guest's server is a service of systemd, and
+/// borrows `ip` from this machine.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mount -t devtmpfs dev /dev
 for module in /modules/*; do /bin/busybox insmod $module || echo "cannot load $module"; done
 /bin/busybox mount -t virtiofs machine /root || echo "cannot mount the machine's files"
+if [ -e "/root$COVEY_HOST/debian" ]; then
+  export PATH=/bin; /bin/busybox --install -s /bin
+  until [ -b /dev/vda ]; do sleep 0.1; done
+  mkdir /disk; mount -t ext4 /dev/vda /disk; mkdir -p /disk/machine /disk/var/lib/covey-lab
+  mount --bind /root/var/lib/covey-lab /disk/var/lib/covey-lab; mount --move /root /disk/machine; mount --move /dev /disk/dev
+  basename "$COVEY_HOST" > /disk/etc/hostname; ln -sf "$COVEY_HOST/../hosts" /disk/etc/hosts
+  printf '#!/bin/sh\nexec chroot /machine ip "$@"\n' > /disk/usr/sbin/ip; chmod +x /disk/usr/sbin/ip
+  printf '[Service]\nExecStart=/machine%s guest %s\nStandardOutput=journal+console\n' \
+    "$(readlink "/disk$COVEY_HOST/lab")" "$COVEY_HOST" > /disk/etc/systemd/system/lab.service
+  ln -sf ../lab.service /disk/etc/systemd/system/multi-user.target.wants/
+  exec switch_root /disk /sbin/init
+fi
 /bin/busybox mount --move /dev /root/dev
 exec /bin/busybox switch_root /root "$COVEY_HOST/lab" guest "$COVEY_HOST"
 "#;

@@ -7,7 +7,7 @@ use placement::{
     ids::NodeId,
     job::Band,
     ledger::{Command, UpdateVerb},
-    node::{NodeFinding, Severity},
+    node::{IndexVolumes, NodeFinding, Severity},
     resources::Resources,
     task::{Cause, Exit},
 };
@@ -267,7 +267,10 @@ fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
 fn a_drain_that_waits_for_a_volume_names_the_command_that_moves_it() {
     let mut cell = Cell::new(2);
     cell.submit("db", 1, "1", json!({"task": {"volumes": [{"name": "data", "path": "/data"}]}}));
-    let node = cell.change("db", 0, |_, _| {});
+    let node = cell.change("db", 0, |node, _| {
+        let held = IndexVolumes { names: ["data".to_owned()].into(), ..IndexVolumes::default() };
+        node.info.volumes.insert("ann/db".into(), [(0, held)].into());
+    });
     cell.entry(Command::Drain { node, on: true, leaves: false });
     assert!(cell.only_problem().ends_with("=> covey volume move ann/db/0 NODE"));
 }
