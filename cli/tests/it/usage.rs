@@ -140,7 +140,8 @@ fn recommended_limits_are_set_in_place_and_the_history_survives_a_restart() {
     let early = node.json(&["advise", "--json"]);
     assert_eq!(early["items"][0]["advice"], "not_enough_history", "{early}");
     let began = Instant::now();
-    while advice(&node)["advice"] != "lower" {
+    // The advice for memory depends on how much of the program's file the kernel has in its cache.
+    while !["lower", "change"].iter().any(|word| advice(&node)["advice"] == *word) {
         assert!(began.elapsed() < TIMEOUT, "{}", advice(&node));
         sleep(Duration::from_millis(200));
     }

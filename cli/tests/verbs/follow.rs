@@ -18,9 +18,14 @@ fn err(run: &str, offset: u64, text: &str) -> Step {
     log(run, LogStream::Stderr, offset, text)
 }
 
+/// `script` answers the n-th request for the log. Before them, the command reads the task to learn of a freeze.
+fn with_log(script: impl Fn(usize) -> Vec<Step> + Send + 'static) -> FakeAgent {
+    FakeAgent::new(move |n, _| n.checked_sub(1).map_or_else(|| vec![item(json!({})), end()], &script))
+}
+
 #[test]
 fn stdout_and_stderr_are_printed_separately_and_unchanged() {
-    let fake = FakeAgent::new(|_, _| {
+    let fake = with_log(|_| {
         let bytes = vec![0xff, b'\n'];
         let (run, text) = ("r0".to_owned(), "\u{fffd}\n".to_owned());
         let raw =
@@ -31,7 +36,7 @@ fn stdout_and_stderr_are_printed_separately_and_unchanged() {
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(0), &b"one\n\xff\n"[..]));
     assert_eq!(output.stderr, b"oh\nno\n");
     let calls = fake.calls();
-    let [Call::Logs { index: 0, follow: false, previous: true, tail: Some(7), from: None, .. }] = &calls[..]
+    let [Call::Logs { index: 0, follow: false, previous: true, tail: Some(7), from: None, .. }] = &calls[1..]
     else {
         panic!("{calls:?}")
     };
@@ -39,7 +44,7 @@ fn stdout_and_stderr_are_printed_separately_and_unchanged() {
 
 #[test]
 fn a_follower_neither_loses_nor_repeats_a_line_over_restarts() {
-    let fake = FakeAgent::new(|n, _| match n {
+    let fake = with_log(|n| match n {
         0 => vec![out("r0", 100, "one\ntwo\n"), err("r0", 7, "oh\n"), Step::Restart],
         // The agent may start a little before the requested position, at the beginning of a segment.
         1 => vec![out("r0", 104, "two\nthree\n"), err("r0", 7, "oh\n"), out("r1", 0, "four\n")],
@@ -52,6 +57,7 @@ fn a_follower_neither_loses_nor_repeats_a_line_over_restarts() {
     let places: Vec<_> = fake
         .calls()
         .into_iter()
+        .skip(1)
         .map(|call| match call {
             Call::Logs { from, .. } => from,
             other => panic!("{other:?}"),
@@ -103,7 +109,7 @@ fn an_unknown_task_is_an_error() {
 
 #[test]
 fn a_closed_pipe_ends_the_command_without_an_error() {
-    let fake = FakeAgent::new(|_, _| (0..1000).map(|n| out("r0", n * 2, "y\n")).collect());
+    let fake = with_log(|_| (0..1000).map(|n| out("r0", n * 2, "y\n")).collect());
     let mut child = fake.spawn(&["logs", "-f", "web/0"]);
     drop(child.stdout.take());
     let done = Finished::of(child.wait_with_output().unwrap());
