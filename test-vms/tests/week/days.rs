@@ -301,9 +301,9 @@ impl Week<'_> {
         self.admin("covey label h9 db=yes");
         self.load_images();
         self.admin("covey volume store set $PWD/store --password-file password");
-        self.admin("covey snapshot restore --stored --passphrase-file password --dry-run");
+        self.admin("covey snapshot restore --stored --password-file password --dry-run");
         self.admin("covey volume restore shop-db/0 --on h9");
-        self.admin("covey snapshot restore --stored --passphrase-file password --yes");
+        self.admin("covey snapshot restore --stored --password-file password --yes");
         self.wait_services();
         self.wait_https("h8");
         self.orders.assert_none_is_lost(self.team, "h8");

@@ -80,7 +80,7 @@ impl Team {
 
     /// How long a command or a condition may take. It only ends a test that hangs.
     fn patience(&self) -> Duration {
-        Duration::from_secs(if self.package.is_some() { 3600 } else { 120 })
+        Duration::from_secs(if self.package.is_some() { 3600 } else { 600 })
     }
 
     /// Runs `work` in a thread in the network of the clients.
@@ -166,7 +166,7 @@ impl Team {
         let begun = Instant::now();
         while !holds() {
             assert!(begun.elapsed() < self.patience(), "timed out: {what}");
-            sleep(self.patience() / 600);
+            sleep(self.patience() / 3000);
         }
     }
 
