@@ -44,8 +44,7 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
         ledger.jobs_of(&key.owner).filter(|(_, record)| record.needed_secrets().contains(&key.name));
     for (name, record) in needing {
         let Ok(job) = record.job() else { continue };
-        let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
-        let variables = tasks.flat_map(|task| &task.container.files.variables);
+        let variables = job.templates().flat_map(|task| &task.container.files.variables);
         // Many indexes may have the same variable, and the value may be large.
         let variables: BTreeSet<_> =
             variables.filter(|v| v.secret == key.name).map(|v| &v.variable).collect();
