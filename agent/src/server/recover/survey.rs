@@ -70,6 +70,16 @@ impl State {
 /// # Errors
 /// `conflict`: a node answers, but not this question. It may belong to a majority, and could not give way.
 pub(super) async fn survey(services: &Services) -> Result<Survey, Refusal> {
+    let before = standing(services).await.highest_number;
+    let survey = ask_all(services).await?;
+    // Live nodes answer at once, and then dead ones are awaited. A recovery in that time is missing in the answers.
+    match survey.get(&services.cell.me()).is_some_and(|own| own.highest_number > before) {
+        true => ask_all(services).await,
+        false => Ok(survey),
+    }
+}
+
+async fn ask_all(services: &Services) -> Result<Survey, Refusal> {
     let cell = &services.cell;
     let nodes: BTreeSet<NodeId> = cell.state().roster.keys().copied().chain(cell.peers.alive()).collect();
     let mut asked = JoinSet::new();
