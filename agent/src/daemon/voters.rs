@@ -7,13 +7,15 @@ use agent_core::{
     cell::{VoterChange, may_campaign, may_drop_authority, next_voter_change, second_holder},
     place::node_liveness::NodeLiveness,
 };
+use gossip::tls::{Key, Verify};
 use host::{clock, ticks::tick};
 use placement::{
     ids::NodeId,
-    ledger::{Answer, Command, Ledger},
+    ledger::{Answer, Command, Ledger, level::KEY_LEVEL},
     voters::VoterStep,
 };
 use tokio::time::{Instant, sleep};
+use wire::PublicKey;
 
 use crate::placer_handle::{AboutNode, PlacerHandle};
 use crate::{
@@ -42,6 +44,7 @@ pub(super) async fn run(
     journal: Journal,
     mut survey: Survey,
 ) {
+    let own_key = Key::from_pem(&who.identity().key).ok().map(|key| key.public().clone());
     let mut company = NodeLiveness::default();
     // The node without a vote that has got the authority, and when to send it again.
     let mut entrusted: Option<(NodeId, Instant)> = None;
@@ -85,7 +88,7 @@ pub(super) async fn run(
             }
             Some(VoterChange::RaiseLevel(_)) | None => {}
         }
-        note_addresses(&cell).await;
+        note_members(&cell, own_key.as_ref()).await;
         tokio::select! {
             () = tick(pause) => {}
             // A node may have joined.
@@ -151,18 +154,23 @@ async fn entrust(cell: &Cell, who: &IdentityHandle, step: VoterStep) -> Result<(
     }
 }
 
-/// Stores the last address of each node in the ledger, for when the node is not alive.
-async fn note_addresses(cell: &Cell) {
+/// Stores the key and the last address of each node in the ledger, for when the node is not alive.
+async fn note_members(cell: &Cell, own_key: Option<&PublicKey>) {
     let state = cell.state();
+    let key_of =
+        |node| if node == cell.me() { own_key.cloned() } else { cell.peers.transport().key_of(node) };
     let moved = state.roster.iter().filter_map(|(node, member)| {
         let addr = cell.peers.address(*node).filter(|_| cell.peers.is_alive(*node))?.to_string();
-        (member.addr.as_ref() != Some(&addr)).then_some((*node, addr))
+        let lacks_key = member.key_hash.is_none() && state.level >= KEY_LEVEL;
+        let key_hash = lacks_key.then(|| key_of(*node)).flatten().map(|key| key.hash());
+        let is_new = member.addr.as_ref() != Some(&addr) || key_hash.is_some();
+        is_new.then_some(Command::Address { node: *node, addr, key_hash })
     });
-    let moved: Vec<(NodeId, String)> = moved.collect();
+    let moved: Vec<Command> = moved.collect();
     drop(state);
-    for (node, addr) in moved {
+    for command in moved {
         // Tried again at the next check.
-        let _ = cell.propose(Command::Address { node, addr }).await;
+        let _ = cell.propose(command).await;
     }
 }
 

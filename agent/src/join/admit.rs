@@ -116,6 +116,8 @@ async fn admitted(
                 let hint = "leave out --cell, or join another cell";
                 return Err(Refusal::new("conflict", message, Some(hint)));
             }
+            // Before the entry, which would rename the member.
+            check_key(&ledger.state(), key)?;
             let token_hash = Token::hash(secret);
             let command = Command::Join { node: key.node(), name: name.clone(), token_hash, addr: None };
             let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
@@ -172,11 +174,22 @@ pub fn renew(
     let Some(member) = ledger.roster.get(&node) else {
         return Err(Refusal::new("denied", format_args!("this cell has no node {node}"), Some(again)));
     };
+    check_key(ledger, key)?;
     let made = match member.worker {
         Some(_) => authority.issue_worker(key, &member.name, now),
         None => authority.issue(key, &member.name, now),
     };
     made.map_err(|e| Refusal::new("internal", format_args!("no certificate can be made: {e}"), None))
+}
+
+/// Refuses a key that has the id of a member, and is not that member's key.
+fn check_key(ledger: &Ledger, key: &PublicKey) -> Result<(), Refusal> {
+    let known = ledger.roster.get(&key.node()).and_then(|member| member.key_hash.as_ref());
+    if known.is_none_or(|known| *known == key.hash()) {
+        return Ok(());
+    }
+    let hint = "join with an empty data directory, which gives this node a new key";
+    Err(Refusal::new("denied", format_args!("the node {} has another key", key.node()), Some(hint)))
 }
 
 async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refusal> {

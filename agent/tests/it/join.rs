@@ -13,12 +13,12 @@ use agent::{
 };
 use gossip::{
     join::{answer, request_join},
-    tls::{Authority, Key, NODE_CERTIFICATE_LIFETIME},
+    tls::{Authority, Key, NODE_CERTIFICATE_LIFETIME, Verify},
     token::Token,
     transport::{Event, Transport},
 };
 use ledger::LedgerHandle;
-use placement::ledger::{Answer, Command, Entry, Role};
+use placement::ledger::{Answer, Command, Entry, Role, level::KEY_LEVEL};
 use tempfile::TempDir;
 use wire::{
     PublicKey,
@@ -249,6 +249,33 @@ async fn only_nodes_of_the_roster_are_renewed_and_by_the_name_they_have_there() 
     assert!(refusal.message.contains("has no node") && refusal.hint.is_some(), "{refusal:?}");
     founder.propose(Command::Admit { node: stranger.node(), name: "n2".into() }).await;
     assert!(renew(stranger.public()).is_ok());
+}
+
+/// Two keys with one id take too long to find. So the member with the stranger's id gets the hash of another key.
+#[tokio::test(flavor = "multi_thread")]
+async fn another_key_with_the_id_of_a_member_gets_no_certificate() {
+    let founder = Founder::new().await;
+    let [member, stranger] = [(); 2].map(|()| Key::generate().unwrap());
+    let node = stranger.node();
+    founder.propose(Command::RaiseLevel { level: KEY_LEVEL }).await;
+    founder.propose(Command::Admit { node, name: "n2".into() }).await;
+    // The first key stays.
+    for key in [&member, &stranger] {
+        let key_hash = Some(key.public().hash());
+        founder.propose(Command::Address { node, addr: "127.0.0.1:7411".into(), key_hash }).await;
+    }
+    let token = founder.token(Role::Node, None, 2).await;
+    let secret = || token.secret().to_owned();
+    for credentials in [
+        JoinCredentials::Returning,
+        JoinCredentials::Rejoining { secret: secret() },
+        JoinCredentials::Node { secret: secret(), name: "n3".into(), cell: None },
+    ] {
+        let answer = request_join(founder.addr, &token.cell, &stranger, credentials).await.unwrap();
+        let JoinResponse::Refused(refusal) = answer else { panic!("{answer:?}") };
+        assert_eq!(refusal.message, format!("the node {node} has another key"));
+    }
+    assert_eq!(founder.ledger.state().roster[&node].name, "n2");
 }
 
 #[tokio::test(flavor = "multi_thread")]

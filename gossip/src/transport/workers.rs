@@ -11,10 +11,10 @@ use quinn::Connection;
 use rustls::pki_types::CertificateDer;
 use serde::{Serialize, de::IgnoredAny};
 use tokio::time::timeout;
-use wire::worker::Passage;
+use wire::{PublicKey, worker::Passage};
 
 use super::{Stream, StreamKind, Transport, accept};
-use crate::tls::{NODE_CERTIFICATE_LIFETIME, is_of_worker, validity};
+use crate::tls::{NODE_CERTIFICATE_LIFETIME, is_of_worker, key_of, validity};
 
 /// The most full nodes that a worker names, and that a client tries.
 const MAX_NAMED_NODES: usize = 4;
@@ -45,6 +45,11 @@ impl Transport {
             self.shared.links.last(node)?.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         let (_, ends) = validity(chain.first()?, chain.last()?).ok()?;
         ends.checked_sub(NODE_CERTIFICATE_LIFETIME)
+    }
+
+    /// The key in the certificate of a connected node.
+    pub fn key_of(&self, node: NodeId) -> Option<PublicKey> {
+        key_of(&accept::certificate(&self.shared.links.last(node)?)?)
     }
 
     /// Whether this node had the certificate of a worker at its start.

@@ -98,7 +98,7 @@ impl Ledger {
             Command::Drain { node, on, leaves } => self.drain(*node, *on, *leaves),
             Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
             Command::Label { node, labels } => self.label(*node, labels),
-            Command::Address { node, addr } => self.address(*node, addr),
+            Command::Address { node, addr, key_hash } => self.address(*node, addr, key_hash.as_deref()),
             Command::Worker(node, step) => self.step_worker(*node, step),
             Command::Token { hash, role, name, uses, ttl_ms } => {
                 let (role, name, uses, ttl_ms) = (*role, name.as_deref(), *uses, *ttl_ms);

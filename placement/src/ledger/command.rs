@@ -63,6 +63,9 @@ pub enum Command {
     Address {
         node: NodeId,
         addr: String,
+        /// Sets `Member::key_hash`, if the member has none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key_hash: Option<String>,
     },
     /// Changes the role of a node, or what is entrusted to a worker.
     Worker(NodeId, WorkerStep),

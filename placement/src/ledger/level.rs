@@ -39,8 +39,8 @@ use crate::{
 ///
 /// 7: the variants of images, and closed ports.
 ///
-/// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots, backups, workers, rotations, and the identities of
-/// tasks.
+/// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots, backups, workers, rotations, the identities of
+/// tasks, and the keys of members.
 pub const LEVEL: u32 = 8;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
@@ -48,6 +48,9 @@ pub(crate) const REPLACED_LEVEL: u32 = 4;
 
 /// From this level on, the ports of a new job are closed unless it is `public`.
 pub(crate) const CLOSED_LEVEL: u32 = 7;
+
+/// From this level on, the roster has the hash of each member's key.
+pub const KEY_LEVEL: u32 = 8;
 
 /// The level of covey 0.1.0.
 pub(crate) fn first() -> u32 {
@@ -99,6 +102,7 @@ impl Command {
             Command::Backup(_) | Command::Monitoring(_) | Command::Freeze { .. } | Command::Thaw { .. } => 8,
             Command::Worker(..) | Command::Token { role: Role::Worker, .. } => 8,
             Command::StepUpdate { step: UpdateStep::Served { .. }, .. } => 8,
+            Command::Address { key_hash: Some(_), .. } => KEY_LEVEL,
             Command::Upgrade(_) => UPGRADE_LEVEL,
             Command::Rotation(_) => ROTATION_LEVEL,
             Command::Domain(..) | Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,

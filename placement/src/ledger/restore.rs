@@ -98,7 +98,7 @@ impl Ledger {
             record.versions.iter_mut().for_each(|version| version.node = None);
         }
         let machine = |(id, number): (&NodeId, &NodeId)| {
-            Some((*number, Member { token: None, addr: None, ..roster.get(id)?.clone() }))
+            Some((*number, Member { token: None, key_hash: None, addr: None, ..roster.get(id)?.clone() }))
         };
         let lease = |(_, lease): (_, &Lease)| {
             let holder = Holder { node: *numbers.get(&lease.holder.node)?, ..lease.holder.clone() };

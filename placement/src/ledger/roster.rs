@@ -25,6 +25,9 @@ pub struct Member {
     /// The hash of the token with which it joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    /// SHA-256 of its public key, in hex. Its id has only 64 bits, so a search can find another key with the same id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_hash: Option<String>,
     /// Set by operators. They override the labels that the agent detects.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -94,10 +97,17 @@ impl Ledger {
         Ok((admitted, changed))
     }
 
-    pub(super) fn address(&mut self, node: NodeId, addr: &str) -> Result<Answer, Refusal> {
+    pub(super) fn address(
+        &mut self,
+        node: NodeId,
+        addr: &str,
+        key_hash: Option<&str>,
+    ) -> Result<Answer, Refusal> {
         is_address(addr)?;
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
-        Ok(store(&mut member.addr, Some(addr.into())))
+        let key_hash = member.key_hash.as_deref().or(key_hash).map(Into::into);
+        let seen = Member { addr: Some(addr.into()), key_hash, ..member.clone() };
+        Ok(store(member, seen))
     }
 
     /// Removes a node for good. Its id, and so its key, is refused from now on. Its name becomes free.

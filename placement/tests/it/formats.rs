@@ -248,7 +248,7 @@ fn commands_about_the_cell() {
             json!({"label": {"node": "00000000000000a1", "labels": {"disk": null, "rack": "r1"}}}),
         ),
         (
-            Command::Address { node, addr: "10.0.0.1:7411".into() },
+            Command::Address { node, addr: "10.0.0.1:7411".into(), key_hash: None },
             json!({"address": {"node": "00000000000000a1", "addr": "10.0.0.1:7411"}}),
         ),
         (

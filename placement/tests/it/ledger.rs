@@ -153,7 +153,9 @@ impl Run {
                 };
                 Command::Grant { principal: Principal(who.to_string()), give: signed('+'), take: signed('-') }
             }
-            ["address", id, addr] => Command::Address { node: node(id), addr: addr.to_string() },
+            ["address", id, addr] => {
+                Command::Address { node: node(id), addr: addr.to_string(), key_hash: None }
+            }
             ["host-network", who] => Command::Set {
                 domains: Default::default(),
                 lost_after_ms: None,

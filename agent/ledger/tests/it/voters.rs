@@ -275,7 +275,7 @@ async fn one_entry_that_takes_longer_than_openraft_waits_is_committed() {
         ledgers.insert(id, ledger);
     }
     follow(&ledgers, &[1, 2, 3], 3).await;
-    let large = entry(Command::Address { node: NodeId(1), addr: "a".repeat(200_000) });
+    let large = entry(Command::Address { node: NodeId(1), addr: "a".repeat(200_000), key_hash: None });
     tokio::time::timeout(Duration::from_secs(60), insist(&ledgers, &large)).await.unwrap();
 }
 
