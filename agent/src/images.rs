@@ -54,6 +54,8 @@ use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle, sync::locked}
 /// Blobs that are downloaded at the same time. Their stream windows take at most half of the connection's
 /// receive window (an eighth each). The other half is left for urgent messages.
 const MAX_INCOMING_BLOBS: usize = 4;
+/// Those of them that no node has. One is left, so that a slow registry delays no image that is in the cell.
+const MAX_REGISTRY_BLOBS: usize = MAX_INCOMING_BLOBS - 1;
 /// Stored blobs that are sent to other nodes at the same time. Further requests wait briefly, and are then refused
 /// as busy.
 const MAX_OUTGOING_BLOBS: usize = 8;
@@ -106,6 +108,7 @@ struct Inner {
     /// The number of blobs that each node sends to this one now.
     active_sources: Mutex<BTreeMap<NodeId, usize>>,
     incoming: Semaphore,
+    from_registries: Semaphore,
     outgoing: Semaphore,
     /// Images that were fetched since the agent's start.
     fetched: Mutex<BTreeSet<Digest>>,
@@ -144,6 +147,7 @@ impl Images {
             pulls: Mutex::default(),
             active_sources: Mutex::default(),
             incoming: Semaphore::new(MAX_INCOMING_BLOBS),
+            from_registries: Semaphore::new(MAX_REGISTRY_BLOBS),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),

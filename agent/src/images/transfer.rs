@@ -108,6 +108,7 @@ impl Images {
     ) -> Result<Lease, FetchError> {
         let lock = self.blob_lock(blob.digest);
         let _lock = lock.lock().await;
+        let _turn = if nodes.is_empty() { Some(self.0.from_registries.acquire().await) } else { None };
         let _slot = self.0.incoming.acquire().await;
         let mut lease = self.0.store.lease();
         lease.pin(&blob.digest);

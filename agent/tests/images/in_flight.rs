@@ -76,6 +76,17 @@ async fn a_layer_is_passed_on_while_it_is_pulled() {
     assert_eq!(scene.offsets(), [0]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_registry_delays_no_image_that_is_in_the_cell() {
+    let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES; 6], patient()).await;
+    let has_part =
+        |phase: &FetchPhase| matches!(phase, FetchPhase::Fetching(it) if it.bytes_done > PASSED_BYTES);
+    let (slow, _) = scene.nodes[0].fetch_until(&scene.name, scene.image, has_part).await;
+    let image = load(&scene.nodes[1], "db:1", 100, &[100_000]);
+    scene.nodes[0].fetch_until("db:1", image, is_over).await;
+    assert!(scene.nodes[0].whole(&image) && has_part(&slow.borrow()));
+}
+
 /// More layers than a node transfers at a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_start_together_pull_each_layer_once() {
