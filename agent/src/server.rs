@@ -131,7 +131,7 @@ pub(crate) struct Services {
     pub(crate) upgrades: crate::upgrade::Upgrades,
     pub(crate) backups: backups::State,
     pub(crate) worker_events: worker::QuietUntil,
-    /// This node's last diagnosis for `covey doctor`.
+    /// This node's last diagnosis for `covey doctor`. Sending none makes the self-check run at once.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,
     pub(crate) storage: Storage,

@@ -222,9 +222,11 @@ fn start_evictors(supervisor: &Supervisor, services: &Services, tasks: Snapshots
     let (node, journal, tree) = (|| node.clone(), || journal.clone(), || containers.tree.clone());
     let bounds = Bounds { data: config.data.clone(), limit: config.capacity.clone() };
     eviction::memory::start(tree(), tasks.clone(), node(), journal(), bounds);
+    let (history, examined) = (services.journal.history().clone(), services.examined.clone());
+    let examine = move || drop(examined.send_replace(None));
     supervisor.spawn(
         "disk evictor",
-        eviction::disk::run(containers.clone(), tasks.clone(), node(), services.journal.history().clone()),
+        eviction::disk::run(containers.clone(), tasks.clone(), node(), history, examine),
     );
     let (gated, address_of) = (tasks.clone(), containers.addresses());
     let signals = Signals { tree: tree(), tasks, address_of, node: node(), journal: journal() };

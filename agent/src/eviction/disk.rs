@@ -38,8 +38,14 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Evicting a task that has written less frees nothing.
 const MIN_WRITTEN: u64 = 1 << 20;
 
-/// Runs until the node's loop ends.
-pub(crate) async fn run(containers: Arc<Containers>, tasks: Snapshots, node: NodeHandle, history: History) {
+/// Runs until the node's loop ends. `changed` is called when the disk becomes short, and when that ends.
+pub(crate) async fn run(
+    containers: Arc<Containers>,
+    tasks: Snapshots,
+    node: NodeHandle,
+    history: History,
+    changed: impl Fn(),
+) {
     let mut pressure = DiskPressure::default();
     let (victims, evicted) = (VictimSelector::default(), BTreeMap::new());
     let mut evictor = DiskEvictor { containers, tasks, node, history, victims, evicted, collected: None };
@@ -60,6 +66,7 @@ pub(crate) async fn run(containers: Arc<Containers>, tasks: Snapshots, node: Nod
         if step.is_short != reported {
             reported = step.is_short;
             evictor.node.tell(Event::DiskPressure(reported.then(|| disk.min_free())));
+            changed();
         }
         if let Some(shortage) = &step.shortage {
             evictor.relieve(shortage).await;
