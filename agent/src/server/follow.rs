@@ -90,7 +90,12 @@ pub(super) async fn logs(
                     true => format!("is on {}, which does not answer", found.missing.join(" or ")),
                     false => format!("has not run, or too long ago{}", found.but()),
                 };
-                return Err(nothing(&about, &why).into());
+                let mut refusal = nothing(&about, &why);
+                if found.newest_missing {
+                    refusal.hint =
+                        Some("a log stays on its node; `covey why` says what is wrong with that".into());
+                }
+                return Err(refusal.into());
             }
             _ => {}
         }

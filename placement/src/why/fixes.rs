@@ -180,6 +180,12 @@ impl Question<'_> {
             let gone = nodes().filter(|(_, node)| node.status == NodeStatus::Gone);
             volumes = VolumeAffinity::among_unknown(gone, job.kind, job.template(index))?;
         }
+        let home = volumes.node.and_then(|at| nodes().nth(at));
+        if let Some((_, node)) = home.filter(|(_, node)| node.status == NodeStatus::Gone) {
+            let name = &node.name;
+            let text = format!("start {name} again, or give up its volumes with `covey node rm {name}`");
+            return Some(Fix { command: String::new(), text, cost: 0 });
+        }
         let text = format!("start the node with its data again; on any other node {}", volumes.data_loss?);
         Some(Fix { command: String::new(), text, cost: 0 })
     }

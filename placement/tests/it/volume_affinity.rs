@@ -123,6 +123,8 @@ fn a_task_waits_for_a_drained_node_that_is_off() {
         (world.node(2).status, world.node(2).draining) = (NodeStatus::Gone, true);
         world.node(2).info.take_if(|_| !is_known);
         assert!(world.plan().offers.is_empty());
+        let fix = "start n2 again, or give up its volumes with `covey node rm n2`";
+        assert_eq!(world.why("me", "db", None).fixes[0].text, fix);
         world.node(2).draining = false;
         assert!(world.plan().offers[0].remark.as_ref().is_some_and(|remark| remark.contains("empty")));
     }
