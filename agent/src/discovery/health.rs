@@ -2,6 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
+use serde_json::Value;
 use wire::diagnosis::{BlockingFirewall, ServiceDiagnosis};
 
 /// Links to containers.
@@ -23,7 +24,8 @@ pub(crate) fn diagnose(
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),
-        firewalls: firewalls.unwrap_or_else(|| [ufw(), firewalld()].into_iter().flatten().collect()),
+        firewalls: firewalls
+            .unwrap_or_else(|| [ufw(), firewalld(), nftables()].into_iter().flatten().collect()),
     }
 }
 
@@ -65,6 +67,29 @@ fn firewalld() -> Option<BlockingFirewall> {
     })
 }
 
+fn nftables() -> Option<BlockingFirewall> {
+    let rules = |table: &str| output("nft", &["--terse", "list", "table", table]);
+    nftables_lacks(&output("nft", &["--json", "list", "chains"])?, rules)
+}
+
+/// Finds chains that drop forwarded packets, in tables that do not name the links of tasks. `rules` lists a table.
+fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Option<BlockingFirewall> {
+    let chains: Value = serde_json::from_str(chains).ok()?;
+    let mut commands = Vec::new();
+    for chain in chains["nftables"].as_array()?.iter().map(|item| &item["chain"]) {
+        let [family, table, name] =
+            ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
+        let drops =
+            ["ip", "inet"].contains(&family) && chain["hook"] == "forward" && chain["policy"] == "drop";
+        // `FORWARD` belongs to iptables, and so to ufw or Docker.
+        if drops && name != "FORWARD" && !rules(&format!("{family} {table}"))?.contains("\"cv*\"") {
+            let accept = |packets| format!("nft 'insert rule {family} {table} {name} {packets} accept'");
+            commands.extend(["iifname \"cv*\"", "oifname \"cv*\"", "ct status dnat"].map(accept));
+        }
+    }
+    (!commands.is_empty()).then(|| BlockingFirewall { name: "nftables".into(), commands })
+}
+
 /// Docker drops forwarded packets, and has a chain for the rules of others. Adds covey's links to it. Without Docker nothing
 /// happens.
 pub(super) fn accept_in_docker() {
@@ -91,6 +116,19 @@ fn output(program: &str, args: &[&str]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chain_that_drops_forwarded_packets_needs_the_links_of_tasks() {
+        let first = |hook: &str, policy: &str, rules: &str| {
+            let chain = serde_json::json!({"family": "inet", "table": "own", "name": "pass", "hook": hook, "policy": policy});
+            let chains = serde_json::json!({"nftables": [{"metainfo": {}}, {"chain": chain}]});
+            Some(nftables_lacks(&chains.to_string(), |_| Some(rules.into()))?.commands.remove(0))
+        };
+        let command = r#"nft 'insert rule inet own pass iifname "cv*" accept'"#;
+        assert_eq!(first("forward", "drop", "").as_deref(), Some(command));
+        assert_eq!(first("forward", "drop", r#"iifname "cv*" accept"#), None);
+        assert_eq!([first("forward", "accept", ""), first("input", "drop", "")], [None, None]);
+    }
 
     #[test]
     fn ufw_needs_the_ports_and_the_links_of_tasks() {
