@@ -29,6 +29,8 @@ pub(super) const SERVICES: [Service; 2] = [
     Service { name: "api", network: "private", start_first: false },
 ];
 const TASKS: usize = 5;
+/// Services without clients and updates, which only drains and faults move. With them there are 200 tasks.
+const IDLE_SERVICES: usize = 200 / TASKS - SERVICES.len();
 /// The pause between two actions of a user.
 const PAUSE: Duration = Duration::from_secs(5);
 /// An update or a drain must have ended after this time, which includes several faults.
@@ -55,6 +57,13 @@ impl<'a> Work<'a> {
         let work = Work { cell, hosts: cell.hosts()?, end: AtomicBool::new(false), record: Mutex::default() };
         for service in &SERVICES {
             cell.covey(SURVIVOR, &["run", &work.service_file(service, 0, "")?, "--wait"])?;
+        }
+        for number in 1..=IDLE_SERVICES {
+            let text = format!(
+                "name = 'idle-{number}'\nband = 'production'\ncount = {TASKS}\n\
+                 task = {{ image = 'hello:1', cpu = '20m', memory = '16MiB', ports = ['http'] }}\n"
+            );
+            cell.covey(SURVIVOR, &["run", &cell.file("idle.toml", &text)?.display().to_string(), "--wait"])?;
         }
         Ok(work)
     }
@@ -184,7 +193,8 @@ impl<'a> Work<'a> {
         }
         let exact = wait("the services have their containers, and nothing else runs", || {
             let running = self.cell.running_containers().map_err(|why| why.to_string())?;
-            let exact = running.len() == SERVICES.len() && running.values().all(|hosts| hosts.len() == TASKS);
+            let exact = running.len() == SERVICES.len() + IDLE_SERVICES
+                && running.values().all(|hosts| hosts.len() == TASKS);
             if exact { Ok(()) } else { Err(format!("{running:?}")) }
         });
         let record = self.record();
