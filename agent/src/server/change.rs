@@ -66,6 +66,7 @@ async fn execute(
     images: Option<&BTreeMap<String, String>>,
 ) -> Result<Value, ForwardError> {
     let images = images.cloned().unwrap_or_default();
+    let key = |name| key(stamp, name);
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
             let (create, read, again, force) = (*create, *read, *again, *force);
@@ -76,25 +77,21 @@ async fn execute(
         ChangeCall::RunAll { jobs, owner, again, force } => {
             run_all(services, stamp, (jobs, owner.as_ref()), images, (*again, *force)).await
         }
-        ChangeCall::Update { job, verb } => update(services, stamp, key(stamp, job), *verb).await,
+        ChangeCall::Update { job, verb } => update(services, stamp, key(job), *verb).await,
         ChangeCall::Stop { job, index } => {
-            let job = key(stamp, job);
-            let command = Command::Stop { job: job.clone(), index: *index };
-            change(services, stamp, command, job, "stopped", &which("stopped", *index)).await
+            let command = Command::Stop { job: key(job), index: *index };
+            change(services, stamp, command, key(job), "stopped", &which("stopped", *index)).await
         }
-        ChangeCall::Trigger { job } => trigger(services, stamp, key(stamp, job)).await,
+        ChangeCall::Trigger { job } => trigger(services, stamp, key(job)).await,
         ChangeCall::Delete { job } => {
-            let job = key(stamp, job);
-            change(services, stamp, Command::Delete { job: job.clone() }, job, "deleted", "deleted it").await
+            change(services, stamp, Command::Delete { job: key(job) }, key(job), "deleted", "deleted it")
+                .await
         }
         ChangeCall::Restart { job, index } => {
-            let job = key(stamp, job);
-            let command = Command::Restart { job: job.clone(), index: *index };
-            change(services, stamp, command, job, "restarted", &which("restarted", *index)).await
+            let command = Command::Restart { job: key(job), index: *index };
+            change(services, stamp, command, key(job), "restarted", &which("restarted", *index)).await
         }
-        ChangeCall::Scale { job, count, read } => {
-            scale(services, stamp, key(stamp, job), *count, *read).await
-        }
+        ChangeCall::Scale { job, count, read } => scale(services, stamp, key(job), *count, *read).await,
         &ChangeCall::CellSet { lost_after_ms, host_network, node_loss, ref domains } => {
             let domains = domains.clone();
             cell::set(services, stamp, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
@@ -102,15 +99,13 @@ async fn execute(
         &ChangeCall::Freeze { for_ms } => freeze::change(services, stamp, Command::Freeze { for_ms }).await,
         ChangeCall::Thaw => freeze::change(services, stamp, Command::Thaw { until_ms: None }).await,
         ChangeCall::Rotate(call) => super::rotation::change(services, stamp, *call).await,
-        ChangeCall::SetSecret { secret, value } => {
-            secret::set(services, stamp, key(stamp, secret), value).await
-        }
-        ChangeCall::RemoveSecret { secret } => secret::remove(services, stamp, key(stamp, secret)).await,
+        ChangeCall::SetSecret { secret, value } => secret::set(services, stamp, key(secret), value).await,
+        ChangeCall::RemoveSecret { secret } => secret::remove(services, stamp, key(secret)).await,
         ChangeCall::Backup(change) => super::backups::store::change(services, stamp, change).await,
         ChangeCall::SetAlerts { owner, document } => {
             alerts::set(services, stamp, owner.as_ref(), document).await
         }
-        ChangeCall::RemoveRule { rule } => alerts::remove_rule(services, stamp, key(stamp, rule)).await,
+        ChangeCall::RemoveRule { rule } => alerts::remove_rule(services, stamp, key(rule)).await,
         ChangeCall::RemoveReceiver { name } => alerts::remove_receiver(services, stamp, name).await,
         ChangeCall::MetricsToken { hash, ttl_ms } => metrics::token(services, stamp, hash, *ttl_ms).await,
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
