@@ -83,19 +83,7 @@ pub(super) async fn logs(
                     .get(about.job)
                     .map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
                 let count = services.cell.state().jobs.get(about.job).map_or(0, |record| record.count());
-                let why = match found.newest_missing {
-                    false if about.index >= count => {
-                        format!("does not exist: the job has {}{}", task_count(count), found.but())
-                    }
-                    true => format!("is on {}, which does not answer", found.missing.join(" or ")),
-                    false => format!("has not run, or too long ago{}", found.but()),
-                };
-                let mut refusal = nothing(&about, &why);
-                if found.newest_missing {
-                    refusal.hint =
-                        Some("a log stays on its node; `covey why` says what is wrong with that".into());
-                }
-                return Err(refusal.into());
+                return Err(no_run(&about, &found, count).into());
             }
             _ => {}
         }
@@ -194,6 +182,21 @@ fn nothing(about: &Index<'_>, why: &str) -> Refusal {
             "covey why {0}/{index} says whether it runs, covey logs --previous {0}/{index} what ran before",
             job.name
         )),
+    }
+}
+
+/// The refusal if the newest run has no log. `count`: of the job's tasks.
+fn no_run(about: &Index<'_>, found: &found::Found, count: u32) -> Refusal {
+    if found.newest_missing {
+        let hint = Some("a log stays on its node; `covey why` says what is wrong there".into());
+        Refusal {
+            hint,
+            ..nothing(about, &format!("is on {}, which does not answer", found.missing.join(" or ")))
+        }
+    } else if about.index >= count {
+        nothing(about, &format!("does not exist: the job has {}{}", task_count(count), found.but()))
+    } else {
+        nothing(about, &format!("has not run, or too long ago{}", found.but()))
     }
 }
 

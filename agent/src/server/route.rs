@@ -5,7 +5,7 @@ use estimate::advice::AdviceOptions;
 use placement::{ids::JobKey, ledger::RequestStamp};
 use serde_json::json;
 use wire::{
-    Call, ChangeCall, ReadCall, Request,
+    Call, ChangeCall, JobName, ReadCall, Request,
     backup::BackupChange,
     image::Login,
     peer_request::{ForwardTarget, ForwardedRequest, VolumeSelector},
@@ -37,6 +37,7 @@ pub(super) async fn route(
     answer(services, (&forwarded, &stamp), client, out).await
 }
 
+/// The placer answers the first three calls. This node answers the others, and asks other nodes if it lacks data.
 async fn answer(
     services: &Services,
     (forwarded, stamp): (&ForwardedRequest, &RequestStamp),
@@ -44,12 +45,11 @@ async fn answer(
     out: &mut Out,
 ) -> Result<(), Stopped> {
     let key = |job| change::key(stamp, &job);
+    let named = |job: Option<JobName>| existing(services, forwarded, job.map(key));
     match forwarded.request.call.clone() {
-        // The placer answers these requests.
         Call::Read(call) => read(services, forwarded, stamp, &call, out).await,
         Call::Change(call) => submit(services, forwarded, stamp, &call, out).await,
         Call::Watch { job } => watch::watch(services, forwarded, &key(job), out).await,
-        // This node answers all other requests. It queries other nodes if it does not have all the data.
         Call::Events(call) => {
             events::all(services, forwarded, events::EventFilter::of(services, stamp, call)?, out).await
         }
@@ -60,8 +60,7 @@ async fn answer(
         Call::SqlCatalog => out.item(json!(query::catalog())).await,
         Call::Audit { filter, follow } => audit::show(services, filter, follow, out).await,
         Call::Endpoints { job, follow } => {
-            let job = existing(services, forwarded, job.map(key)).await?;
-            endpoints::endpoints(services, job, follow, out).await
+            endpoints::endpoints(services, named(job).await?, follow, out).await
         }
         Call::Logs { job, index, follow, previous, tail, from, since_ms } => {
             let wanted = log::Wanted { follow, previous, tail, from, since_ms, run: None };
@@ -87,8 +86,7 @@ async fn answer(
         }
         Call::Advise { job, risk, enough_ms } => {
             let wish = AdviceOptions { max_risk: risk.clamp(0.0, 1.0), min_history_ms: enough_ms };
-            let job = existing(services, forwarded, job.map(key)).await?;
-            out.item(advise::advise(services, job, wish).await?).await
+            out.item(advise::advise(services, named(job).await?, wish).await?).await
         }
         Call::Usage { by } => out.item(usage::usage(services, by).await?).await,
         Call::Top => out.item(usage::top(services).await?).await,
