@@ -1,4 +1,4 @@
-//! The agent's resident memory: idle, right after the start of 50 tasks, and while they run.
+//! The agent's resident memory: idle, right after the start of 50 tasks, and while they run. Its CPU while it is idle.
 
 use std::{thread::sleep, time::Duration};
 
@@ -7,9 +7,11 @@ use test_vms::node::Node;
 
 use crate::peers::Docker;
 use crate::report::show_at_most;
-use crate::usage::{Memory, rss_mib, shim_memory};
+use crate::usage::{Memory, agent_and_shims_cpu, rss_mib, shim_memory};
 
-const MAX_IDLE_MIB: f64 = 25.0;
+const MAX_IDLE_MIB: f64 = 20.0;
+/// Of one core.
+const MAX_IDLE_CPU_PERCENT: f64 = 0.2;
 const MAX_BUSY_MIB: f64 = 35.0;
 const TASKS: usize = 50;
 /// By then the agent has returned the memory that only the starts needed.
@@ -17,14 +19,20 @@ const SETTLE_TIME: Duration = Duration::from_secs(40);
 
 pub(crate) fn run(_: usize) -> Result<bool> {
     let node = Node::start()?;
+    let started = rss_mib(node.agent_pid())?;
+    let [before, _] = agent_and_shims_cpu(&node)?;
+    sleep(SETTLE_TIME);
+    let idle_cpu = agent_and_shims_cpu(&node)?[0].saturating_sub(before).div_duration_f64(SETTLE_TIME);
     let idle = rss_mib(node.agent_pid())?;
     node.run("many", &ticking_job(TASKS))?;
     let busy = rss_mib(node.agent_pid())?;
     sleep(SETTLE_TIME);
     let later = rss_mib(node.agent_pid())?;
     let met = show_at_most("covey agent, idle", idle, MAX_IDLE_MIB, "MiB")
+        & show_at_most("its CPU", 100.0 * idle_cpu, MAX_IDLE_CPU_PERCENT, "% of a core")
         & show_at_most(&format!("covey agent, {TASKS} tasks"), later, MAX_BUSY_MIB, "MiB");
-    println!("  {:28} {busy:>7.1} MiB", "right after the start");
+    println!("  {:28} {busy:>7.1} MiB", "right after their start");
+    println!("  {:28} {started:>7.1} MiB", "right after its own start");
     let Memory { pss_mib, .. } = shim_memory(&node)?;
     println!("  {:28} {pss_mib:>7.1} MiB   PSS of all {TASKS}", "covey shims");
     match Docker::start() {

@@ -10,7 +10,7 @@ use test_vms::node::Node;
 use crate::peers::{Docker, Runtime, run_silent};
 use crate::report::{Series, show};
 
-const GOAL: Duration = Duration::from_millis(60);
+const GOAL: Duration = Duration::from_millis(15);
 /// Docker's known result on this kind of machine, for where it cannot be measured.
 const DOCKER_MS: u64 = 127;
 

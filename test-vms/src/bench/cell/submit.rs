@@ -10,7 +10,7 @@ use crate::report::{Series, show};
 /// Number of tasks, goal, and the known result of Docker Swarm on five hosts.
 const SIZES: [(usize, Duration, Duration); 2] = [
     (1, Duration::from_millis(370), Duration::from_millis(370)),
-    (50, Duration::from_millis(1200), Duration::from_secs(3)),
+    (50, Duration::from_millis(500), Duration::from_secs(3)),
 ];
 
 pub(crate) fn run(count: usize) -> Result<bool> {
