@@ -82,7 +82,9 @@ test-deb: deb
 # Nothing follows the test runner's summary, which scripts read.
 test: build
 	$(needs) test
-	@COVEY=$(COVEY) RUSTC_WRAPPER=$(CURDIR)/test-vms/scripts/rustc-wrapper cargo nextest run --release --locked --workspace
+# Tests run these two examples. The others are benchmarks, which take minutes to build; `make lint` checks them.
+	@cargo build --release --locked --workspace --example shim --example responder
+	@COVEY=$(COVEY) RUSTC_WRAPPER=$(CURDIR)/test-vms/scripts/rustc-wrapper cargo nextest run --release --locked --workspace --tests
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
