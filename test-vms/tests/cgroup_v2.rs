@@ -10,7 +10,7 @@ use test_vms::binary;
 use test_vms::vm::Vm;
 
 /// Far longer than needed, for a machine that is busy with other tests.
-const TIMEOUT: Duration = Duration::from_secs(280);
+const TIMEOUT: Duration = Duration::from_secs(840);
 
 /// The memory limit of the agent's service; the machine has more.
 const CAPACITY: u64 = 512 << 20;
@@ -50,7 +50,7 @@ memory  = "64MiB"
 ports   = ["http"]
 health  = { http = "/healthz", port = "http" }
 END
-covey run limited.toml --wait --timeout 30s || give_up "does not run"
+covey run limited.toml --wait --timeout 240s || give_up "does not run"
 covey task limited/0 --json > /tmp/task
 section task; cat /tmp/task; echo
 pid=$(sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' /tmp/task | head -1)
@@ -74,7 +74,7 @@ section oom; covey task limited/0 --json; echo
 
 # Allocates less than the task's limit, but more than is left in its band.
 sed -i 's/64MiB/256MiB/' limited.toml
-covey run limited.toml --wait --timeout 30s >/dev/null 2>&1 || give_up "does not run again"
+covey run limited.toml --wait --timeout 240s >/dev/null 2>&1 || give_up "does not run again"
 covey task limited/0 --json > /tmp/task
 pid=$(sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' /tmp/task | head -1)
 port=$(sed -n 's/.*"http": *\([0-9]*\).*/\1/p' /tmp/task | head -1)

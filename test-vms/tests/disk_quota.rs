@@ -9,7 +9,8 @@ use std::time::Duration;
 use test_vms::binary;
 use test_vms::vm::Vm;
 
-const TIMEOUT: Duration = Duration::from_secs(280);
+/// Only for a test that hangs: emulation can be very slow.
+const TIMEOUT: Duration = Duration::from_secs(840);
 
 const SCRIPT: &str = r#"
 give_up() { echo "--- $1"; cat /tmp/agent.log; covey tasks; covey events; dmesg | tail -5; exit 1; }
@@ -27,25 +28,25 @@ settle  = "0s"
 command = ["/hello", "--listen", ":${PORT_http}"]
 ports   = ["http"]
 memory  = "128MiB"
-disk    = "32MiB"
+disk    = "8MiB"
 logs    = "1MiB"
 END
-covey run eater.toml --wait --timeout 60s >/dev/null || give_up "does not run"
+covey run eater.toml --wait --timeout 240s >/dev/null || give_up "does not run"
 of() { covey task eater/0 --json | sed -n "s/.*\"$1\": *\"\{0,1\}\([a-z0-9.]*\).*/\1/p" | head -1; }
 before="$(of pid) $(of restarts)"
-for mib in 20 40 100; do dd if=/dev/urandom of=/$mib bs=1M count=$mib 2>/dev/null; done
+for mib in 5 10 20; do dd if=/dev/urandom of=/$mib bs=1M count=$mib 2>/dev/null; done
 writes() { covey cp /$1 eater/0:/$2 2>&1 && echo whole; }
-echo "--- within"; writes 20 a
-echo "--- beyond"; writes 20 b
-covey run eater.toml --set task.disk=64MiB --wait --timeout 60s >/dev/null || give_up "no other limit"
-echo "--- with more"; writes 20 b
-echo "--- beyond more"; writes 40 c
+echo "--- within"; writes 5 a
+echo "--- beyond"; writes 5 b
+covey run eater.toml --set task.disk=16MiB --wait --timeout 240s >/dev/null || give_up "no other limit"
+echo "--- with more"; writes 5 b
+echo "--- beyond more"; writes 10 c
 [ "$before" = "$(of pid) $(of restarts)" ] && echo "--- same"
 covey stop eater >/dev/null || give_up "does not stop"
 # The next task must inherit neither the data nor the limit.
 sed -i '/^disk/d' eater.toml
-covey run eater.toml --wait --timeout 60s >/dev/null || give_up "does not run again"
-echo "--- unlimited"; writes 100 a
+covey run eater.toml --wait --timeout 240s >/dev/null || give_up "does not run again"
+echo "--- unlimited"; writes 20 a
 kill $agent
 wait $agent
 exit 0

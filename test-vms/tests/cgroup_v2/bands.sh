@@ -13,7 +13,7 @@ ports   = ["http"]
 grace   = "1s"
 $4
 END
-  covey run $1.toml --wait --timeout 60s >/dev/null || give_up "$1 does not run"
+  covey run $1.toml --wait --timeout 240s >/dev/null || give_up "$1 does not run"
 }
 of() { covey task $1/0 --json | sed -n "s/.*\"$2\": *\"\{0,1\}\([a-z0-9.]*\).*/\1/p" | head -1; }
 # same NAME: PID of the task's first process, and its number of restarts.
