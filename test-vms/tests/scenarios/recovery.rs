@@ -143,13 +143,11 @@ fn of_two_recoveries_at_once_one_wins() {
     assert_eq!(containers(&cell).len(), 2);
 
     ["h1", "h2", "h3"].into_iter().for_each(|host| cell.crash(host).unwrap());
-    let [one, other] = cell.wait("one of the two recovers the cell", || {
-        let continued =
-            both(&|host| Some(cell.json(host, &["recover", "--yes"]).ok()?["last_change"].clone()));
-        if continued == [None, None] { Err("both were refused".into()) } else { Ok(continued) }
+    let won = cell.wait("one of the two recovers the cell", || {
+        let won = both(&|host| cell.covey(host, &["recover", "--yes"]).is_ok());
+        if won.contains(&true) { Ok(won) } else { Err("both were refused".into()) }
     });
-    // A slow one may continue the ledger of the other, if that is not the placer yet.
-    assert_ne!(one, other, "both have continued the same ledger");
+    assert_ne!(won, [true, true]);
     ["h4", "h5"].into_iter().for_each(|host| cell.run(host, &cell.web_job(&format!("after-{host}"), 1)));
 }
 
