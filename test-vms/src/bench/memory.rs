@@ -7,7 +7,7 @@ use test_vms::node::Node;
 
 use crate::peers::Docker;
 use crate::report::show_at_most;
-use crate::usage::{Memory, agent_and_shims_cpu, rss_mib, shim_memory};
+use crate::usage::{Memory, anon_rss_mib, process_cpu, rss_mib, shim_memory};
 
 const MAX_IDLE_MIB: f64 = 20.0;
 /// Of one core.
@@ -20,9 +20,10 @@ const SETTLE_TIME: Duration = Duration::from_secs(40);
 pub(crate) fn run(_: usize) -> Result<bool> {
     let node = Node::start()?;
     let started = rss_mib(node.agent_pid())?;
-    let [before, _] = agent_and_shims_cpu(&node)?;
     sleep(SETTLE_TIME);
-    let idle_cpu = agent_and_shims_cpu(&node)?[0].saturating_sub(before).div_duration_f64(SETTLE_TIME);
+    let before = process_cpu(node.agent_pid())?;
+    sleep(SETTLE_TIME);
+    let idle_cpu = process_cpu(node.agent_pid())?.saturating_sub(before).div_duration_f64(SETTLE_TIME);
     let idle = rss_mib(node.agent_pid())?;
     node.run("many", &ticking_job(TASKS))?;
     let busy = rss_mib(node.agent_pid())?;
@@ -31,6 +32,7 @@ pub(crate) fn run(_: usize) -> Result<bool> {
     let met = show_at_most("covey agent, idle", idle, MAX_IDLE_MIB, "MiB")
         & show_at_most("its CPU", 100.0 * idle_cpu, MAX_IDLE_CPU_PERCENT, "% of a core")
         & show_at_most(&format!("covey agent, {TASKS} tasks"), later, MAX_BUSY_MIB, "MiB");
+    println!("  {:28} {:>7.1} MiB", "without the program's file", anon_rss_mib(node.agent_pid())?);
     println!("  {:28} {busy:>7.1} MiB", "right after their start");
     println!("  {:28} {started:>7.1} MiB", "right after its own start");
     let Memory { pss_mib, .. } = shim_memory(&node)?;
