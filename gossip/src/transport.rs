@@ -270,7 +270,7 @@ impl Transport {
         Stream::begin(send, recv, kind).await.map_err(|_| ConnectError::Stream { to: to.to_string() })
     }
 
-    /// Closes the connection to a dead node, so that pending requests fail at once.
+    /// Closes the connections to a dead node, so that pending requests fail at once.
     pub fn disconnect(&self, node: NodeId) {
         self.shared.links.forget(node);
     }

@@ -17,11 +17,23 @@ use crate::peer::Peer;
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
 /// Closed links are removed so many times while as many are added as the table has.
 const SWEEPS_PER_TABLE: usize = 16;
+/// The most `Link::others`. Further ones end only by their idle timeout.
+const MAX_OTHER_CONNECTIONS: usize = 8;
 
 struct Link {
     connection: Connection,
     dialled: bool,
     since: Instant,
+    /// Connections to the same node that get no new streams, but may still carry some, such as the placer's session.
+    others: Vec<Connection>,
+}
+
+impl Link {
+    fn add_other(&mut self, connection: Connection) {
+        self.others.push(connection);
+        self.others.retain(is_open);
+        self.others.truncate(MAX_OTHER_CONNECTIONS);
+    }
 }
 
 /// One connection for each peer. Locked only for map operations, never across an await.
@@ -60,9 +72,8 @@ impl Links {
     /// epoch.
     pub(super) fn get(&self, to: &Peer) -> Option<Connection> {
         let table = self.table();
-        let open = |link: &&Link| {
-            link.connection.close_reason().is_none() && same(link.connection.remote_address(), to.addr)
-        };
+        let open =
+            |link: &&Link| is_open(&link.connection) && same(link.connection.remote_address(), to.addr);
         let link = match to.known_id() {
             Some(node) => table.links.get(&node).filter(open),
             None => table.links.values().find(open),
@@ -76,7 +87,7 @@ impl Links {
     }
 
     /// Uses `connection` from now on. If both sides have just connected to each other, both keep the connection that
-    /// the smaller id opened. The other one ends by its idle timeout, since it may be in use.
+    /// the smaller id opened. The other one ends by its idle timeout or by `forget`, since it may be in use.
     pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {
         let is_worker = super::workers::leads_to_worker(&connection);
         let mut table = self.table();
@@ -88,18 +99,26 @@ impl Links {
         table.added += 1;
         if table.added * SWEEPS_PER_TABLE > table.links.len() {
             table.added = 0;
-            table.links.retain(|_, link| link.connection.close_reason().is_none());
+            table.links.retain(|_, link| {
+                link.others.retain(is_open);
+                is_open(&link.connection) || !link.others.is_empty()
+            });
         }
-        if let Some(old) = table.links.get(&node)
-            && old.connection.close_reason().is_none()
-            && old.since.elapsed() < SIMULTANEOUS_DIAL_WINDOW
-            && old.dialled != dialled
-            && same(old.connection.remote_address(), connection.remote_address())
-            && old.dialled == (self.me < node)
-        {
+        let Some(link) = table.links.get_mut(&node) else {
+            table.links.insert(node, Link { connection, dialled, since: Instant::now(), others: Vec::new() });
             return;
+        };
+        if is_open(&link.connection)
+            && link.since.elapsed() < SIMULTANEOUS_DIAL_WINDOW
+            && link.dialled != dialled
+            && same(link.connection.remote_address(), connection.remote_address())
+            && link.dialled == (self.me < node)
+        {
+            return link.add_other(connection);
         }
-        table.links.insert(node, Link { connection, dialled, since: Instant::now() });
+        (link.dialled, link.since) = (dialled, Instant::now());
+        let replaced = std::mem::replace(&mut link.connection, connection);
+        link.add_other(replaced);
     }
 
     /// The last connection to a node, which may be closed.
@@ -111,9 +130,11 @@ impl Links {
         self.table().workers.contains(&node)
     }
 
+    /// Closes all connections to a node.
     pub(super) fn forget(&self, node: NodeId) {
-        if let Some(link) = self.table().links.remove(&node) {
-            link.connection.close(VarInt::from_u32(CloseCode::Dead as u32), b"declared dead");
+        let Some(link) = self.table().links.remove(&node) else { return };
+        for connection in link.others.into_iter().chain([link.connection]) {
+            connection.close(VarInt::from_u32(CloseCode::Dead as u32), b"declared dead");
         }
     }
 
@@ -133,6 +154,10 @@ impl Links {
     pub(super) fn renewed(&self) -> Option<ClientConfig> {
         self.table().renewed.clone()
     }
+}
+
+fn is_open(connection: &Connection) -> bool {
+    connection.close_reason().is_none()
 }
 
 /// A dual-stack socket reports IPv4 addresses as IPv6 addresses.

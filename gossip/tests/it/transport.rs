@@ -253,6 +253,29 @@ async fn who_waits_for_the_dead_learns_it() {
     assert!(matches!(a.transport.open(to, StreamKind::Request).await, Err(ConnectError::Silent { .. })));
 }
 
+/// Each stream is on the connection that its side has opened, and only one of the two is used for new streams.
+#[tokio::test]
+async fn a_verdict_ends_both_connections_of_nodes_that_connected_at_the_same_time() {
+    let cell = Cell::new("covey");
+    for is_smaller in [true, false] {
+        let mut nodes = [Node::new(&cell.node("n1")), Node::new(&cell.node("n2"))];
+        nodes.sort_by_key(|node| node.id);
+        nodes.rotate_left(usize::from(is_smaller));
+        let [dead, mut alive] = nodes;
+        let (opened, _other_end) = tokio::join!(
+            alive.transport.open(dead.peer(), StreamKind::Session),
+            dead.transport.open(alive.peer(), StreamKind::Request)
+        );
+        let (.., accepted) = alive.stream().await;
+        assert_eq!(alive.transport.connections(), 2);
+        alive.transport.disconnect(dead.id);
+        for mut stream in [opened.unwrap(), accepted] {
+            let seen = tokio::time::timeout(Duration::from_secs(20), stream.read::<String>()).await;
+            assert!(matches!(seen, Ok(Err(FrameError::Broken(_)))), "before the idle timeout: {seen:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn nonsense_is_named_and_contained() {
     let cell = Cell::new("covey");
