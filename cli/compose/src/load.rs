@@ -81,10 +81,11 @@ pub(crate) fn read(
     let text = disk.read(path).map_err(|why| why.to_string());
     match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| "it is not text in UTF-8".into())) {
         Ok(text) => Ok(source(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())),
-        Err(why) => {
-            let nowhere = Place { source: source(String::new()), span: 0..0 };
-            Err(named_at.unwrap_or(&nowhere).says(format!("cannot read {}: {why}", path.display())))
-        }
+        Err(why) => Err(match named_at {
+            Some(place) => place.says(format!("cannot read {}: {why}", path.display())),
+            None => Place { source: source(String::new()), span: 0..0 }
+                .says(format!("cannot read the file: {why}")),
+        }),
     }
 }
 
