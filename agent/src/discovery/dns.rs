@@ -31,12 +31,11 @@ use crate::{
 
 /// The responder's directory in the node's data directory.
 const DIRECTORY: &str = "names";
-/// The zone is written at most this often, unless somebody new asks.
+/// The time between two writes of the zone, for each job and task in it. Writing one takes a few microseconds.
+const WRITE_INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
+/// Changes that add no name are gathered for at least this time.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
-/// And at least this often, also after one write has waited long for the disk.
 const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// Share of the time in which it may be written, as a divisor.
-const WRITE_SHARE: u32 = 50;
 
 pub(super) enum DnsChange {
     /// The responder has ended.
@@ -55,13 +54,14 @@ pub(super) struct Dns {
     /// This node's address in the cell.
     own: SocketAddr,
     written: LocalServices,
-    /// The write that is under way, and when it began.
-    writing: Option<(JoinHandle<Result<LocalServices, String>>, Instant)>,
+    /// The write that is under way.
+    writing: Option<JoinHandle<Result<LocalServices, String>>>,
     /// The last write has failed.
     failed: bool,
-    next_write: Instant,
-    /// Changes wait for `next_write`.
-    pending: bool,
+    /// When the last write began.
+    last_write: Instant,
+    /// None: nothing has changed.
+    next_write: Option<Instant>,
     /// Notified when the responder has ended.
     ended: Arc<Notify>,
 }
@@ -85,8 +85,8 @@ impl Dns {
             written: LocalServices::default(),
             writing: None,
             failed: false,
-            next_write: Instant::now(),
-            pending: false,
+            last_write: Instant::now(),
+            next_write: None,
             ended: Arc::default(),
         }
     }
@@ -129,29 +129,26 @@ impl Dns {
     }
 
     pub(super) fn next_write(&self) -> Option<Instant> {
-        (self.pending && self.writing.is_none()).then_some(self.next_write)
+        self.next_write.filter(|_| self.writing.is_none())
     }
 
-    /// Begins to write the zone if it has changed, and does not wait for the disk. Changes are gathered, but a new task is
-    /// answered at once. After a failure, such as a full disk, the responder answers from the last zone.
+    /// Begins to write the zone if a change is due, and does not wait for the disk. After a failure, such as a full disk, the
+    /// responder answers from the last zone.
     pub(super) fn follow(&mut self, services: &LocalServices, cell: &Cell, range: Subnet) {
-        let news = services.clients != self.written.clients;
-        self.pending = news || services.list != self.written.list || services.own != self.written.own;
-        let is_due = news && !self.failed || Instant::now() >= self.next_write;
-        if self.pending && is_due && self.writing.is_none() {
+        let shortest = if self.failed { MIN_WRITE_INTERVAL } else { Duration::ZERO };
+        self.next_write =
+            write_interval(&self.written, services).map(|it| self.last_write + it.max(shortest));
+        if self.next_write().is_some_and(|at| at <= Instant::now()) {
             let (zone, places) = (self.zone(services, cell, range), (self.data.clone(), self.dir.clone()));
             let stacks = self.stacks(services, cell);
             let task = tokio::spawn(write(zone, stacks, services.clone(), self.tasks.clone(), places));
-            (self.writing, self.pending) = (Some((task, Instant::now())), false);
+            (self.writing, self.last_write, self.next_write) = (Some(task), Instant::now(), None);
         }
     }
 
     /// Waits for the write that has begun, if any. Returns the reason of the first failure in a row.
     pub(super) async fn finish_write(&mut self) -> Option<String> {
-        let (task, begun) = self.writing.as_mut()?;
-        let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
-        self.next_write =
-            *begun + (begun.elapsed() * WRITE_SHARE).clamp(MIN_WRITE_INTERVAL, MAX_WRITE_INTERVAL);
+        let result = self.writing.as_mut()?.await.unwrap_or_else(|error| Err(error.to_string()));
         self.writing = None;
         let failed_before = std::mem::replace(&mut self.failed, result.is_err());
         result.map(|written| self.written = written).err().filter(|_| !failed_before)
@@ -204,6 +201,28 @@ impl Dns {
     }
 }
 
+/// The time from the last write to that of `services`. None: nothing has changed.
+///
+/// It depends on the size of the zone, not on how long the last write took: one slow write must not delay the next name.
+fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<Duration> {
+    // A new task asks at once.
+    if services.clients != written.clients {
+        return Some(Duration::ZERO);
+    }
+    if services.list == written.list && services.own == written.own {
+        return None;
+    }
+    let has_new_name = services.list.iter().any(|new| {
+        written.list.get(&new.job).is_none_or(|old| old.address != new.address || old.stack != new.stack)
+    });
+    let entries: usize = services.list.iter().map(|service| 1 + service.endpoints.len()).sum();
+    let shortest = if has_new_name { Duration::ZERO } else { MIN_WRITE_INTERVAL };
+    Some(
+        (WRITE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX))
+            .clamp(shortest, MAX_WRITE_INTERVAL),
+    )
+}
+
 /// By owner and name.
 type Stacks = BTreeMap<(String, String), Stack>;
 
@@ -231,4 +250,29 @@ async fn write(
         written.map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
     });
     written.await.map_err(|e| e.to_string())?
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{from_value, json};
+    use wire::service::Service;
+
+    use super::*;
+
+    fn jobs(count: u16) -> LocalServices {
+        let job = |n| json!({"job": {"owner": "ann", "name": format!("web{n}")}, "address": n, "ports": {}, "endpoints": {}});
+        let list = (0..count).map(|n| from_value::<Service>(job(n)).unwrap()).collect();
+        LocalServices { list: Arc::new(list), ..LocalServices::default() }
+    }
+
+    #[test]
+    fn a_new_name_waits_only_in_a_large_zone() {
+        assert_eq!(write_interval(&jobs(9), &jobs(10)), Some(Duration::from_millis(1)));
+        assert_eq!(write_interval(&jobs(1_999), &jobs(2_000)), Some(Duration::from_millis(200)));
+        assert_eq!(write_interval(&jobs(10), &jobs(9)), Some(MIN_WRITE_INTERVAL));
+        assert_eq!(write_interval(&jobs(10), &jobs(10)), None);
+        let with_task = LocalServices { clients: [("ann".into(), None, None)].into(), ..jobs(2_000) };
+        assert_eq!(write_interval(&jobs(2_000), &with_task), Some(Duration::ZERO));
+    }
 }

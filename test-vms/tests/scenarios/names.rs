@@ -24,6 +24,7 @@ fn requests_by_name_survive_every_change() {
 
     for job in ["web", "own"] {
         for task in cell.tasks("h1", job).unwrap() {
+            cell.wait("the node knows the last job", || expect_200(get(&cell, &task, "client")));
             for name in ["web", "own", "own.root", "web.root.CELL.covey.internal"] {
                 let name = name.replace("CELL", cell.name());
                 assert_eq!(get(&cell, &task, &name), "200", "{name} from {task:?}");
@@ -74,6 +75,10 @@ fn names_need_neither_agent_nor_placer() {
     cell.run("h1", &cell.web_job("web", 3));
     let tasks = cell.wait_running("h1", "web", 3, &all);
     let on = |host: &str| tasks.values().find(|task| task.node == host).unwrap();
+    // The list of services reaches a node beside its tasks, not before them.
+    for host in &all {
+        cell.wait("the name works", || expect_200(get(&cell, on(host), "web")));
+    }
     let address = look_up(&cell, on("h1"), "web");
 
     cell.kill_agent("h1").unwrap();
