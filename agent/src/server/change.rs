@@ -282,7 +282,8 @@ async fn run_all(
         let changed = was.map(|was| was.revision) != record.map(|now| now.revision);
         if changed {
             let by = stamp.principal.name();
-            let text = format!("{by} submitted version {version} together with other jobs");
+            let others = if jobs.len() > 1 { " together with other jobs" } else { "" };
+            let text = format!("{by} submitted version {version}{others}");
             record_submission(services, stamp, job, text);
         }
         Submitted {
