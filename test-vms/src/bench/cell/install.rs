@@ -1,7 +1,8 @@
 //! From five hosts with the package at hand to a service with a healthy task on each: the lines that a user pastes, and their
-//! time. The hosts have this machine's apt and package database, and no systemd.
+//! time. The hosts have this machine's apt and package database, the man pages of a new Debian, and no systemd.
 
 use std::fs;
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use test_vms::Error;
 use test_vms::lab::{Lab, Result};
 
-use super::{Cell, HOSTS, lab_config, scratch};
+use super::{Cell, HOSTS, lab_config, scratch, timed};
 use crate::package::{NATIVE, package};
 use crate::report::{Series, show, show_at_most};
 
@@ -18,14 +19,29 @@ const MAX_TIME: Duration = Duration::from_secs(15);
 const FIRST_LINE: &str = "apt install ./covey.deb && covey init";
 /// Without the directory in which the lab has its own `covey`.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+/// After each installation man-db checks all man pages of the host, and a developer's machine can have ten times as many as a new
+/// Debian. So a host keeps those of the packages that Debian installs by default. The first one leaves them and their index in `$0`.
+const DEFAULT_MAN_PAGES: &str = r#"
+    command -v mandb || exit 0
+    cd /
+    [ -e "$0" ] || dpkg-query --show --showformat '${Priority} ${binary:Package}\n' |
+        sed -En 's/^(required|important|standard) //p' | xargs dpkg --listfiles | grep '^/usr/share/man/.*gz$' |
+        tar --create --ignore-failed-read --files-from - --file "$0"
+    mount -t tmpfs -o mode=755 man /usr/share/man
+    mount -t tmpfs -o mode=755,uid=man,gid=man man /var/cache/man
+    tar --extract --file "$0"
+    [ -e /var/cache/man/index.db ] || {
+        setpriv --reuid man --regid man --init-groups mandb --create --quiet
+        tar --create --format posix --file "$0" usr/share/man var/cache/man
+    }"#;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let mut series = Series::new("first line to service healthy".to_owned());
-    let mut lines = 0;
+    let (mut lines, dir) = (0, scratch()?);
     for _ in 0..count {
         let lab = Lab::create(&lab_config()?)?;
         let cell = Cell { hosts: lab.hosts()?, lab, files: scratch()? };
-        let (pasted, took) = install(&cell)?;
+        let (pasted, took) = install(&cell, &dir.path().join("man.tar"))?;
         series.push(took);
         lines = lines.max(pasted);
     }
@@ -33,10 +49,13 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     Ok(show(&[series], MAX_TIME) & show_at_most("lines pasted", f64::from(lines), MAX_LINES, "lines"))
 }
 
-fn install(cell: &Cell) -> Result<(u32, Duration)> {
+fn install(cell: &Cell, man_pages: &Path) -> Result<(u32, Duration)> {
     let (dir, lines) = (cell.files.path(), AtomicU32::new(0));
     fs::copy(package(NATIVE)?, dir.join("covey.deb")).map_err(Error::file("copy the package to", dir))?;
-    cell.hosts.iter().try_for_each(|host| cell.give_own_files(host))?;
+    for host in &cell.hosts {
+        cell.give_own_files(host)?;
+        timed(cell.exec(host, "/bin/sh")?.args(["-ec", DEFAULT_MAN_PAGES]).arg(man_pages))?;
+    }
     let paste = |host: &str, line: &str| -> Result<String> {
         lines.fetch_add(1, Ordering::Relaxed);
         let mut shell = cell.exec(host, "/bin/sh")?;
