@@ -50,7 +50,7 @@ const MAX_COMMAND_BYTES: usize = 256 << 10;
 const MAX_SHOWN_CHARS: usize = 100;
 
 /// Runs a check repeatedly, with `interval` between the starts; a startup check only until its first success.
-/// `tell` receives each failure, and the first of consecutive successes. It returns false to end the checks.
+/// `tell` receives one failure in each interval, and the first of consecutive successes. It returns false to end the checks.
 /// `good`: the last check before was a success, so that another one is not reported.
 pub(crate) async fn watch(
     check: Check,
@@ -67,12 +67,13 @@ pub(crate) async fn watch(
         _ => None,
     };
     // Until the first success, checks are more frequent, so that a task that is ready soon is also reported
-    // as ready soon.
+    // as ready soon. The failures of these additional checks do not count.
     let mut pause = match &command {
         _ if good => interval,
         Some(_) => FIRST_COMMAND_RETRY_INTERVAL,
         None => FIRST_RETRY_INTERVAL,
     };
+    let mut next_counted = Instant::now();
     loop {
         let begun = Instant::now();
         let (ok, text) = match (&of, &command) {
@@ -81,8 +82,8 @@ pub(crate) async fn watch(
             (Target::Port(to), None) => once(&health, *to).await,
             (Target::Container { .. }, None) => (false, "there is no port to check".to_string()),
         };
-        let known = ok && good;
-        let go_on = known || tell(ok, text);
+        let counts = ok || begun >= next_counted;
+        let go_on = !counts || ok && good || tell(ok, text);
         if !go_on || ok && check == Check::Startup {
             return;
         }
@@ -90,7 +91,10 @@ pub(crate) async fn watch(
         if ok {
             pause = interval;
         }
-        sleep_until(begun + pause.min(interval)).await;
+        if counts {
+            next_counted = begun + interval;
+        }
+        sleep_until(next_counted.min(begun + pause.min(interval))).await;
         pause = pause.saturating_mul(2);
     }
 }
@@ -358,6 +362,20 @@ mod tests {
         watch(Check::Startup, health(), Target::Port(to), false, |ok, _| {
             seen.push(ok);
             true
+        })
+        .await;
+        assert_eq!(seen, [false, true]);
+    }
+
+    #[tokio::test]
+    async fn the_additional_checks_at_the_start_add_no_failures() {
+        let no = "HTTP/1.1 503 No\r\n\r\n";
+        let to = server(vec![no, no, no, no, OK]).await;
+        let rare = Health { interval_ms: 3_600_000, timeout_ms: 60_000, ..health() };
+        let mut seen = Vec::new();
+        watch(Check::Live, rare, Target::Port(to), false, |ok, _| {
+            seen.push(ok);
+            !ok
         })
         .await;
         assert_eq!(seen, [false, true]);
