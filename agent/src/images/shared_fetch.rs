@@ -77,6 +77,18 @@ impl Images {
         watched
     }
 
+    /// Fetches and unpacks an image that a task will need soon. It gives up at the first failure, which the start of the task
+    /// then reports: a worker gets no image before it has the task.
+    pub async fn prefetch(&self, name: &str, digest: Digest) {
+        let mut phase = self.fetch(name, digest);
+        let ended = phase.wait_for(|it| !matches!(it, FetchPhase::Locating | FetchPhase::Fetching(_)));
+        if ended.await.is_ok_and(|it| matches!(*it, FetchPhase::Done(_))) {
+            let store = self.0.store.clone();
+            store.mark_used(&digest);
+            let _ = tokio::task::spawn_blocking(move || store.ensure_unpacked(&digest)).await;
+        }
+    }
+
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {
         let mut leases = Vec::new();
         let result = {

@@ -41,6 +41,11 @@ fn a_volume_moves_and_outlives_its_node() {
     // What the task writes while it stops moves too.
     covey(&format!("volume move db/0 {far}"));
     wait_log(far, &format!("{first} end {far}"));
+    // The image was ready there before the task was stopped.
+    let events = covey("events");
+    let has =
+        |kind| events.lines().any(|line| line.split_whitespace().skip(1).take(3).eq([far, "db/0", kind]));
+    assert!(has("accepted") && !has("unpacked"), "{events}");
     assert_eq!(cell.run_script(first, &format!("ls {}/data/volumes/root/db", cell.dir(first).display())), "");
 
     // The task starts with an empty volume elsewhere.

@@ -18,7 +18,9 @@ use wire::{
 };
 
 use super::{Cancel, Index, blocking, detached, document, failed, process, store, unexpected};
-use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
+use crate::{
+    images::own_manifest, journal::of_job, machine, probe, server::Services, volumes::relative_path,
+};
 
 /// Of `before_backup`.
 const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
@@ -115,6 +117,7 @@ impl Here {
             }
             Step::Save | Step::SaveForMove => self.save(work, *step == Step::Save).await?,
             Step::Prepare { backup } => {
+                self.cancel.or(self.prefetch_images()).await?;
                 empty_dir(work).await?;
                 self.fetch(Restore { backup: Some(backup.clone()), into: base_dir(backup), base: None })
                     .await?
@@ -136,6 +139,20 @@ impl Here {
 
     fn name(&self) -> String {
         self.services.cell.name(self.services.cell.me())
+    }
+
+    /// Gets the images of the task while it still runs on its old node.
+    async fn prefetch_images(&self) {
+        let (key, index) = &self.index;
+        let record = self.services.cell.state().jobs.get(key).cloned();
+        let spec = record.and_then(|it| it.job().ok()?.task_spec(*index, key, &it.images, 0).ok());
+        let Some(spec) = spec else { return };
+        let own = own_manifest(&spec.image, spec.pinned()).ok().map(|digest| (&*spec.image, digest));
+        let mut all = Vec::from_iter(own);
+        all.extend(spec.container.images().filter_map(|(name, digest)| Some((name, digest.parse().ok()?))));
+        for (name, digest) in all {
+            self.services.storage.images.prefetch(name, digest).await;
+        }
     }
 
     async fn origin(&self) -> Result<Option<String>, Refusal> {
