@@ -348,6 +348,16 @@ fn access() {
 }
 
 #[test]
+fn the_key_of_a_member() {
+    let key_hash = Some("f0".repeat(32));
+    let member = placement::ledger::Member { key_hash: key_hash.clone(), ..Default::default() };
+    frozen(
+        "member_key",
+        &(Command::Address { node: NodeId(0xA1), addr: "10.0.0.1:7411".into(), key_hash }, member),
+    );
+}
+
+#[test]
 fn entries_about_the_loss_of_nodes() {
     let node_loss = placement::ledger::NodeLossSettings {
         brake_nodes: Some(3),
