@@ -1,6 +1,6 @@
 //! `covey port-forward`.
 
-use std::{future::poll_fn, net::Ipv4Addr, task::Poll};
+use std::{future::poll_fn, net::Ipv4Addr, pin::pin, task::Poll};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use gossip::client::StreamHalves;
@@ -56,13 +56,15 @@ pub(in crate::commands) async fn port_forward(
         listeners.push((listener, mapping));
     }
     let mut connections = FuturesUnordered::new();
+    // Not in the loop: a new listener would miss a signal that came together with another event.
+    let mut interrupted = pin!(ctrl_c());
     loop {
         tokio::select! {
             (stream, mapping) = accept(&listeners) => {
                 connections.push(forward_connection(session, &name, mapping, stream));
             }
             Some(()) = connections.next() => {}
-            _ = ctrl_c() => return Ok(()),
+            _ = &mut interrupted => return Ok(()),
         }
     }
 }
