@@ -37,6 +37,12 @@ fn problems_hide_output_from_other_users_and_need_no_placer() {
     let text = done(eve.command(&["why"]));
     assert!(text.contains("broken: root/mailer") && !text.contains(LINE), "{text}");
 
+    // n2 has no vote: it learns of the job by its copy of the ledger, which follows later than the task.
+    until("n2 has the whole ledger", || {
+        let report = n1.command(&["doctor", "--json"]).output().unwrap().stdout;
+        let report: Value = serde_json::from_slice(&report).unwrap();
+        report["nodes"].as_array().unwrap().iter().all(|node| node["behind"] == 0)
+    });
     n1.end(Signal::SIGKILL);
     let problems = n2.json(&["why", "--json"]);
     assert!(problems["stale"] == true && problems["items"][0]["kind"] == "no_majority", "{problems}");

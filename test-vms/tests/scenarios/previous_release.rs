@@ -174,7 +174,10 @@ fn the_previous_release_and_this_version_work_together_both_ways() {
 
     // After --finish there is no way back.
     all.iter().for_each(|host| install(&cell, host, &new));
-    assert_eq!(cell.json("h1", &["upgrade", "--finish"]).unwrap()["changed"], true);
+    let finished = cell.wait("the last new agent has reported to the placer", || {
+        cell.json("h1", &["upgrade", "--finish"]).map_err(|why| why.to_string())
+    });
+    assert_eq!(finished["changed"], true);
     cell.run("h1", &cell.band_job("new", "batch", "[update]\nwatch = \"1s\""));
     use_verbs(&cell, "h3", &old);
     cell.wait("h2 has noted the level", || {
