@@ -147,6 +147,24 @@ class Step1Reading(PageTest):
         expect(page.locator("body")).to_have_css("background-color", "rgb(16, 19, 21)")
         expect(page.locator("dialog")).to_contain_text("next row")
 
+    def test_keys_may_be_faster_than_the_events_of_the_browser(self):
+        page = self.open()
+        # A busy browser delivers keys before `hashchange` and `close`.
+        type_at_once = """keys => new Promise(changed => {
+            addEventListener('hashchange', () => changed());
+            for (const key of keys) {
+                document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true }));
+            }
+        })"""
+        page.evaluate(type_at_once, ["g", "n", "/"])
+        self.assertEqual(page.locator("dialog[open]").count(), 1)
+        page.keyboard.type("logs talk")
+        page.evaluate(type_at_once, ["Enter", "u", "?"])
+        expect(page.locator("h1")).to_have_text("talker")
+        expect(page.locator("dialog[open]")).to_contain_text("next row")
+        page.go_back()
+        expect(page.locator("dialog")).to_have_count(0)
+
     def test_no_view_is_wider_than_a_phone_and_a_read_only_session_has_no_active_button(self):
         page = self.open("h2", "--read-only")
         for view in VIEWS:

@@ -53,7 +53,9 @@ export function listenToKeys() {
   applySettings();
   addEventListener('keydown', event => {
     const isSearch = (event.ctrlKey || event.metaKey) && event.key === 'k';
-    const isForBrowser = event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input, textarea');
+    // The field of a closed dialog has the focus until the next frame.
+    const isText = event.target.matches('input, textarea') && !event.target.closest('dialog');
+    const isForBrowser = event.ctrlKey || event.metaKey || event.altKey || isText;
     if (isDialogOpen() || (isForBrowser && !isSearch)) return;
     const pressed = isSearch ? '/' : prefix + event.key;
     prefix = pressed === 'g' ? 'g ' : '';

@@ -13,7 +13,7 @@ export function openDialog(label, content, kind = 'sheet') {
   closeDialog();
   const element = Object.assign(document.createElement('dialog'), { className: kind, ariaLabel: label });
   element.addEventListener('close', () => element.remove());
-  current = { element, content };
+  current = { element, content, address: location.hash };
   patch(element, content());
   document.body.append(element);
   element.showModal();
@@ -46,4 +46,5 @@ on('click', 'dialog', (element, { target, clientX: x, clientY: y }) => {
   const box = element.getBoundingClientRect();
   if (target === element && (x < box.left || x > box.right || y < box.top || y > box.bottom)) closeDialog();
 });
-addEventListener('hashchange', closeDialog);
+// The event can come after a key that has opened a dialog at the new address.
+addEventListener('hashchange', () => current?.address !== location.hash && closeDialog());
