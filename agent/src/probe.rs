@@ -62,7 +62,7 @@ pub(crate) async fn watch(
     let interval = Duration::from_millis(health.interval_ms.max(1));
     let command = match (&of, &health.probe) {
         (Target::Container { exe, bundle }, Probe::Command { command }) => {
-            Some(Command::new(exe.clone(), bundle.clone(), command.clone()).await)
+            Some(Command::new(exe.clone(), bundle.clone(), command.clone()).await.map(Command::into_check))
         }
         _ => None,
     };
@@ -147,6 +147,12 @@ impl Command {
         });
         let args: Vec<String> = args.await.map_err(|e| e.to_string())??;
         Ok(Command { exe, bundle, exec: Arc::new(Exec { args, ..Exec::default() }), shown })
+    }
+
+    /// A check that hangs is killed again and again, so it must leave no zombies.
+    fn into_check(mut self) -> Command {
+        Arc::make_mut(&mut self.exec).kill_children_first = true;
+        self
     }
 
     /// Runs the command once, until it ends. It is killed after the timeout, so checks never overlap.

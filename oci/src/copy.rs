@@ -114,6 +114,7 @@ fn request(bundle: &Bundle, operation: Operation) -> ExecRequest {
         user: None,
         terminal: None,
         ended: false,
+        kill_children_first: false,
     }
 }
 

@@ -67,6 +67,9 @@ pub struct Exec {
     pub user: Option<String>,
     /// Use a terminal of this size instead of pipes.
     pub terminal: Option<WindowSize>,
+    /// If it must be killed, children end before their parents, which reap them. Otherwise they become zombies of a task that reaps no
+    /// orphans. Only for checks: a script goes on for a moment, as if its command had failed.
+    pub kill_children_first: bool,
 }
 
 /// The size of a terminal in characters.
@@ -119,6 +122,7 @@ pub fn spawn(exe: &Path, bundle: &Bundle, exec: &Exec) -> Result<RunningCommand,
         user: exec.user.clone(),
         terminal: exec.terminal,
         ended: false,
+        kill_children_first: exec.kill_children_first,
     };
     spawn_request(exe, bundle, &request)
 }

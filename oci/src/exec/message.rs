@@ -36,6 +36,8 @@ pub(crate) struct ExecRequest {
     /// The container has exited: work on the files that it has left.
     #[serde(default)]
     pub(crate) ended: bool,
+    #[serde(default)]
+    pub(crate) kill_children_first: bool,
 }
 
 /// What the helper does in the container.

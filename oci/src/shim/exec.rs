@@ -72,8 +72,16 @@ struct Command {
     child: Pid,
     /// The cgroup of the command's processes; `None` if the container has exited.
     cgroup: Option<ExecCgroup>,
-    /// Whether it ends by itself when its input is closed, and cleans up then (`covey cp`).
-    tidies: bool,
+    ending: Ending,
+}
+
+/// How a command ends that the agent no longer wants. What is left after that is killed.
+enum Ending {
+    /// Its input is closed, and it cleans up then (`covey cp`).
+    ByItself,
+    /// As when a terminal is closed; and SIGTERM for programs that ignore SIGHUP.
+    HangUp,
+    ChildrenFirst,
 }
 
 fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<Command, Failure> {
@@ -117,8 +125,12 @@ fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<
         }
     });
     let command = started.map(|(child, errors)| {
-        let tidies = !matches!(request.operation, Operation::Program(_));
-        (Command { child, cgroup: Some(cgroup), tidies }, errors)
+        let ending = match request.operation {
+            Operation::Program(_) if request.kill_children_first => Ending::ChildrenFirst,
+            Operation::Program(_) => Ending::HangUp,
+            Operation::Send(_) | Operation::Receive(_) => Ending::ByItself,
+        };
+        (Command { child, cgroup: Some(cgroup), ending }, errors)
     });
     let (command, errors) = command?;
     // The pipe is closed by execve, or before a copy begins.
@@ -164,10 +176,8 @@ impl Command {
             drop(fds);
             if heard {
                 wanted = self.handle_message(control);
-                if !wanted && !self.tidies {
-                    // As when a terminal is closed; and SIGTERM for programs that ignore SIGHUP.
-                    let _ = killpg(self.child, Signal::SIGHUP);
-                    let _ = killpg(self.child, Signal::SIGTERM);
+                if !wanted {
+                    self.end();
                 }
             }
         };
@@ -179,6 +189,19 @@ impl Command {
             _ => (None, Some(libc::SIGKILL)),
         };
         HelperMessage::Ended { code, signal }
+    }
+
+    fn end(&self) {
+        match self.ending {
+            Ending::ByItself => {}
+            Ending::HangUp => {
+                let _ = killpg(self.child, Signal::SIGHUP);
+                let _ = killpg(self.child, Signal::SIGTERM);
+            }
+            Ending::ChildrenFirst => {
+                self.cgroup.iter().for_each(|cgroup| cgroup.kill_children_first(TERM_TIMEOUT))
+            }
+        }
     }
 
     /// Kill everything that the command has started.

@@ -102,6 +102,21 @@ fn the_exit_status_is_reported() {
 }
 
 #[test]
+fn a_check_that_hangs_leaves_no_zombies() {
+    let world = World::new();
+    let task = world.program("task", &["sleep", "1000"]).start();
+    // The innermost shell starts nothing more, and waits for input.
+    let script = r#"sh -c 'sh -c "echo begun; read line"; exit 2'; exit 1"#;
+    let check = Exec { kill_children_first: true, ..sh(script) };
+    let RunningCommand { io, handle, .. } = exec::spawn(&shim(), &task.bundle, &check).unwrap();
+    let CommandIo::Pipes { stdin: _open, stdout, .. } = io else { panic!("no pipes") };
+    File::from(stdout).read_exact(&mut [0; 6]).unwrap();
+    handle.signals().unwrap().hang_up();
+    handle.wait().unwrap();
+    assert_eq!(said(&task.bundle, &sh("grep zombie /proc/[0-9]*/status")), "");
+}
+
+#[test]
 fn a_command_in_an_exited_container_is_refused() {
     let world = World::new();
     let task = world.run("task", "exit 3").start();

@@ -50,6 +50,7 @@ pub(super) async fn exec(
         cwd: wish.workdir.map(Into::into),
         user: wish.user,
         terminal: wish.terminal.map(size),
+        kill_children_first: false,
     };
     let (exe, bundle) = (here.exe.clone(), here.bundle.clone());
     let running = in_own_thread(move || exec::spawn(&exe, &bundle, &exec)).await;

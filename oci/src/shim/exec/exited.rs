@@ -56,7 +56,7 @@ pub(super) fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd)
             }
             // If the agent has already gone, `supervise` notices that.
             let _ = message::send(control, &HelperMessage::Started { pid: child.as_raw() }, &[]);
-            Ok(Command { child, cgroup: None, tidies: true })
+            Ok(Command { child, cgroup: None, ending: super::Ending::ByItself })
         }
         Err(errno) => Err(see(&errno, "")),
     }
