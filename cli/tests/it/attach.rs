@@ -95,6 +95,12 @@ fn a_command_runs_and_its_exit_code_is_returned() {
     let output =
         cell.command(&["exec", "-it", "web/0", "--", "/busybox", "cat"]).stdin(input).output().unwrap();
     assert!(output.status.success() && output.stdout == sent, "{:?} {}", output.status, output.stdout.len());
+    let output = cell
+        .command(&["exec", "-it", "web/0", "--", "/busybox", "true"])
+        .stdin(Stdio::piped())
+        .output()
+        .unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("leave out -t"), "{output:?}");
     // A command that does not read its input ends anyway.
     let input = File::open(cell.path("input")).unwrap();
     let output = cell.command(&["exec", "web/0", "--", "/busybox", "true"]).stdin(input).output().unwrap();

@@ -3,6 +3,7 @@
 use std::{
     env, fs,
     io::{self, Read, Write},
+    os::unix::fs::FileTypeExt as _,
     thread,
     time::Duration,
 };
@@ -32,9 +33,12 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     let mut env: std::collections::BTreeMap<String, String> =
         args.env.into_iter().map(|variable| (variable.0, variable.1)).collect();
     // A terminal would change the bytes of a file, and take some of them for Ctrl-C. Through a pipe, a program may be typing.
-    let tty = args.tty && !fs::metadata("/proc/self/fd/0").is_ok_and(|input| input.is_file());
+    let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
+    let tty = args.tty && !stdin.is_some_and(|kind| kind.is_file());
     if args.tty && !tty {
         say!("note: -t has no effect, since standard input is a file");
+    } else if tty && stdin.is_some_and(|kind| kind.is_fifo()) {
+        say!("warning: the terminal of -t changes what comes through the pipe; to send data, leave out -t");
     }
     if tty && let Ok(term) = env::var("TERM") {
         env.entry("TERM".to_owned()).or_insert(term);
