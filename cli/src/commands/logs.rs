@@ -1,6 +1,7 @@
 //! `covey logs`.
 
 mod follower;
+mod terminal_filter;
 
 use std::cell::RefCell;
 

@@ -211,6 +211,22 @@ fn a_terminal_is_passed_through_and_restored() {
 }
 
 #[test]
+fn a_log_does_not_control_a_terminal() {
+    let cell = Cell::start();
+    let job = r#"name = "evil"
+kind = "batch"
+task = { image = "file:///bin/busybox", command = ["/busybox", "printf", '\033[31mred\033]52;c;cm0K\007\n'] }"#;
+    cell.done(&["run", &cell.file("evil.toml", job), "--wait"]);
+    assert_eq!(cell.done(&["logs", "evil/0"]), "\x1b[31mred\x1b]52;c;cm0K\x07\n");
+    let pty = openpty(None, None).unwrap();
+    assert!(
+        cell.command(&["logs", "evil/0"]).stdout(pty.slave.try_clone().unwrap()).status().unwrap().success()
+    );
+    let line = BufReader::new(File::from(pty.master)).lines().next().unwrap().unwrap();
+    assert_eq!(line, "\x1b[31mred\u{fffd}]52;c;cm0K\u{fffd}");
+}
+
+#[test]
 fn files_are_copied_in_and_out_and_never_outside_the_container() {
     let cell = Cell::start();
     let tree = cell.dir.path().join("tree");

@@ -2,13 +2,14 @@
 
 use std::{
     cell::RefCell,
-    io::{self, Write},
+    io::{self, IsTerminal as _, Write},
     ops::ControlFlow,
 };
 
 use serde_json::json;
 use wire::{Call, LogPosition, LogStream, Reply};
 
+use super::terminal_filter::TerminalFilter;
 use crate::{failure::Failure, names::TaskName, output::Output, session::ReplyReader, times::TimeArg};
 
 /// An unfinished line is printed at this size, so that a program that writes no newlines cannot fill the memory. In bytes.
@@ -30,6 +31,8 @@ pub(in crate::commands) struct Follower<'a, 'o> {
     place: Option<LogPosition>,
     /// The unfinished lines of stdout and stderr, if each line begins with the task's name. Otherwise output is passed on as it is.
     lines: Option<[Vec<u8>; 2]>,
+    /// For stdout and stderr, if they are terminals.
+    filters: [Option<TerminalFilter>; 2],
     out: &'a RefCell<&'o mut Output>,
 }
 
@@ -102,7 +105,9 @@ impl<'a, 'o> Follower<'a, 'o> {
         labelled: bool,
         out: &'a RefCell<&'o mut Output>,
     ) -> Self {
-        Follower { task, options, place: None, lines: labelled.then(Default::default), out }
+        let filters =
+            [io::stdout().is_terminal(), io::stderr().is_terminal()].map(|is| is.then(Default::default));
+        Follower { task, options, place: None, lines: labelled.then(Default::default), filters, out }
     }
 
     /// To be called at the end of a log that is not followed: an empty one is a document, too.
@@ -117,7 +122,10 @@ impl<'a, 'o> Follower<'a, 'o> {
         self.out.borrow_mut().print_json(&document)
     }
 
-    fn write(&self, stream: LogStream, bytes: &[u8]) -> Result<(), Failure> {
+    fn write(&mut self, stream: LogStream, bytes: &[u8]) -> Result<(), Failure> {
+        let filtered =
+            self.filters[usize::from(stream == LogStream::Stderr)].as_mut().map(|filter| filter.pass(bytes));
+        let bytes = filtered.as_deref().unwrap_or(bytes);
         if stream == LogStream::Stdout {
             return self.out.borrow_mut().write_bytes(bytes);
         }
