@@ -90,13 +90,13 @@ test: build
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
 test-vm: build
 	$(needs) test
-	@COVEY=$(COVEY) COVEY_LAB_VM=1 cargo nextest run --release --locked --package test-vms --test scenarios \
+	@COVEY=$(COVEY) COVEY_LAB_VM=1 cargo nextest run --release --locked --workspace --test scenarios \
 	  --profile long --test-threads 1 --no-fail-fast $(SCENARIO) virtual_machines
 
 test-previous: build
 	$(needs) test
 	@previous=$$(test-vms/scripts/previous); COVEY=$(COVEY) COVEY_PREVIOUS=$$previous cargo nextest run --release --locked \
-	  --package test-vms --test scenarios --profile long --run-ignored only previous_release
+	  --workspace --test scenarios --profile long --run-ignored only previous_release
 
 # See docs/testing.md. PART=readme or PART=week runs one of its parts.
 HOSTS ?= vms
@@ -106,7 +106,7 @@ week: build $(if $(filter vms,$(HOSTS)),deb)
 	$(if $(filter vms,$(HOSTS)),$(needs) fresh)
 	@previous=$$(test-vms/scripts/previous); COVEY=$(COVEY) COVEY_PREVIOUS=$$previous \
 	  COVEY_PACKAGE=$(if $(filter vms,$(HOSTS)),$(CURDIR)/target/debian/covey_amd64.deb) \
-	  cargo test --release --locked --package test-vms --test week -- $(PART)
+	  cargo test --release --locked --workspace --test week -- $(PART)
 
 # See docs/architectures.md.
 test-arm:
