@@ -101,6 +101,8 @@ async fn forward_with_retry_for<F: Future<Output = Result<Value, ForwardError>>>
     let mut tried = Tried::default();
     // The placer that was named by the last node, if that node is not the placer.
     let mut named = None;
+    // A placer may have the change in its log. It is committed when a majority is back, or by a recovery.
+    let mut may_be_logged = false;
     loop {
         let known = cell.placer();
         let node = named.take().or(known);
@@ -127,6 +129,7 @@ async fn forward_with_retry_for<F: Future<Output = Result<Value, ForwardError>>>
                 named = other.filter(|other| *other != node);
             }
             tried.note(cell.name(node), &failed);
+            may_be_logged |= matches!(failed, ForwardError::Broken(_));
             let alone = node == cell.me() && cell.ledger.voters().iter().all(|voter| *voter == node);
             if let (ForwardError::Broken(why), true) = (&failed, alone) {
                 // This node is the only voter, so no other node can become the placer.
@@ -134,7 +137,11 @@ async fn forward_with_retry_for<F: Future<Output = Result<Value, ForwardError>>>
             }
         }
         if Instant::now() >= deadline {
-            return Err(tried.no_quorum(cell));
+            let mut refusal = tried.no_quorum(cell);
+            if may_be_logged {
+                refusal.message += ". This change may still take effect later";
+            }
+            return Err(refusal);
         }
         if named.is_none() {
             let _ = timeout(RETRY_INTERVAL, another(cell, known, node)).await;

@@ -279,6 +279,8 @@ impl Week<'_> {
             week.wait_problem("voters");
             week.team.refused(week.nodes[0], "covey scale shop-web 4", "covey recover");
             week.team.run(&last_voter, "covey recover --yes");
+            // If the placer is the voter that is left, the change has taken effect now.
+            week.admin("covey scale shop-web 3");
             week.wait_services();
             for host in &dead {
                 week.wait_problem(&format!("{host} is gone"));

@@ -249,12 +249,14 @@ async fn without_a_placer_it_is_said_what_to_do() {
     let refusal = insist(&scene).await;
     assert_eq!(refusal.code, "no_quorum");
     assert!(refusal.message.contains("no placer is known"), "{refusal}");
+    assert!(!refusal.message.contains("may still take effect"), "{refusal}");
     assert!(refusal.hint.unwrap().contains("repeat the command"));
 
     scene.acts(a.id);
     let refusal = insist(&scene).await;
     a.asked().await;
     assert!(refusal.message.contains(&a.id.to_string()), "{refusal}");
+    assert!(refusal.message.contains("may still take effect"), "{refusal}");
 }
 
 #[test]
