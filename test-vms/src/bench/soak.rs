@@ -52,7 +52,7 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
     let servers = SERVICES.iter().map(|service| address(&cell, service.name)).collect::<Result<Vec<_>>>()?;
     let (mut random, mut requests, mut growth) = (Random(seed), Requests::default(), Growth::default());
     let begun = Instant::now();
-    scope(|threads| {
+    let ended = scope(|threads| {
         work.start(threads, seed);
         let ended = (1..=minutes).try_for_each(|number| {
             let fault = Fault::random(&mut random, &cell.hosts()?, &cell.placer(SURVIVOR)?);
@@ -62,12 +62,31 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
             growth.sample(&cell)
         });
         work.stop();
-        ended
-    })?;
+        ended.inspect_err(|_| save_state(&cell))
+    });
     let Requests { sent, interrupted, lost, slowest } = requests;
     let detail =
         format!("{lost} of {sent}, slowest {}; {interrupted} more on failing machines", millis(slowest));
-    Ok(work.finish()? & show_check("no request lost", lost == 0 && sent > 0, &detail) & growth.show())
+    let met = show_check("no request lost", lost == 0 && sent > 0, &detail) & growth.show();
+    ended?;
+    Ok(work.finish()? & met)
+}
+
+/// Writes what each host knows into a file, since the lab is removed with its logs.
+fn save_state(cell: &Cell) {
+    let mut text = std::fs::read_to_string("/proc/pressure/io").unwrap_or_default();
+    for host in cell.hosts().unwrap_or_default() {
+        for verb in ["nodes", "doctor", "events"] {
+            let said = cell.covey(&host, &[verb]).unwrap_or_else(|why| why.to_string());
+            text += &format!("--- {host}: covey {verb}\n{said}\n");
+        }
+        text += &std::fs::read_to_string(cell.dir(&host).join("agent.log")).unwrap_or_default();
+    }
+    let path = test_vms::lab::directory(cell.name()).with_extension("log");
+    match std::fs::write(&path, text) {
+        Ok(()) => println!("  the state of the cell and the logs of its agents are in {}", path.display()),
+        Err(why) => println!("  cannot write {}: {why}", path.display()),
+    }
 }
 
 /// One fault and the recovery from it, with clients. Fails if the cell does not become whole again, or an agent has ended.
