@@ -356,7 +356,8 @@ impl Wide {
 
 /// Print the logs of a task, or of all tasks of a job
 ///
-/// The task's stdout goes to stdout and its stderr to stderr, byte for byte. -f follows the log over restarts of the task and
+/// The task's stdout goes to stdout and its stderr to stderr, byte for byte; on a terminal, control codes other than colours
+/// and those that redraw a line are replaced. -f follows the log over restarts of the task and
 /// of the agent, until the task has ended for good. --since is accurate to a few seconds.
 ///
 /// --previous prints the run before the last restart, move or update, or that of an earlier job of this name.
