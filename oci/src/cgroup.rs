@@ -229,24 +229,25 @@ impl Placement {
         if done.iter().any(Result::is_ok) { Ok(()) } else { done.into_iter().collect() }
     }
 
-    /// Open the run's `cgroup.procs` files, so that processes can be moved later from a mount namespace without
-    /// cgroups.
-    pub(crate) fn cgroup_procs(&self) -> Result<CgroupProcs, Error> {
-        CgroupProcs::open(&self.dirs(), self.unified().as_deref())
+    /// Open the run's cgroup in the unified hierarchy, if it has one.
+    pub(crate) fn unified_procs(&self) -> Result<CgroupProcs, Error> {
+        CgroupProcs::open(&self.unified(), "cgroup.procs")
+    }
+
+    /// Open the run's v1 cgroups, for a process with one thread. A thread that moves itself through `tasks` does not wait. Any
+    /// other move waits for an RCU grace period, of about ten milliseconds, unless another one came just before it.
+    pub(crate) fn v1_tasks(&self) -> Result<CgroupProcs, Error> {
+        let unified = self.unified();
+        CgroupProcs::open(self.dirs().iter().filter(|dir| Some(*dir) != unified.as_ref()), "tasks")
     }
 
     fn unified(&self) -> Option<PathBuf> {
         self.trees.get(UNIFIED).map(|tree| self.in_tree(tree))
     }
 
-    /// The run's cgroup for `CLONE_INTO_CGROUP`, if the unified hierarchy is the only one. (The kernel refuses a
-    /// clone into a cgroup while a process is being moved there.)
+    /// The run's cgroup in the unified hierarchy, for `CLONE_INTO_CGROUP`.
     pub(crate) fn clone_into_cgroup_fd(&self) -> Option<File> {
-        File::open(self.unified().filter(|_| self.is_unified())?).ok()
-    }
-
-    pub(crate) fn is_unified(&self) -> bool {
-        self.trees.keys().all(|key| key == UNIFIED)
+        File::open(self.unified()?).ok()
     }
 
     /// Move the calling process to the cgroup of the node's shims.
@@ -313,46 +314,25 @@ fn node_tree(tree: &Path) -> &Path {
     tree.parent().filter(|_| tree.ends_with(PREEMPTIBLE)).unwrap_or(tree)
 }
 
-/// The open `cgroup.procs` files of a run: see [`Placement::cgroup_procs`].
-pub(crate) struct CgroupProcs {
-    unified: Option<(File, PathBuf)>,
-    others: Vec<(File, PathBuf)>,
-}
+/// Open files of cgroups, through which a process can join them later, from a mount namespace without cgroups.
+#[derive(Default)]
+pub(crate) struct CgroupProcs(Vec<(File, PathBuf)>);
 
 impl CgroupProcs {
-    fn open(dirs: &BTreeSet<PathBuf>, unified: Option<&Path>) -> Result<CgroupProcs, Error> {
-        let mut procs = CgroupProcs { unified: None, others: Vec::new() };
-        for dir in dirs {
-            let path = dir.join("cgroup.procs");
-            let file = File::options().write(true).open(&path);
-            let file = file.map_err(|source| Error::Io { op: "open", path: path.clone(), source })?;
-            match unified == Some(dir.as_path()) {
-                true => procs.unified = Some((file, path)),
-                false => procs.others.push((file, path)),
-            }
-        }
-        Ok(procs)
+    fn open<'a>(dirs: impl IntoIterator<Item = &'a PathBuf>, name: &str) -> Result<CgroupProcs, Error> {
+        let open = |path: PathBuf| match File::options().write(true).open(&path) {
+            Ok(file) => Ok((file, path)),
+            Err(source) => Err(Error::Io { op: "open", path, source }),
+        };
+        dirs.into_iter().map(|dir| open(dir.join(name))).collect::<Result<_, _>>().map(CgroupProcs)
     }
 
-    /// Move the calling process to the run's cgroups in all hierarchies.
+    /// Move the calling process to these cgroups.
     pub(crate) fn join(&self) -> Result<(), Error> {
-        self.add(0)
+        self.0.iter().try_for_each(|(file, path)| {
+            (&*file).write_all(b"0").map_err(|source| Error::Io { op: "join", path: path.clone(), source })
+        })
     }
-
-    /// Move the calling process to the run's cgroup in the unified hierarchy only.
-    pub(crate) fn join_unified(&self) -> Result<(), Error> {
-        self.unified.iter().try_for_each(|procs| write_pid(procs, 0))
-    }
-
-    /// Move process `pid` to the run's cgroups in all hierarchies; 0 is the calling process.
-    pub(crate) fn add(&self, pid: i32) -> Result<(), Error> {
-        self.unified.iter().chain(&self.others).try_for_each(|procs| write_pid(procs, pid))
-    }
-}
-
-fn write_pid((file, path): &(File, PathBuf), pid: i32) -> Result<(), Error> {
-    let written = (&*file).write_all(pid.to_string().as_bytes());
-    written.map_err(|source| Error::Io { op: "join", path: path.clone(), source })
 }
 
 fn join(dir: &Path) -> Result<(), Error> {

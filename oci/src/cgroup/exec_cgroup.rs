@@ -36,7 +36,7 @@ impl Placement {
             }
             None => ExecCgroup(PathBuf::new()),
         };
-        match CgroupProcs::open(&dirs, None) {
+        match CgroupProcs::open(&dirs, "cgroup.procs") {
             Ok(procs) => Ok((cgroup, procs)),
             Err(error) => {
                 let _ = cgroup.remove();

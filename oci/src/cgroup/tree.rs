@@ -219,12 +219,6 @@ impl Tree {
         dirs.into_iter().collect()
     }
 
-    /// `cgroup.procs` of the shims' cgroup in one of the v1 hierarchies.
-    pub(crate) fn v1_procs_file(&self) -> Option<PathBuf> {
-        let mut v1 = self.trees.iter().filter(|(key, _)| *key != UNIFIED);
-        v1.next().map(|(_, tree)| tree.join("shims").join("cgroup.procs"))
-    }
-
     /// The resources of the machine, or less if the agent's cgroup or one above it has a limit.
     pub fn capacity(&self) -> Capacity {
         // SAFETY: sysconf has no preconditions.

@@ -19,8 +19,6 @@ use crate::sealed::SealedBinary;
 pub struct ForkServer {
     exe: PathBuf,
     cgroups: Vec<PathBuf>,
-    /// `cgroup.procs` of the shims' cgroup in a v1 hierarchy, if the host has one.
-    v1_procs_file: Option<PathBuf>,
     running: Mutex<Option<Running>>,
 }
 
@@ -35,12 +33,7 @@ impl ForkServer {
     /// Execute `exe`, a covey binary, so that it is ready for the first container. Its shims run in the cgroups that
     /// `tree` has for them.
     pub fn start(exe: &Path, tree: &Tree) -> Result<ForkServer, Error> {
-        let server = ForkServer {
-            exe: exe.into(),
-            cgroups: tree.shim_cgroups(),
-            v1_procs_file: tree.v1_procs_file(),
-            running: Mutex::default(),
-        };
+        let server = ForkServer { exe: exe.into(), cgroups: tree.shim_cgroups(), running: Mutex::default() };
         server.ensure_running()?;
         Ok(server)
     }
@@ -68,10 +61,8 @@ impl ForkServer {
     /// line, then the end of the file (see [`super::parse_announcement`]). Blocking; an async runtime may poll the
     /// descriptor.
     pub fn spawn(&self, dir: &Path, cgroup: &Placement) -> Result<PipeReader, Error> {
-        // On pure v2 the builder starts in the run's cgroup, which must exist. On v1 it needs the cgroups only later.
-        if cgroup.is_unified() {
-            cgroup.create()?;
-        }
+        // The builder starts in the run's cgroup.
+        cgroup.create()?;
         let failed = |source| Error::Spawn { exe: self.exe.display().to_string(), source };
         let (announcement, channel) = io::pipe().map_err(failed)?;
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -83,22 +74,7 @@ impl ForkServer {
             let server = running.insert(self.execute()?);
             server.request(dir, channel.as_raw_fd()).map_err(failed)?;
         }
-        let server = running.as_ref().map(|server| server.child.id());
-        drop(running);
-        // If creating them fails, the builder will report it.
-        if cgroup.is_unified() || cgroup.create().is_ok() {
-            self.prepare_cgroup_move(server);
-        }
         Ok(announcement)
-    }
-
-    /// After a quiet period, the kernel delays the first move of a process between v1 cgroups by ten milliseconds (an
-    /// RCU grace period). The container is moved last, so the server triggers the delay now by moving to its own
-    /// cgroup, and the container is built meanwhile. Not earlier: creating cgroups would wait for it too.
-    fn prepare_cgroup_move(&self, server: Option<u32>) {
-        if let (Some(server), Some(procs)) = (server, &self.v1_procs_file) {
-            let _ = std::fs::write(procs, server.to_string());
-        }
     }
 
     /// The server gets an empty environment and `/dev/null` as stdout and stderr. It leaves the agent's session,

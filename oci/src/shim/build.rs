@@ -21,7 +21,7 @@ use oci_spec::runtime::{PosixRlimit, PosixRlimitBuilder, PosixRlimitType, Spec};
 use waiter::StartMessage;
 
 use super::binds::{Binds, Owner};
-use super::cgroup_namespace::{self, CgroupNamespace};
+use super::cgroup_namespace::CgroupNamespace;
 use super::cgroupfs::CgroupView;
 use super::container_root::{ContainerRoot, set_owner};
 use super::program::Program;
@@ -32,7 +32,7 @@ use super::{capability, default_mounts, mounts, network, user};
 use crate::bundle::{
     Announcement, Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION, now_ms,
 };
-use crate::cgroup::{self, CgroupProcs};
+use crate::cgroup;
 use crate::{pidfd, rootfs};
 
 /// The container's name for libcontainer. There is one container per builder.
@@ -42,7 +42,7 @@ const CONTAINER_ID: &str = "c";
 pub(super) struct BuilderParent {
     /// The pid of its parent, the shim.
     pub(super) shim: u32,
-    /// The builder was created in the run's cgroup (pure v2 only).
+    /// The builder was created in the run's cgroup of the unified hierarchy.
     pub(super) in_cgroup: bool,
 }
 
@@ -97,22 +97,19 @@ fn start(
 ) -> Result<State, Failure> {
     // Never freed: the process ends soon, and freeing would copy each page that it touches.
     let mut spec = ManuallyDrop::new(spec);
-    let join = |e: cgroup::Error| failed("join the run's cgroups", e, "");
-    // The root of a cgroup namespace is the cgroup of the process that creates it. If libcontainer mounts a cgroup
-    // file system, that process must already be in the run's cgroup.
-    let early = !parent.in_cgroup && cgroup_namespace::has_cgroup_mount(&spec);
-    let early = early.then(|| open_procs(config)).transpose()?;
+    let unified =
+        (!parent.in_cgroup).then(|| config.cgroup.unified_procs()).transpose().map_err(cannot_join)?;
     let binds = Binds::open(&config.binds, config.idmap)?;
     let prepared = prepare(bundle, config, &mut spec, &shared, prewarmed, &binds, parent)?;
-    if let Some(procs) = &early {
-        procs.join_unified().map_err(join)?;
+    // The root of a cgroup namespace is the cgroup of the process that creates it. If libcontainer mounts a cgroup
+    // file system, that process must already be in the run's cgroup.
+    if let Some(procs) = unified {
+        procs.join().map_err(cannot_join)?;
     }
 
     let built = create(prepared, shared, config.log_cap_bytes)?;
     let back = || prewarmed.mounts.return_to_host().map_err(|e| failed("return to the host's mounts", e, ""));
     back()?;
-    // The agent has created the cgroups by now.
-    let procs = early.map_or_else(|| open_procs(config), Ok)?;
     // Only informative: the limits apply without it.
     if let Some(view) = CgroupView::open(&config.cgroup, &spec) {
         let _ = view.attach(built.init);
@@ -122,11 +119,6 @@ fn start(
         .cgroup
         .apply(&config.limits)
         .map_err(|e| failed("limit the container", e, "give the task more"))?;
-    // A container built outside is moved only now: the kernel needs ten milliseconds to prepare the first move, and
-    // was triggered earlier (see `ForkServer::spawn`). So building it is neither throttled nor charged.
-    if !parent.in_cgroup {
-        procs.add(built.init).map_err(join)?;
-    }
     if let Some(score) = built.oom_score_adj {
         // Fails only for a score below ours without CAP_SYS_RESOURCE; `spec::build` requests none then.
         let _ = fs::write(format!("/proc/{}/oom_score_adj", built.init), score.to_string());
@@ -156,9 +148,8 @@ fn start(
     Ok(state)
 }
 
-fn open_procs(config: &BundleConfig) -> Result<CgroupProcs, Failure> {
-    let made = config.cgroup.create().and_then(|()| config.cgroup.cgroup_procs());
-    made.map_err(|e| failed("prepare the run's cgroups", e, ""))
+fn cannot_join(error: cgroup::Error) -> Failure {
+    failed("join the run's cgroups", error, "")
 }
 
 /// The arguments for libcontainer.
@@ -201,6 +192,7 @@ fn prepare(
         linux.seccomp_mut().take()
     });
     let filter = profile.map(|profile| prewarmed.filter(&ManuallyDrop::new(profile))).transpose()?;
+    let v1_cgroups = Arc::new(config.cgroup.v1_tasks().map_err(cannot_join)?);
     prewarmed.mounts.enter().map_err(|(step, error)| failed(step, error, "the agent must run as root"))?;
     network::join(spec)?;
     network::show_files(bundle, spec)?;
@@ -225,7 +217,7 @@ fn prepare(
     let stdin = File::open("/dev/null").map_err(io("open /dev/null"))?;
     let path = Path::new(mounts::STATE).join("config.json");
     spec.save(path).map_err(|e| failed("write the adapted spec", e, ""))?;
-    let program = Program { shim: Arc::new(shim), report: reporter, filter, late_namespace };
+    let program = Program { shim: Arc::new(shim), report: reporter, filter, v1_cgroups, late_namespace };
     Ok(Prepared { program, report, stdin, oom_score_adj })
 }
 

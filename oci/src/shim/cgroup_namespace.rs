@@ -1,7 +1,7 @@
 //! Creates a container's cgroup namespace late, once the container is in its own cgroups.
 //!
 //! The root of a cgroup namespace is the cgroup of the process that creates it. On v1 the container's first process
-//! is moved to the run's cgroups last, so that process creates the namespace itself, just before it executes the
+//! joins the run's cgroups last, so that process creates the namespace itself, just before it executes the
 //! program. This needs a capability that the program does not have.
 
 use std::collections::HashSet;
@@ -20,7 +20,7 @@ pub(super) struct CgroupNamespace {
 }
 
 /// Whether the container gets a cgroup file system.
-pub(super) fn has_cgroup_mount(spec: &Spec) -> bool {
+fn has_cgroup_mount(spec: &Spec) -> bool {
     spec.mounts().iter().flatten().any(|mount| mount.typ().as_deref() == Some("cgroup2"))
 }
 

@@ -17,7 +17,9 @@ use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocma
 
 use super::cgroup_namespace::CgroupNamespace;
 use super::report::Reporter;
+use super::start::failed;
 use crate::bundle::Failure;
+use crate::cgroup::CgroupProcs;
 use crate::seccomp::Filter;
 
 #[derive(Clone)]
@@ -26,7 +28,19 @@ pub(super) struct Program {
     pub(super) shim: Arc<OwnedFd>,
     pub(super) report: Reporter,
     pub(super) filter: Option<Filter>,
+    /// Joined last, so that building the container is neither throttled nor charged. execve closes the files.
+    pub(super) v1_cgroups: Arc<CgroupProcs>,
     pub(super) late_namespace: Option<CgroupNamespace>,
+}
+
+impl Program {
+    /// After this only the program is executed, or the error is reported.
+    fn confine(&self) -> Result<(), Failure> {
+        self.v1_cgroups.join().map_err(|e| failed("join the run's cgroups", e, ""))?;
+        let entered = self.late_namespace.iter().try_for_each(CgroupNamespace::enter);
+        entered.map_err(|e| failed("make a cgroup namespace", e, ""))?;
+        self.filter.iter().try_for_each(Filter::install).map_err(|e| failed("filter system calls", e, ""))
+    }
 }
 
 impl Executor for Program {
@@ -50,15 +64,7 @@ impl Executor for Program {
         // SAFETY: resetting to the default installs no handler.
         let _ = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
         let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
-        let failed =
-            |what: &str, e: io::Error| Failure { what: what.into(), why: e.to_string(), hint: String::new() };
-        let entered = self.late_namespace.iter().try_for_each(CgroupNamespace::enter);
-        // As late as possible: after this only the program is executed, or the error is reported.
-        let ready = entered.map_err(|e| failed("make a cgroup namespace", e)).and_then(|()| {
-            let installed = self.filter.as_ref().map_or(Ok(()), Filter::install);
-            installed.map_err(|e| failed("filter system calls", e))
-        });
-        let failure = match ready.and_then(|()| become_program(&args)) {
+        let failure = match self.confine().and_then(|()| become_program(&args)) {
             Ok(never) => match never {},
             Err(failure) => failure,
         };
@@ -198,7 +204,13 @@ mod tests {
         let held = crate::pidfd::open(shim.id().cast_signed()).unwrap();
         let (reading, writing) = nix::unistd::pipe().unwrap();
         let report = Reporter::new(&writing);
-        let program = Program { shim: Arc::new(held), report, filter: None, late_namespace: None };
+        let program = Program {
+            shim: Arc::new(held),
+            report,
+            filter: None,
+            v1_cgroups: Arc::default(),
+            late_namespace: None,
+        };
         program.validate(&Spec::default()).unwrap();
         // `cat` ends when its input is closed.
         drop(shim.stdin.take());
