@@ -101,6 +101,11 @@ impl Cell {
         self.ledger.state()
     }
 
+    /// Whether the cell has only one member. Its periodic checks can be rare: only an entry of the ledger adds another one.
+    pub(crate) fn is_single_node(&self) -> bool {
+        self.state().roster.len() <= 1 && self.ledger.voters().len() <= 1
+    }
+
     /// Waits until a condition on this node's ledger holds. It is checked after each entry.
     pub(crate) async fn wait_until(&self, holds: impl Fn() -> bool) {
         let mut applied = self.ledger.applied_index();

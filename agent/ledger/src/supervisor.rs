@@ -295,10 +295,13 @@ fn publish_role(
     start: u64,
 ) -> JoinHandle<()> {
     let (mut metrics, mut stalled) = (raft.metrics(), file.stalled());
-    let shown = role.clone();
+    let (shown, core, raft) = (role.clone(), raft.clone(), raft.clone());
     let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
         quorum_clock.update(metrics.millis_since_quorum_ack, sole_voter(metrics), leads);
+        // A leader without other voters or learners needs neither heartbeats nor elections.
+        let is_alone = metrics.membership_config.nodes().all(|(node, _)| *node == metrics.id);
+        core.runtime_config().tick(stalled || !leads || !is_alone);
         let new = match metrics.state {
             _ if stalled => Role::Broken,
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },
@@ -320,6 +323,7 @@ fn publish_role(
                 }
                 // After the stall the role waits for new metrics: the old ones do not tell how old they are.
                 Ok(()) = stalled.changed() => if *stalled.borrow() {
+                    raft.runtime_config().tick(true);
                     role.send_replace(Role::Broken);
                 },
             }

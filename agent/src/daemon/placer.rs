@@ -84,6 +84,8 @@ struct Link {
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which an active placer checks that a majority still answers. It also checks before each event.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval of this check in a cell of one node, which is the majority itself.
+const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval of this check while no majority answers.
 const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout when no timer is set. Its length does not matter.
@@ -145,8 +147,10 @@ impl PlacerLoop {
                 self.reach(activation);
             }
             let now = Instant::now();
+            let interval =
+                if self.cell.is_single_node() { SINGLE_NODE_CHECK_INTERVAL } else { QUORUM_CHECK_INTERVAL };
             let next = match self.lease.activation() {
-                Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(next_tick(QUORUM_CHECK_INTERVAL)),
+                Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(next_tick(interval)),
                 None => self.patience.unwrap_or(now + IDLE_TIMEOUT),
             };
             let mut messages = Vec::new();

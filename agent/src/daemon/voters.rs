@@ -64,7 +64,7 @@ pub(super) async fn run(
         let mut nodes = company.voter_candidates(rack, drained, leaving, silent);
         nodes.iter_mut().for_each(|(id, node)| node.lost_ledger = cell.ledger.has_lost_ledger(*id));
         let levels = about.iter().map(|(id, node)| (*id, node.ledger_level)).collect();
-        let alone = ledger.roster.len() <= 1 && cell.ledger.voters().len() <= 1;
+        let alone = cell.is_single_node();
         let pause = if alone { SINGLE_NODE_CHECK_INTERVAL } else { CHECK_INTERVAL };
         let change = cell
             .ledger
@@ -116,7 +116,7 @@ pub(super) async fn stand(cell: Cell) {
             changed = members.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
             // The Raft instance may have been restarted, or the voters may have changed.
-            () = tick(SINGLE_NODE_CHECK_INTERVAL / 2) => {}
+            () = tick(SINGLE_NODE_CHECK_INTERVAL / if voters.iter().eq([&cell.me()]) { 1 } else { 2 }) => {}
         }
     }
 }
