@@ -177,9 +177,7 @@ impl Audit {
                 done = self.with_file(|file| file.age(AGE_INTERVAL_MINUTES)).await;
             }
             let done = done.and(self.flush().await);
-            if let (Err(error), false) = (&done, has_failed) {
-                journal.warn(error.to_string());
-            }
+            journal.warn_while("audit records are not stored", done.as_ref().err());
             has_failed = done.is_err();
             sleep(if has_failed { RETRY_INTERVAL } else { WRITE_INTERVAL }).await;
         }

@@ -80,11 +80,7 @@ pub(crate) struct Discovery {
     applied: mpsc::Sender<(RouteChanges, Vec<PublicPort>)>,
     /// The range in use, once packet rules and DNS work.
     range: Option<Subnet>,
-    /// The last problem, which was written to the journal.
-    problem: Option<String>,
     retry: Option<Instant>,
-    /// The same for closed ports.
-    firewall_problem: Option<String>,
 }
 
 impl Discovery {
@@ -112,9 +108,7 @@ impl Discovery {
             public: None,
             applied,
             range: None,
-            problem: None,
             retry: None,
-            firewall_problem: None,
         }
     }
 
@@ -168,12 +162,10 @@ impl Discovery {
     async fn follow_closed_ports(&mut self, handled: BTreeMap<u16, bool>) -> Option<Instant> {
         let containers = self.containers.clone();
         let written = spawn_blocking(move || containers.firewall.follow(&containers.networks, &handled));
-        let problem = written.await.ok()?.err().map(|error| error.to_string());
-        if let Some(why) = problem.as_ref().filter(|_| problem != self.firewall_problem) {
-            self.journal.warn(format!("ports of tasks that are not public may be open on this node: {why}"));
-        }
-        self.firewall_problem = problem;
-        self.firewall_problem.is_some().then(|| Instant::now() + RETRY_INTERVAL)
+        let problem = written.await.ok()?.err();
+        self.journal
+            .warn_while("ports of tasks that are not public may be open on this node", problem.as_ref());
+        problem.map(|_| Instant::now() + RETRY_INTERVAL)
     }
 
     fn next(&self) -> Instant {
@@ -193,16 +185,14 @@ impl Discovery {
         if self.retry.is_some_and(|at| at > Instant::now()) || !needed && self.range.is_none() {
             return;
         }
-        self.retry = None;
-        if let Err(problem) = self.try_update(services).await {
-            if self.problem.as_ref() != Some(&problem) {
-                self.journal.warn(format!("names of jobs do not work on this node: {problem}"));
-            }
+        let had_failed = self.retry.take().is_some();
+        let problem = self.try_update(services).await.err();
+        self.journal.warn_while("names of jobs do not work on this node", problem.as_ref());
+        if let Some(problem) = problem {
             self.routes.repeat();
-            self.dns.set_state(DnsState::Off(problem.clone()));
-            self.problem = Some(problem);
+            self.dns.set_state(DnsState::Off(problem));
             self.retry = Some(Instant::now() + RETRY_INTERVAL);
-        } else if self.problem.take().is_some() {
+        } else if had_failed {
             self.journal.node("names_restored", "names of jobs work again on this node".to_string());
         }
     }
@@ -245,9 +235,7 @@ impl Discovery {
     }
 
     fn warn_of_dns(&self, failure: Option<String>) {
-        if let Some(why) = failure {
-            self.journal.warn(format!("DNS on this node does not learn of new jobs and tasks: {why}"));
-        }
+        self.journal.warn_while("DNS on this node does not learn of new jobs and tasks", failure);
     }
 
     /// Starts the DNS responder, and installs the packet rules.
@@ -370,13 +358,11 @@ fn restore_rules(containers: &Containers, journal: &Journal) {
     health::accept_in_docker();
     while monitor.wait().is_ok() {
         health::accept_in_docker();
-        match containers.networks.restore() {
-            Ok(true) => {
-                let text = "another program had removed covey's packet rules (nftables); they are back";
-                journal.node("rules_restored", text.to_string());
-            }
-            Ok(false) => {}
-            Err(error) => journal.warn(format!("the packet rules of services are missing: {error}")),
+        let restored = containers.networks.restore();
+        journal.warn_while("the packet rules of services are missing", restored.as_ref().err());
+        if let Ok(true) = restored {
+            let text = "another program had removed covey's packet rules (nftables); they are back";
+            journal.node("rules_restored", text.to_string());
         }
     }
 }

@@ -64,13 +64,9 @@ impl Keeper {
             // A failed image may be loaded at any time, which the ledger does not show.
             let within = if failures == 0 { CHECK_INTERVAL } else { RETRY_STEP * failures.min(60) };
             last = self.changed(&last, within).await;
-            match self.update_proxy(&last).await {
-                Ok(()) => failures = 0,
-                Err(why) => {
-                    failures = failures.saturating_add(1);
-                    self.journal.warn(format!("cannot keep the proxy of domains: {why}"));
-                }
-            }
+            let failure = self.update_proxy(&last).await.err();
+            failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
+            self.journal.warn_while("cannot keep the proxy of domains", failure);
         }
     }
 
@@ -80,9 +76,8 @@ impl Keeper {
         loop {
             last = self.changed(&last, CHECK_INTERVAL).await;
             let Some((name, step)) = orders::next(&last, clock::now().wall_ms) else { continue };
-            if let Err(why) = self.take(&last, &name, step).await {
-                self.journal.warn(format!("cannot order a certificate for {name}: {why}"));
-            }
+            let failure = self.take(&last, &name, step).await.err();
+            self.journal.warn_while(&format!("cannot order a certificate for {name}"), failure);
         }
     }
 

@@ -14,17 +14,13 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until the node's loop ends.
 pub(crate) async fn run(node: NodeHandle, store: Store, journal: Journal) {
-    let mut failure = None;
     loop {
         sleep(STORE_INTERVAL).await;
         let Some((jobs, exit_counts)) = node.read(|core: &NodeCore| core.history().to_records()).await else {
             return;
         };
-        let result = store.save_history(jobs, exit_counts).await.err();
-        if let Some(why) = result.as_ref().filter(|_| failure.is_none()) {
-            journal.warn(format!("the usage history of jobs cannot be stored: {why}; the agent tries again"));
-        }
-        failure = result;
+        let failure = store.save_history(jobs, exit_counts).await.err();
+        journal.warn_while("the usage history of jobs cannot be stored for now", failure);
     }
 }
 

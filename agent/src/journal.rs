@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    fmt::Display,
     sync::{Arc, Mutex},
 };
 
@@ -88,6 +89,25 @@ impl Journal {
         self.node(WARNING, text);
     }
 
+    /// Reports the result of something that is tried again and again. The first failure in a row adds the warning "WHAT: WHY", later ones
+    /// only update it, and a success withdraws it.
+    pub fn warn_while(&self, what: &str, failure: Option<impl Display>) {
+        let prefix = format!("{what}: ");
+        let text = failure.map(|why| bounded(of_cell(WARNING, format!("{prefix}{why}"))).text);
+        let mut state = locked(&self.state);
+        match (state.warnings.iter().position(|warned| warned.text.starts_with(&prefix)), text) {
+            (Some(at), text) => {
+                state.warnings.remove(at);
+                state.warnings.extend(text.map(|text| NodeWarning { text, at_ms: clock::now().wall_ms }));
+            }
+            (None, Some(text)) => {
+                drop(state);
+                self.warn(text);
+            }
+            (None, None) => {}
+        }
+    }
+
     /// The warnings since the agent's start, each with the time of its last occurrence, oldest first.
     pub fn warnings(&self) -> Vec<NodeWarning> {
         locked(&self.state).warnings.iter().cloned().collect()
@@ -168,6 +188,22 @@ mod tests {
         let (events, _) = journal.read(EventsCall::default(), None).await;
         assert!(events[0].text.starts_with("ann: the job root/ää") && events[0].text.ends_with('…'));
         assert!(events.iter().all(|event| serde_json::to_vec(event).unwrap().len() < 2_000));
+    }
+
+    #[tokio::test]
+    async fn a_warning_ends_with_its_cause() {
+        let temp = tempfile::tempdir().unwrap();
+        let journal = open(temp.path());
+        let after = |failure: Option<&str>| {
+            journal.warn_while("cannot write", failure);
+            journal.warnings().into_iter().map(|warned| warned.text).collect::<Vec<_>>()
+        };
+        journal.warn("it is dark".into());
+        assert_eq!(after(Some("full")), ["it is dark", "cannot write: full"]);
+        assert_eq!(after(Some("read-only")), ["it is dark", "cannot write: read-only"]);
+        assert_eq!(after(None), ["it is dark"]);
+        assert_eq!(after(Some("full")), ["it is dark", "cannot write: full"]);
+        assert_eq!(journal.read(EventsCall::default(), None).await.0.len(), 3);
     }
 
     #[tokio::test]

@@ -40,7 +40,7 @@ const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) enum DnsChange {
     /// The responder has ended.
     Ended,
-    /// A write has ended, with the reason of the first failure in a row.
+    /// A write has ended, with the reason if it has failed.
     Written(Option<String>),
 }
 
@@ -146,12 +146,12 @@ impl Dns {
         }
     }
 
-    /// Waits for the write that has begun, if any. Returns the reason of the first failure in a row.
+    /// Waits for the write that has begun, if any. Returns the reason if it has failed.
     pub(super) async fn finish_write(&mut self) -> Option<String> {
         let result = self.writing.as_mut()?.await.unwrap_or_else(|error| Err(error.to_string()));
         self.writing = None;
-        let failed_before = std::mem::replace(&mut self.failed, result.is_err());
-        result.map(|written| self.written = written).err().filter(|_| !failed_before)
+        self.failed = result.is_err();
+        result.map(|written| self.written = written).err()
     }
 
     /// The aliases of the stacks that have a task on this node. Their clients are not filled in.
