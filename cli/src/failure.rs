@@ -247,6 +247,11 @@ impl Failure {
             Failure::Configuration(errors) => {
                 return errors.iter().map(JobFileError::explain).collect::<Vec<_>>().join("\n");
             }
+            Failure::JobFile(JobFileError::Read { file, source })
+                if action.ends_with(&format!(" {file}")) =>
+            {
+                format!("covey: cannot read {}: {source}", printable(file))
+            }
             // The message has several lines, made by this program: `printable` would join them.
             Failure::Unsettled { message, .. } => format!("covey: {message}"),
             Failure::Interrupted { .. } | Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } => {

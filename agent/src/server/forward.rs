@@ -210,7 +210,7 @@ fn minority(
     let mut missing: Vec<String> = missing.into_iter().map(name).collect();
     missing.sort();
     let message = format!(
-        "this side of the cell has no majority: {} of {} voters can be reached from here, not {}. Tasks go on, but nothing can be changed",
+        "this side of the cell has no majority: {} of {} voters can be reached from here, not {}. Tasks go on, but changes need a majority",
         here.len(),
         voters.len(),
         missing.join(", ")
