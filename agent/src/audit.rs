@@ -170,13 +170,13 @@ impl Audit {
             if !has_failed {
                 let _ = timeout(interval.saturating_sub(aged.elapsed()), self.0.recorded.notified()).await;
             }
-            let mut done = Ok(());
             if aged.elapsed() >= interval {
                 aged = Instant::now();
                 locked(&self.0.recorder).report_counts();
-                done = self.with_file(|file| file.age(AGE_INTERVAL_MINUTES)).await;
+                let done = self.with_file(|file| file.age(AGE_INTERVAL_MINUTES)).await;
+                journal.warn_while("old audit records are not deleted", done.err());
             }
-            let done = done.and(self.flush().await);
+            let done = self.flush().await;
             journal.warn_while("audit records are not stored", done.as_ref().err());
             has_failed = done.is_err();
             sleep(if has_failed { RETRY_INTERVAL } else { WRITE_INTERVAL }).await;

@@ -182,12 +182,17 @@ impl Discovery {
     async fn update(&mut self, services: LocalServices) {
         let needed =
             !services.clients.is_empty() || services.list.iter().any(|service| service.address.is_some());
-        if self.retry.is_some_and(|at| at > Instant::now()) || !needed && self.range.is_none() {
+        let what = "names of jobs do not work on this node";
+        if !needed && self.range.is_none() {
+            self.retry = None;
+            return self.journal.withdraw(what);
+        }
+        if self.retry.is_some_and(|at| at > Instant::now()) {
             return;
         }
         let had_failed = self.retry.take().is_some();
         let problem = self.try_update(services).await.err();
-        self.journal.warn_while("names of jobs do not work on this node", problem.as_ref());
+        self.journal.warn_while(what, problem.as_ref());
         if let Some(problem) = problem {
             self.routes.repeat();
             self.dns.set_state(DnsState::Off(problem));

@@ -40,6 +40,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_STEP: Duration = Duration::from_secs(5);
 /// The shortest time between two looks, however fast the ledger changes.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
+const PROXY_WARNING: &str = "cannot keep the proxy of domains";
+const ORDER_WARNING: &str = "cannot order a certificate";
 
 /// Whether covey sets this secret itself, also after it was lost.
 pub(crate) fn is_own_secret(key: &placement::ledger::SecretKey) -> bool {
@@ -66,7 +68,7 @@ impl Keeper {
             last = self.changed(&last, within).await;
             let failure = self.update_proxy(&last).await.err();
             failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
-            self.journal.warn_while("cannot keep the proxy of domains", failure);
+            self.journal.warn_while(PROXY_WARNING, failure);
         }
     }
 
@@ -75,9 +77,13 @@ impl Keeper {
         let mut last = Domains::default();
         loop {
             last = self.changed(&last, CHECK_INTERVAL).await;
-            let Some((name, step)) = orders::next(&last, clock::now().wall_ms) else { continue };
-            let failure = self.take(&last, &name, step).await.err();
-            self.journal.warn_while(&format!("cannot order a certificate for {name}"), failure);
+            let failure = match orders::next(&last, clock::now().wall_ms) {
+                Some((name, step)) => {
+                    self.take(&last, &name, step).await.err().map(|why| format!("{name}: {why}"))
+                }
+                None => None,
+            };
+            self.journal.warn_while(ORDER_WARNING, failure);
         }
     }
 
@@ -88,6 +94,10 @@ impl Keeper {
         let mut acting = self.cell.acting();
         loop {
             sleep(MIN_PAUSE).await;
+            if !role.borrow().is_leader() {
+                self.journal.withdraw(PROXY_WARNING);
+                self.journal.withdraw(ORDER_WARNING);
+            }
             let _ = role.wait_for(|role| role.is_leader()).await;
             // Before it acts, a new leader may lack entries.
             let _ = acting.wait_for(|acting| acting.is_some_and(|acting| acting.node == me)).await;

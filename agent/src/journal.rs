@@ -36,7 +36,7 @@ pub struct Journal {
 
 struct State {
     next: u64,
-    /// Warnings since the agent's start, oldest first, without duplicates.
+    /// Oldest first, without duplicates.
     warnings: VecDeque<NodeWarning>,
 }
 
@@ -108,7 +108,12 @@ impl Journal {
         }
     }
 
-    /// The warnings since the agent's start, each with the time of its last occurrence, oldest first.
+    /// Ends a warning of [`Journal::warn_while`] about something that is no longer tried.
+    pub fn withdraw(&self, what: &str) {
+        self.warn_while(what, None::<&str>);
+    }
+
+    /// The warnings that were not withdrawn, each with the time of its last occurrence, oldest first.
     pub fn warnings(&self) -> Vec<NodeWarning> {
         locked(&self.state).warnings.iter().cloned().collect()
     }

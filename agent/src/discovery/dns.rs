@@ -56,8 +56,8 @@ pub(super) struct Dns {
     written: LocalServices,
     /// The write that is under way.
     writing: Option<JoinHandle<Result<LocalServices, String>>>,
-    /// The last write has failed.
-    failed: bool,
+    /// Why the last write has failed.
+    failure: Option<String>,
     /// When the last write began.
     last_write: Instant,
     /// None: nothing has changed.
@@ -84,7 +84,7 @@ impl Dns {
             own: settings.addr,
             written: LocalServices::default(),
             writing: None,
-            failed: false,
+            failure: None,
             last_write: Instant::now(),
             next_write: None,
             ended: Arc::default(),
@@ -135,7 +135,7 @@ impl Dns {
     /// Begins to write the zone if a change is due, and does not wait for the disk. After a failure, such as a full disk, the
     /// responder answers from the last zone.
     pub(super) fn follow(&mut self, services: &LocalServices, cell: &Cell, range: Subnet) {
-        let shortest = if self.failed { MIN_WRITE_INTERVAL } else { Duration::ZERO };
+        let shortest = if self.failure.is_some() { MIN_WRITE_INTERVAL } else { Duration::ZERO };
         self.next_write =
             write_interval(&self.written, services).map(|it| self.last_write + it.max(shortest));
         if self.next_write().is_some_and(|at| at <= Instant::now()) {
@@ -146,12 +146,14 @@ impl Dns {
         }
     }
 
-    /// Waits for the write that has begun, if any. Returns the reason if it has failed.
+    /// Waits for the write that has begun, if any. Returns the reason if the last one has failed.
     pub(super) async fn finish_write(&mut self) -> Option<String> {
-        let result = self.writing.as_mut()?.await.unwrap_or_else(|error| Err(error.to_string()));
-        self.writing = None;
-        self.failed = result.is_err();
-        result.map(|written| self.written = written).err()
+        if let Some(writing) = &mut self.writing {
+            let result = writing.await.unwrap_or_else(|error| Err(error.to_string()));
+            self.writing = None;
+            self.failure = result.map(|written| self.written = written).err();
+        }
+        self.failure.clone()
     }
 
     /// The aliases of the stacks that have a task on this node. Their clients are not filled in.

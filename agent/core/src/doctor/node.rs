@@ -139,7 +139,7 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
         let warn = if nodes.len() == 1 { "warns" } else { "warn" };
         let ago = approximate_duration(facts.now_ms.saturating_sub(at_ms));
         let text = format!("{} {warn}: {text}", list(&nodes));
-        let means = format!("that was noticed {ago} ago; an agent warns only once, so it may be over by now");
+        let means = format!("that was noticed {ago} ago; it may be over by now");
         let hint = "follow the warning; a restart of the agent checks again and does not affect containers";
         found.push(note("warning", nodes, text, &means, hint));
     }
