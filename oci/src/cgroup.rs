@@ -234,8 +234,8 @@ impl Placement {
         CgroupProcs::open(&self.unified(), "cgroup.procs")
     }
 
-    /// Open the run's v1 cgroups, for a process with one thread. A thread that moves itself through `tasks` does not wait. Any
-    /// other move waits for an RCU grace period, of about ten milliseconds, unless another one came just before it.
+    /// Open the run's v1 cgroups, for a process with one thread. A thread that moves itself through `tasks` does not wait on
+    /// current kernels. Any other move waits for an RCU grace period, of about ten milliseconds, after a quiet time.
     pub(crate) fn v1_tasks(&self) -> Result<CgroupProcs, Error> {
         let unified = self.unified();
         CgroupProcs::open(self.dirs().iter().filter(|dir| Some(*dir) != unified.as_ref()), "tasks")

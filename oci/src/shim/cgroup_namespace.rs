@@ -26,8 +26,7 @@ fn has_cgroup_mount(spec: &Spec) -> bool {
 
 impl CgroupNamespace {
     /// Remove the namespace from the spec, and add the capability to the permitted and effective sets; execve drops
-    /// it there. `None` if the container mounts a cgroup file system: then the namespace is needed earlier, and no
-    /// process is moved.
+    /// it there. `None` if the container mounts a cgroup file system: then the namespace is needed earlier.
     pub(super) fn take(spec: &mut Spec) -> Option<CgroupNamespace> {
         if has_cgroup_mount(spec) {
             return None;
