@@ -40,7 +40,7 @@ pub use self::{
     fetch::FetchError,
     login::LoginChange,
     names::{CellImage, CellImages, RemovedImage},
-    prune::{GcPolicy, PruneResult, collect_garbage},
+    prune::{GcPolicy, collect_garbage},
     pull::{FILE_SCHEME, PullProgress, PulledImage},
     replica_check::maintain_replicas,
     replicate::{ReplicaProgress, ReplicatedImage},

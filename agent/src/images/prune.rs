@@ -18,7 +18,10 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
-use wire::image::{ImageRequest, ImageResponse};
+use wire::{
+    documents::image::NodePruned,
+    image::{ImageRequest, ImageResponse},
+};
 
 use super::{Images, format_bytes, join_names};
 use crate::{logs, retained::RetainedFiles};
@@ -54,17 +57,6 @@ const MAX_AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// is about to start.
 const MIN_UNUSED_AGE_MS: u64 = 10 * 60_000;
 
-/// What was removed from one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PruneResult {
-    /// The node's name.
-    pub node: String,
-    /// Names of the removed images, or digests of those without a name.
-    pub images: Vec<String>,
-    pub freed_bytes: u64,
-    pub trouble: Option<String>,
-}
-
 /// Runs the garbage collection, for as long as the agent runs.
 pub async fn collect_garbage(
     images: Images,
@@ -92,14 +84,14 @@ pub async fn collect_garbage(
 
 impl Images {
     /// Removes images that no job has used for this time from all nodes that answer.
-    pub async fn prune(&self, unused_ms: u64) -> (Vec<PruneResult>, Vec<String>) {
+    pub async fn prune(&self, unused_ms: u64) -> (Vec<NodePruned>, Vec<String>) {
         let others = self.request_each(self.other_members(), ImageRequest::Prune { unused_ms });
         let (here, others) = tokio::join!(self.prune_local(unused_ms), others);
         let (mut all, mut unanswered) = (vec![here], Vec::new());
         for (node, answer) in others {
             match answer {
                 Ok(ImageResponse::Collected { images, freed_bytes, trouble }) => {
-                    all.push(PruneResult { node: self.node_name(node), images, freed_bytes, trouble });
+                    all.push(NodePruned { node: self.node_name(node), images, freed_bytes, trouble });
                 }
                 Ok(_) => unanswered.push(self.node_name(node)),
                 Err(error) => {
@@ -114,17 +106,17 @@ impl Images {
     }
 
     pub(super) async fn prune_response(&self, unused_ms: u64) -> ImageResponse {
-        let PruneResult { images, freed_bytes, trouble, .. } = self.prune_local(unused_ms).await;
+        let NodePruned { images, freed_bytes, trouble, .. } = self.prune_local(unused_ms).await;
         ImageResponse::Collected { images, freed_bytes, trouble }
     }
 
-    async fn prune_local(&self, unused_ms: u64) -> PruneResult {
+    async fn prune_local(&self, unused_ms: u64) -> NodePruned {
         let until = clock::now().wall_ms.saturating_sub(unused_ms);
         let pruned = self.collect(move |held| held.used_ms <= until, unused_ms == 0).await;
         let node = self.node_name(self.0.cell.me());
         let pruned = match pruned {
-            Ok(pruned) => PruneResult { node, ..pruned },
-            Err(refusal) => PruneResult { node, trouble: Some(refusal.message), ..PruneResult::default() },
+            Ok(pruned) => NodePruned { node, ..pruned },
+            Err(refusal) => NodePruned { node, trouble: Some(refusal.message), ..NodePruned::default() },
         };
         self.log_pruned(&pruned, "on request");
         pruned
@@ -204,9 +196,9 @@ impl Images {
         kept_logs: &Path,
         retained_files: &RetainedFiles,
         age: Duration,
-    ) -> PruneResult {
+    ) -> NodePruned {
         let root = self.0.store.root().to_path_buf();
-        let mut removed = PruneResult::default();
+        let mut removed = NodePruned::default();
         // At first it is not known which images the cell's jobs use.
         while self.0.cell.state().cell.is_some() && !enough(&root) {
             match self.collect_oldest().await {
@@ -232,7 +224,7 @@ impl Images {
     }
 
     /// Removes the image that was unused for the longest time, if there is one.
-    async fn collect_oldest(&self) -> Result<Option<PruneResult>, Refusal> {
+    async fn collect_oldest(&self) -> Result<Option<NodePruned>, Refusal> {
         let in_use = self.in_use().await?;
         let fresh = clock::now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
         self.blocking(move |store| {
@@ -251,7 +243,7 @@ impl Images {
         &self,
         may_go: impl Fn(&StoredImage) -> bool + Send + 'static,
         all_partial: bool,
-    ) -> Result<PruneResult, Refusal> {
+    ) -> Result<NodePruned, Refusal> {
         let in_use = self.in_use().await?;
         self.blocking(move |store| {
             let mut held = candidates(store, &in_use)?;
@@ -283,7 +275,7 @@ impl Images {
         }
     }
 
-    fn log_pruned(&self, pruned: &PruneResult, why: &str) {
+    fn log_pruned(&self, pruned: &NodePruned, why: &str) {
         if pruned.images.is_empty() && pruned.freed_bytes == 0 {
             return;
         }
@@ -305,13 +297,13 @@ fn candidates(store: &Store, in_use: &[Digest]) -> Result<Vec<StoredImage>, cont
     Ok(held.filter(|held| !held.built_here && !in_use.contains(&held.digest)).collect())
 }
 
-fn pruned(went: &[StoredImage], freed_bytes: u64) -> PruneResult {
+fn pruned(went: &[StoredImage], freed_bytes: u64) -> NodePruned {
     let shown = |held: &StoredImage| match held.names.as_slice() {
         [] => vec![held.digest.to_string()],
         names => names.iter().map(ToString::to_string).collect(),
     };
     let images = went.iter().flat_map(shown).collect();
-    PruneResult { images, freed_bytes, ..PruneResult::default() }
+    NodePruned { images, freed_bytes, ..NodePruned::default() }
 }
 
 /// Usage of the file system in percent, like `df`: without the blocks reserved for root.

@@ -30,7 +30,7 @@ use wire::{
     Reply,
     documents::{
         Coverage,
-        image::{Image, ImagePorts, ImageRemoved, ImagesPruned, NodePruned, RegistryLogin},
+        image::{Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
     },
     image::{ImageName, Login},
 };
@@ -38,7 +38,7 @@ use wire::{
 use super::{Out, Services, Stopped, invalid};
 use crate::{
     api,
-    images::{LoginChange, PruneResult, RemovedImage, ReplicatedImage, own_manifest},
+    images::{LoginChange, RemovedImage, ReplicatedImage, own_manifest},
 };
 
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
@@ -274,14 +274,7 @@ pub(super) async fn prune(services: &Services, unused_ms: u64) -> Value {
     let (all, missing) = services.storage.images.prune(unused_ms).await;
     let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
     let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
-    let item = |PruneResult { node, images, freed_bytes, trouble }| NodePruned {
-        node,
-        images,
-        freed_bytes,
-        trouble,
-    };
-    let items = all.into_iter().map(item).collect();
-    let list = api::list(clock::now().wall_ms, Coverage::without(missing), items);
+    let list = api::list(clock::now().wall_ms, Coverage::without(missing), all);
     json!(ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images })
 }
 
