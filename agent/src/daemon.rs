@@ -18,7 +18,6 @@ pub mod placer;
 pub mod raft_transport;
 mod role;
 mod session_stream;
-mod silent_machine;
 mod start;
 mod streams;
 mod voters;

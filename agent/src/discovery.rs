@@ -6,6 +6,7 @@
 
 mod dns;
 pub(crate) mod health;
+mod lost;
 mod published;
 mod stored;
 
@@ -229,7 +230,9 @@ impl Discovery {
                     .map_or(Ok(()), |ports| containers.networks.set_public_ports(&ports))
                     .map(|()| changes)
             });
-            let changes = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            let mut changes = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            let applied = self.applied.clone();
+            lost::end_when_silent(&self.cell, &mut changes, move |lost| _ = applied.send((lost, Vec::new())));
             let is_new = |port: &&PublicPort| port.udp && !before.iter().flatten().any(|old| old == *port);
             let _ = self.applied.send((changes, public.iter().filter(is_new).cloned().collect()));
         }

@@ -46,6 +46,7 @@ mod scrape;
 pub mod secrets;
 mod server;
 pub mod session;
+mod silent_machine;
 pub mod standby;
 pub mod store;
 mod sync;

@@ -34,7 +34,6 @@ use tokio::{
 };
 use wire::{SessionId, ToAgent};
 
-use super::silent_machine;
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
@@ -42,6 +41,7 @@ use crate::{
     journal::Journal,
     node_handle::NodeHandle,
     session::PlacerEnd,
+    silent_machine,
     standby::is_large,
 };
 

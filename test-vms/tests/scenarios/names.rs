@@ -1,6 +1,7 @@
-use std::net::SocketAddr;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
 
-use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad};
+use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad, enter_network};
 
 use crate::fixture::{Cell, Task};
 
@@ -116,6 +117,40 @@ fn names_need_neither_agent_nor_placer() {
     }
     loads.map(SteadyLoad::stop).iter().for_each(assert_connected);
     cell.heal().unwrap();
+}
+
+#[test]
+fn connections_of_a_lost_node_end_with_its_machine_and_not_with_its_agent() {
+    let cell = Cell::new("names-agent", 3);
+    cell.run("h1", &cell.web_job("web", 3));
+    let tasks = cell.wait_running("h1", "web", 3, &cell.hosts().unwrap());
+    let client = tasks.values().find(|task| task.node == "h3").unwrap();
+    cell.run("h1", &private_job(&cell, "db", 1, "require = [\"rack=r1\"]"));
+    let server = cell.wait_running("h1", "db", 1, &["h1".to_owned()])[&0].pid;
+    cell.wait("the name works", || expect_200(get(&cell, client, "db")));
+    let (address, inside) = (look_up(&cell, client, "db"), cell.agent_pid("h3").unwrap().unwrap());
+    let connect = move || enter_network(inside).map(|()| TcpStream::connect((address, 80)).unwrap()).unwrap();
+    let stream = std::thread::spawn(connect).join().unwrap();
+    let mut lines = BufReader::new(&stream).lines().map(Result::unwrap);
+    let mut request = || {
+        (&stream).write_all(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n").unwrap();
+        assert!(lines.any(|line| line.contains("HTTP/1.1 200")));
+    };
+    request();
+
+    cell.kill_agent("h3").unwrap();
+    cell.wait_running("h1", "web", 3, &cell.others(&["h3"]));
+    request();
+    // Gives h1 time to act on the loss.
+    cell.run("h1", &private_job(&cell, "later", 1, "require = [\"rack=r1\"]"));
+    request();
+
+    let peer = format!(":{:04X} ", stream.local_addr().unwrap().port());
+    let table = |name| std::fs::read_to_string(format!("/proc/{server}/net/{name}")).unwrap_or_default();
+    let is_open = || (table("tcp") + &table("tcp6")).contains(&peer);
+    assert!(is_open());
+    cell.cut(&["h3"], &["h1", "h2"], false).unwrap();
+    cell.wait("the server's socket is gone", || if is_open() { Err(peer.clone()) } else { Ok(()) });
 }
 
 /// Writes a job file for web servers with private networks.
