@@ -85,6 +85,10 @@ impl Elements {
         self.of(map, &[]).filter_map(move |(key, to)| port(key).zip(target(to)))
     }
 
+    pub(super) fn get(&self, map: Set, key: &Key) -> Option<&Data> {
+        self.0.get(&(map, *key))
+    }
+
     pub(super) fn contains(&self, set: Set, key: &Key) -> bool {
         self.0.contains_key(&(set, *key))
     }

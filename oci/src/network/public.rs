@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::Networks;
-use super::elements::{Change, Data, Elements, Set, data, key, target};
+use super::elements::{Change, Data, Elements, Set, key, target};
 use super::error::Error;
-use super::services::{inside, slots};
+use super::services::{inside, slots, used_endpoints};
 
 /// A port of the node, and where new connections to it go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,10 +44,9 @@ impl Networks {
                 None => everywhere.insert(key([&protocol, &port]), Data::default()),
                 Some(address) => at_one.insert(key([&protocol, &port, &address.octets()]), Data::default()),
             };
-            for (slot, endpoint) in slots(node, endpoints) {
-                let to = inside.get(&endpoint).copied().unwrap_or(endpoint);
-                targets.insert(key([&protocol, &port, &slot.to_ne_bytes()]), data(to));
-            }
+            let used =
+                used_endpoints(node, endpoints).into_iter().map(|to| inside.get(&to).copied().unwrap_or(to));
+            targets.extend(slots(table.elements(), Set::Targets, [&protocol, &port], used));
         }
         // The earlier ones too, for the same reason as in `State::siblings`.
         let earlier = table.elements().of(Set::Targets, &[]).map(|(_, to)| to);

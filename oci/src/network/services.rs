@@ -1,5 +1,6 @@
 //! Service addresses: one for each job, led to its ready tasks on any node.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
@@ -102,9 +103,8 @@ pub(super) fn change(
     let (mut endpoints, mut waiting) = (BTreeMap::new(), BTreeMap::new());
     for ServicePort { port, endpoints: ready, waiting: soon } in &service.ports {
         let port = port.to_be_bytes();
-        for (slot, endpoint) in slots(node, ready) {
-            endpoints.insert(key([&address, &port, &slot.to_ne_bytes()]), data(resolve(endpoint)));
-        }
+        let used = used_endpoints(node, ready).into_iter().map(&resolve);
+        endpoints.extend(slots(now, Set::Endpoints, [&address, &port], used));
         if *soon && ready.is_empty() {
             waiting.insert(key([&address, &port]), Data::default());
         }
@@ -113,8 +113,8 @@ pub(super) fn change(
     change.replace(now, Set::Waiting, &address, &waiting);
 }
 
-/// The endpoints in their slots. With N slots they begin at N × 4096: the rules try each number of slots.
-pub(super) fn slots(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<(u32, SocketAddrV4)> {
+/// The endpoints that get slots on this node.
+pub(super) fn used_endpoints(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
     let mut used: Vec<SocketAddrV4> =
         endpoints.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
     if used.len() > MANY_SLOTS as usize {
@@ -126,11 +126,43 @@ pub(super) fn slots(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<(u32, Soc
         });
         used.truncate(MANY_SLOTS as usize);
     }
-    let count = match used.len() as u32 {
+    used
+}
+
+/// The elements of `map` for one port: its slots, shared evenly among the endpoints. With N slots they begin at N × 4096: the
+/// rules try each number of slots.
+///
+/// Of [`MANY_SLOTS`], an endpoint keeps those that it has `now`, up to its share. So when one of 50 endpoints comes or goes, 5 slots
+/// change instead of all. Fewer slots depend only on the endpoints, so one that comes back gets its clients again.
+pub(super) fn slots(
+    now: &Elements,
+    map: Set,
+    [prefix, port]: [&[u8]; 2],
+    endpoints: impl Iterator<Item = SocketAddrV4>,
+) -> BTreeMap<Key, Data> {
+    let mut endpoints: Vec<Data> = endpoints.map(data).collect();
+    let count = match endpoints.len() as u32 {
         exact @ 0..=MAX_EXACT_SLOTS => exact,
         _ => MANY_SLOTS,
     };
-    (0..count).zip(used.iter().cycle()).map(|(n, endpoint)| (count << 12 | n, *endpoint)).collect()
+    let keys = (0..count).map(|n| key([prefix, port, &(count << 12 | n).to_ne_bytes()]));
+    let mut free = Vec::new();
+    let mut held: BTreeMap<Data, Vec<Key>> = endpoints.iter().map(|to| (*to, Vec::new())).collect();
+    for key in keys.rev() {
+        let before = now.get(map, &key).filter(|_| count == MANY_SLOTS);
+        before.and_then(|to| held.get_mut(to)).unwrap_or(&mut free).push(key);
+    }
+    // Where the slots cannot be divided evenly, those that have the most keep one more.
+    endpoints.sort_by_key(|to| Reverse(held.get(to).map(Vec::len)));
+    let (mut wanted, mut lacking) = (BTreeMap::new(), Vec::new());
+    for to in endpoints.iter().cycle().take(count as usize) {
+        match held.get_mut(to).and_then(Vec::pop) {
+            Some(key) => _ = wanted.insert(key, *to),
+            None => lacking.push(*to),
+        }
+    }
+    wanted.extend(free.into_iter().rev().chain(held.into_values().flatten()).zip(lacking));
+    wanted
 }
 
 /// The endpoints that are containers on this machine, and their own addresses. A connection is translated only once, so
@@ -273,33 +305,61 @@ impl Networks {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
-    #[test]
-    fn each_endpoint_has_its_share_of_the_slots() {
-        let node = Ipv4Addr::new(10, 0, 0, 1);
-        let endpoints =
-            |n: u32| (0..n).map(|n| SocketAddrV4::new(Ipv4Addr::from_bits(n), 80)).collect::<Vec<_>>();
-        for (count, used, lowest, highest) in [
-            (0, 0, 0, 0),
-            (1, 1, 1, 1),
-            (16, 16, 1, 1),
-            (17, 17, 15, 16),
-            (200, 200, 1, 2),
-            (10_000, 256, 1, 1),
-        ] {
-            let mut shares = BTreeMap::new();
-            let slots = slots(node, &endpoints(count));
-            for (slot, endpoint) in &slots {
-                assert_eq!(slot >> 12, slots.len() as u32);
-                *shares.entry(endpoint).or_insert(0) += 1;
-            }
-            let range = (shares.values().min().copied(), shares.values().max().copied());
-            assert_eq!((shares.len(), range.0.unwrap_or(0), range.1.unwrap_or(0)), (used, lowest, highest));
+    const NODE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+
+    fn endpoints(numbers: std::ops::Range<u32>) -> Vec<SocketAddrV4> {
+        numbers.map(|n| SocketAddrV4::new(Ipv4Addr::from_bits(n), 80)).collect()
+    }
+
+    /// Gives the only service these endpoints, and checks its slots. Returns how many were written.
+    fn set(table: &mut Elements, endpoints: Vec<SocketAddrV4>) -> usize {
+        let used: BTreeSet<Data> = used_endpoints(NODE, &endpoints).into_iter().map(data).collect();
+        assert_eq!(used.len(), endpoints.len().min(256));
+        let service =
+            Service { address: NODE, ports: vec![ServicePort { port: 80, endpoints, waiting: false }] };
+        let mut written = Change::default();
+        change(&mut written, table, NODE, &service, |endpoint| endpoint);
+        table.apply(&written);
+
+        let count = if used.len() > 16 { 256 } else { used.len() };
+        let mut shares = BTreeMap::new();
+        for slot in (0..count).map(|n| (count << 12 | n) as u32) {
+            let key = key([&NODE.octets(), &80u16.to_be_bytes(), &slot.to_ne_bytes()]);
+            *shares.entry(*table.get(Set::Endpoints, &key).unwrap()).or_insert(0) += 1;
         }
-        let all = endpoints(10_000);
-        let used =
-            |node| slots(node, &all).into_iter().map(|(_, endpoint)| endpoint).collect::<BTreeSet<_>>();
-        assert_ne!(used(node), used(Ipv4Addr::new(10, 0, 0, 2)), "all nodes use the same ones");
+        assert_eq!(table.all().count(), count);
+        assert!(shares.keys().eq(&used));
+        assert!(
+            shares.values().all(|share| [count / used.len(), count.div_ceil(used.len())].contains(share))
+        );
+        written.added.len()
+    }
+
+    #[test]
+    fn each_endpoint_has_its_share_of_the_slots_whatever_was_before() {
+        let all = [0..0, 0..1, 0..16, 3..19, 0..17, 10..60, 0..200, 0..10_000];
+        let mut table = Elements::default();
+        for (before, after) in all.iter().flat_map(|before| all.iter().map(move |after| (before, after))) {
+            set(&mut table, endpoints(before.clone()));
+            set(&mut table, endpoints(after.clone()));
+        }
+    }
+
+    #[test]
+    fn only_the_slots_of_an_endpoint_that_comes_or_goes_are_written() {
+        let mut table = Elements::default();
+        set(&mut table, endpoints(1..50));
+        assert_eq!(set(&mut table, endpoints(1..50)), 0);
+        assert_eq!(set(&mut table, endpoints(0..50)), 5);
+        assert_eq!(set(&mut table, endpoints(0..49)), 5);
+    }
+
+    #[test]
+    fn nodes_use_different_endpoints_of_a_large_job() {
+        let used = |node| BTreeSet::from_iter(used_endpoints(node, &endpoints(0..10_000)));
+        assert_ne!(used(NODE), used(Ipv4Addr::new(10, 0, 0, 2)));
     }
 }
