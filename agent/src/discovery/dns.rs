@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
@@ -96,14 +95,17 @@ impl Dns {
     }
 
     /// Starts the responder, or finds the running one.
-    pub(super) async fn start(&self) -> Result<Resolver, String> {
+    pub(super) async fn start(&mut self) -> Result<Resolver, String> {
+        // A damaged zone is replaced by an empty one, so the next write is due whatever has changed.
+        self.finish_write().await;
+        self.written = LocalServices::default();
         let (exe, dir, cgroups, addresses) =
             (self.exe.clone(), self.dir.clone(), self.cgroups.clone(), self.tasks.addresses);
         let (cell, ended) = (self.tasks.cell_name.clone(), self.ended.clone());
         let started = spawn_blocking(move || {
             private_files::create_directory(&dir)
                 .map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
-            if !fs::exists(dir.join("zone")).unwrap_or(false) {
+            if !Zone::is_readable(&dir) {
                 let empty = Zone { cell, suffix: SUFFIX.to_string(), ..Zone::default() };
                 empty.write(&dir).map_err(|e| format!("cannot write to {}: {e}", dir.display()))?;
             }

@@ -41,6 +41,13 @@ fn inside(task: &Task, path: &str) -> PathBuf {
     format!("/proc/{}/root{path}", task.pid).into()
 }
 
+fn can_write(cell: &Cell, task: &Task, path: &str) -> bool {
+    let (pid, path) = (task.pid, inside(task, path));
+    let script =
+        format!("nsenter -t {pid} -U sh -c 'printf written > {}' && echo yes || true", path.display());
+    cell.run_script(&task.node, &script) == "yes\n"
+}
+
 /// Two stacks with a service of the same name: names, ports, mounts and the order of starts, also after a power failure.
 #[test]
 fn compose_files_run_on_three_hosts() {
@@ -90,16 +97,8 @@ fn compose_files_run_on_three_hosts() {
         ["one", "front\n", "first"]
     );
     assert_eq!(in_task(&cell, &web, "cat /proc/sys/net/core/somaxconn"), "777");
-    let writes = |task: &Task, path: &str| {
-        let script = format!(
-            "nsenter -t {} -U sh -c 'printf written > {}' && echo yes || true",
-            task.pid,
-            inside(task, path).display()
-        );
-        cell.run_script(&task.node, &script) == "yes\n"
-    };
     let paths = [(&db, "/data/seed"), (&db, "/host/new"), (&tool, "/shared/seed"), (&web, "/new")];
-    assert_eq!(paths.map(|(task, path)| writes(task, path)), [true, true, false, false]);
+    assert_eq!(paths.map(|(task, path)| can_write(&cell, task, path)), [true, true, false, false]);
     assert_eq!((read(&tool, "/shared/seed"), tool.node.as_str()), ("written".into(), "h2"));
     assert_eq!(cell.run_script("h2", &format!("cat {}/new", host_path.display())), "written");
 
@@ -113,6 +112,8 @@ fn compose_files_run_on_three_hosts() {
     cell.crash("h2").unwrap();
     cell.crash("h1").unwrap();
     cell.power_on("h1", None).unwrap();
+    // The zone is never flushed to disk.
+    cell.run_script("h1", &format!(": > {}/data/names/zone", cell.dir("h1").display()));
     cell.start_agent("h1").unwrap();
     expect("waits until shop-my-db is ready", &|| {
         cell.covey("h3", &["task", "shop-web/0"]).unwrap_or_default()
@@ -120,6 +121,7 @@ fn compose_files_run_on_three_hosts() {
     cell.power_on("h2", None).unwrap();
     cell.start_agent("h2").unwrap();
     expect("shop-web", &|| cell.run_script("h3", &ask("127.0.0.1:80")));
+    expect("shop-my-db", &|| in_task(&cell, &task("shop-web"), &ask("my_db:8000")));
     assert_eq!(read(&task("shop-my-db"), "/data/seed"), "written");
 
     cell.covey("h3", &["stack", "rm", "shop"]).unwrap();
