@@ -64,7 +64,7 @@ pub enum Error {
     #[error("the archive's entry {} has a path outside of the destination", .0.display())]
     OutsideDestination(PathBuf),
     /// An entry has a path through a symbolic link.
-    #[error("the archive's entry {} would be written through a symbolic link", .0.display())]
+    #[error("the archive's entry {} would be written through a symbolic link; name that link as the destination", .0.display())]
     ThroughSymlink(PathBuf),
     /// A directory is in the place of a file.
     #[error("{} is a directory, but a file is copied", .0.display())]

@@ -125,8 +125,8 @@ pub fn check_remove(name: &str, status: NodeStatus, leaves: bool, draining: bool
         return Ok(());
     }
     let message = format_args!("node {name} is not gone, so it cannot be removed");
-    let hint = "`covey leave` on the node makes it leave, --force removes one that is in the wrong hands; a node that just died is gone after \
-         the cell's lost-after";
+    let hint = "run `covey leave` on that node. If it has just died, wait until `covey nodes` shows it as gone. If it is compromised, \
+         use --force";
     Err(Refusal::new("conflict", message, Some(hint)))
 }
 

@@ -53,7 +53,12 @@ pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, use
     }
     let name = &job.name;
     let names: Vec<&str> = ledger.jobs_of(&job.owner).map(|(key, _)| key.name.as_str()).collect();
-    let similar = nearest(name, &names).map(|name| JobKey { owner: job.owner.clone(), name: name.into() });
+    // The jobs of a Compose file are named STACK-SERVICE.
+    let (stack, service) = (format!("{name}-"), format!("-{name}"));
+    let in_stack = || names.iter().copied().find(|job| job.starts_with(&stack) || job.ends_with(&service));
+    let similar = nearest(name, &names)
+        .or_else(in_stack)
+        .map(|name| JobKey { owner: job.owner.clone(), name: name.into() });
     let of_another = || ledger.jobs.keys().find(|other| other.name == *name).cloned();
     let is_node = || ledger.roster.values().any(|node| node.name == *name);
     refusal.hint = Some(match similar.or_else(of_another).filter(|meant| meant != job) {
