@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use agent_core::event::PortsNeeded;
 use oci::{
     bundle::Bundle,
     exec::{self, Exec},
@@ -186,49 +187,41 @@ fn last_line(output: &str) -> String {
     line.chars().take(MAX_SHOWN_CHARS).collect()
 }
 
-/// Waits until all these ports accept connections. After [`ALL_PORTS_TIMEOUT`] one is enough, also one for UDP. A program that took
-/// long to start is seen soon after it listens: the pause between attempts is a share of the time so far. `pid`: of the container.
-pub(crate) async fn until_listening(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
+/// Waits until enough of these ports are open. Where one is enough, it may be for UDP. A program that took long to start is seen soon
+/// after it listens: the pause between attempts is a share of the time so far. `pid`: of the container.
+pub(crate) async fn until_open(
+    addr: Ipv4Addr,
+    ports: Vec<u16>,
+    needed: PortsNeeded,
+    pid: impl Fn() -> Option<i32> + Sync,
+) {
     let begun = Instant::now();
-    let pause = || (begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, MAX_CONNECT_INTERVAL);
+    let pause = |longest| sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, longest));
     let accepts = async |port: u16| {
         timeout(ALL_PORTS_TIMEOUT, TcpStream::connect((addr, port))).await.is_ok_and(|stream| stream.is_ok())
     };
     let all = async {
         for port in &ports {
             while !accepts(*port).await {
-                sleep(pause()).await;
+                pause(MAX_CONNECT_INTERVAL).await;
             }
         }
     };
-    if timeout(ALL_PORTS_TIMEOUT, all).await.is_ok() {
-        return;
-    }
-    loop {
-        for port in &ports {
-            if accepts(*port).await || pid().is_some_and(|pid| has_udp_socket(pid, *port)) {
-                return;
-            }
-        }
-        sleep((begun.elapsed() / 10).min(ALL_PORTS_TIMEOUT)).await;
-    }
-}
-
-/// Waits until one of these ports is in use, but no longer than [`ALL_PORTS_TIMEOUT`].
-pub(crate) async fn until_one_listens(addr: Ipv4Addr, ports: Vec<u16>, pid: impl Fn() -> Option<i32>) {
-    let begun = Instant::now();
     let one = async {
         loop {
-            for &port in &ports {
-                let accepts = TcpStream::connect((addr, port)).await.is_ok();
-                if accepts || pid().is_some_and(|pid| has_udp_socket(pid, port)) {
+            for port in &ports {
+                if accepts(*port).await || pid().is_some_and(|pid| has_udp_socket(pid, *port)) {
                     return;
                 }
             }
-            sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, MAX_CONNECT_INTERVAL)).await;
+            pause(ALL_PORTS_TIMEOUT).await;
         }
     };
-    let _ = timeout(ALL_PORTS_TIMEOUT, one).await;
+    match needed {
+        PortsNeeded::AllThenOne if timeout(ALL_PORTS_TIMEOUT, all).await.is_ok() => {}
+        PortsNeeded::AllThenOne | PortsNeeded::One => one.await,
+        PortsNeeded::OneThenNone => _ = timeout(ALL_PORTS_TIMEOUT, one).await,
+    }
 }
 
 /// Whether a UDP socket has this local port in the network of a process (proc_net(5)).

@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{ContainerExit, Event, FoundRun, RunEvent, RunId, Signal, StartRun};
+use agent_core::event::{ContainerExit, Event, FoundRun, PortsNeeded, RunEvent, RunId, Signal, StartRun};
 use host::clock;
 use oci::{
     bundle::{Bundle, Process},
@@ -298,20 +298,19 @@ impl Runner {
         }
     }
 
-    /// Waits until all ports of a run accept connections.
-    pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, optional: bool) {
+    /// Waits until enough ports of a run are open.
+    pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, needed: PortsNeeded) {
         let (node, addr) = (self.node.clone(), self.containers.reach(run));
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = tokio::spawn(async move {
-            match optional {
-                true => probe::until_one_listens(addr, ports, pid).await,
-                false => probe::until_listening(addr, ports, pid).await,
-            }
+            probe::until_open(addr, ports, needed, pid).await;
             node.tell(Event::Run { run, event: RunEvent::Listening });
         });
         self.awaited.retain(|_, task| !task.is_finished());
-        self.awaited.insert(run, task.abort_handle());
+        if let Some(old) = self.awaited.insert(run, task.abort_handle()) {
+            old.abort();
+        }
     }
 
     pub fn unprobe(&mut self, run: RunId) {

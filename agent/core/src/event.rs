@@ -177,7 +177,7 @@ pub enum RunEvent {
     Throttled(String),
     /// A check's result, with what was observed. A success after a success may be left out.
     Health { check: Check, ok: bool, text: String },
-    /// All its ports accept connections. Answers `AwaitPorts`.
+    /// Enough of its ports are open. Answers `AwaitPorts`.
     Listening,
     /// No new connection is led to it any more. Answers `Withdraw`.
     Withdrawn,
@@ -238,6 +238,17 @@ pub enum FoundRun {
     Ended(ContainerExit),
 }
 
+/// How many of the ports of [`Action::AwaitPorts`] have to be open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortsNeeded {
+    /// All, and after some seconds one.
+    AllThenOne,
+    /// One, however long that takes.
+    One,
+    /// One, and after some seconds none.
+    OneThenNone,
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Write all changes durably in one transaction; answered by `Stored`. Stores are carried out and answered in order
@@ -290,13 +301,12 @@ pub enum Action {
     StopProbes {
         run: RunId,
     },
-    /// Try to connect to these ports inside the container until all accept TCP connections; then send `Listening`. After some
-    /// seconds send it anyway: the ports may be for UDP.
+    /// Try to connect to these ports inside the container until enough are open; then send `Listening`. It replaces an earlier
+    /// one of the run.
     AwaitPorts {
         run: RunId,
         ports: Vec<u16>,
-        /// One port is enough, and after some seconds none.
-        optional: bool,
+        needed: PortsNeeded,
     },
     /// The run is about to be stopped: lead new connections to other tasks of its job. Send `Withdrawn` when its program has
     /// accepted those that wait at its ports, inside the container.

@@ -238,7 +238,7 @@ impl NodeCore {
         self.contact.heard_ms = self.now.mono_ms;
         if !to.services.is_empty() {
             to.services.lost_nodes.iter().for_each(|node| *self.losses.entry(*node).or_default() += 1);
-            Arc::make_mut(&mut self.services).apply(to.services);
+            self.apply_services(to.services);
         }
         match to.command {
             PlacerCommand::Stop { key, if_down: true, .. }

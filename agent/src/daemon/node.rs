@@ -167,7 +167,7 @@ impl NodeLoop {
                     self.runner.probe(run, check, health, port, good);
                 }
                 Action::StopProbes { run } => self.runner.unprobe(run),
-                Action::AwaitPorts { run, ports, optional } => self.runner.await_ports(run, ports, optional),
+                Action::AwaitPorts { run, ports, needed } => self.runner.await_ports(run, ports, needed),
                 Action::Withdraw { run, ports } => {
                     // The task must have left the services when the withdrawal is answered.
                     self.publish_services();

@@ -131,3 +131,28 @@ secrets: { pw: { file: pw } }
     let said = text(&ann.command(&["stack", "rm", "shop"]).output().unwrap());
     assert!(said.contains("the secret shop.pw is deleted"), "{said}");
 }
+
+#[test]
+fn a_version_that_publishes_a_closed_port_is_taken_back() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let run = |inside: u16, deadline: &str| {
+        let file = format!(
+            "services:
+  web:
+    image: hello:1
+    command: --listen :8000
+    expose: [8000]
+    ports: ['127.0.0.1:15480:{inside}']
+    x-covey: {{ update: {{ watch: 0s, deadline: {deadline} }} }}
+"
+        );
+        text(&node.covey(&["run", &write(node.dir.path(), "shop/compose.yaml", &file), "--wait"]))
+    };
+    let said = run(8000, "5m");
+    assert!(said.contains("is settled"), "{said}");
+    let said = run(80, "5s");
+    assert!(said.contains("taken back"), "{said}");
+    for part in ["shop", "web"] {
+        assert!(text(&node.covey(&["job", part])).contains("did you mean shop-web?"));
+    }
+}

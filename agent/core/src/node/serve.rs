@@ -4,12 +4,14 @@
 //! node leads new connections to other tasks of the job. Then it waits for a moment, because the kernel has accepted
 //! connections that the program has not. Only then does it send the signal.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use placement::{job::Kind, task::State};
-use wire::service::Endpoint;
+use wire::service::{Endpoint, Service, ServiceChanges};
 
 use super::{NodeCore, task::Goal};
 use crate::{
-    event::Action,
+    event::{Action, PortsNeeded},
     record::{CopyId, TaskRecord},
     services::LocalServices,
 };
@@ -109,13 +111,32 @@ impl NodeCore {
         if record.spec.kind != Kind::Service || record.spec.is_checked() || record.ports.is_empty() {
             return;
         }
-        // Images expose ports that their program may not use.
-        let optional = record.spec.container.stack.is_some();
-        self.out.push(Action::AwaitPorts {
-            run: task.run_id(run.number),
-            ports: ports_inside(record),
-            optional,
+        let all = ports_inside(record);
+        let published =
+            self.services.get(&record.spec.job).into_iter().flat_map(|service| &service.published);
+        let published = published.filter(|port| all.contains(&port.target));
+        // In a stack the task also has the ports that its image exposes, which its program may not use.
+        let (ports, needed) = match record.spec.container.stack {
+            None => (all, PortsNeeded::AllThenOne),
+            Some(_) if published.clone().all(|port| port.udp) => (all, PortsNeeded::OneThenNone),
+            Some(_) => (published.map(|port| port.target).collect(), PortsNeeded::One),
+        };
+        self.out.push(Action::AwaitPorts { run: task.run_id(run.number), ports, needed });
+    }
+
+    /// Changes the list of services. A task may have started before the node knew which of its ports are published.
+    pub(crate) fn apply_services(&mut self, changes: ServiceChanges) {
+        let publishes_others = |new: &&Service| {
+            let old = self.services.get(&new.job).into_iter().flat_map(|old| &old.published);
+            new.stack.is_some() && old.ne(&new.published)
+        };
+        let jobs: BTreeSet<_> = changes.changed.iter().filter(publishes_others).map(|new| &new.job).collect();
+        let waiting = self.tasks.iter().filter(|(_, task)| {
+            jobs.contains(&task.record.spec.job) && task.state_now() == State::Running && !task.ready()
         });
+        let waiting: Vec<CopyId> = waiting.map(|(copy, _)| *copy).collect();
+        Arc::make_mut(&mut self.services).apply(changes);
+        waiting.into_iter().for_each(|copy| self.await_ports(copy));
     }
 
     pub(crate) fn on_listening(&mut self, copy: CopyId) {
