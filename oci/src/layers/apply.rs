@@ -44,10 +44,14 @@ impl<'l> Applier<'l> {
         entry: &Entry,
         archive: &mut Archive<'_, R>,
     ) -> Result<(), Fault> {
-        if let Kind::Device { kind, major, minor } = entry.kind {
-            return Err(Fault::Device { kind, major, minor });
-        }
         let names = path::components(&entry.path, self.limits)?;
+        if let Kind::Device { kind, major, minor } = entry.kind {
+            // Some base images have null, zero, full, random, urandom and terminals. They are left out: containers get their own /dev.
+            let is_usual =
+                matches!((kind, major, minor), ("character", 1, 3 | 5 | 7..=9) | ("character", 4 | 5, _));
+            let is_in_dev = matches!(names[..], [.., parent, _] if parent == "dev");
+            return if is_usual && is_in_dev { Ok(()) } else { Err(Fault::Device { kind, major, minor }) };
+        }
         let Some((name, parents)) = names.split_last() else {
             return match entry.kind {
                 Kind::Directory => self.directory_entry(&self.tree.root(), &names, entry),
@@ -179,7 +183,9 @@ impl<'l> Applier<'l> {
     fn hard_link(&mut self, parent: &OwnedFd, name: &OsStr, target: &[u8]) -> Result<(), Fault> {
         let refused = |fault| Fault::HardLinkPath { target: shown(target), source: Box::new(fault) };
         let missing = || Fault::HardLinkMissing { target: shown(target) };
-        let names = path::components(target, self.limits).map_err(refused)?;
+        // Some builders write the target with a slash for the layer's root.
+        let relative = target.strip_prefix(b"/").unwrap_or(target);
+        let names = path::components(relative, self.limits).map_err(refused)?;
         let Some((target_name, target_parents)) = names.split_last() else {
             return Err(Fault::HardLinkKind { target: shown(target), kind: "a directory" });
         };

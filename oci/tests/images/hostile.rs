@@ -98,7 +98,7 @@ fn cases() -> Vec<(Tar, &'static str)> {
         ),
         (
             t().hard_link("f", "/etc/passwd"),
-            r#", entry "f": hard link to "/etc/passwd": the path is absolute: paths in a layer are relative to its root"#,
+            r#", entry "f": hard link to "/etc/passwd", which is not in this layer before it"#,
         ),
         (
             t().hard_link("f", "missing"),
@@ -263,4 +263,14 @@ fn a_layer_below_with_a_link_in_the_way() {
     let above = Tar::default().file("lib/f", "x").bytes();
     let error = unpack(dir.path(), &above, &[base], &limits).unwrap_err().to_string();
     assert!(error.ends_with(r#"entry "lib/f": the path leads through the symbolic link "lib""#), "{error}");
+}
+
+#[test]
+fn usual_devices_are_left_out_and_an_absolute_hard_link_stays_in_the_layer() {
+    let dir = tempfile::tempdir().unwrap();
+    let devices = Tar::default().dir("dev").special(Char, "dev/null", 1, 3).special(Char, "./dev/ptmx", 5, 2);
+    let tar = devices.file("etc/passwd", "of the layer").hard_link("f", "/etc/passwd");
+    let layer = unpack(dir.path(), &tar.bytes(), &[], &Limits::default()).unwrap();
+    assert_eq!(fs::read_dir(layer.join("dev")).unwrap().count(), 0);
+    assert_eq!(fs::read_to_string(layer.join("f")).unwrap(), "of the layer");
 }
