@@ -419,3 +419,20 @@ fn what_does_not_fit_into_the_job_becomes_an_image() {
     assert_eq!((&task["volumes"], task["files"].as_array().unwrap().len()), (&wanted, 2));
     assert_eq!(notes(&stack).matches("every user of the cell can read").count(), 2);
 }
+
+#[test]
+fn a_secret_with_a_mode_belongs_to_the_user_of_the_service() {
+    let convert = |keys| stack(&[("c.yaml", &(one(keys) + "secrets: { p: { external: true } }"))]);
+    let numbers = convert("user: '7:8', secrets: [{ source: p, gid: 9, mode: 0o440 }]");
+    let secret = &job(&numbers, "shop-a")["task"]["secrets"][0];
+    assert_eq!(json!([secret["uid"], secret["gid"], secret["mode"]]), json!([7, 9, "0440"]));
+    let said = notes(&convert("user: www, secrets: [{ source: p, mode: 256 }]"));
+    assert!(said.contains("belongs to root, not to www") && said.contains("as an octal number"), "{said}");
+}
+
+#[test]
+fn a_second_address_of_a_host_gets_a_note() {
+    let stack = stack(&[("c.yaml", &one("extra_hosts: ['db=10.0.0.1', 'db=fd00::1']"))]);
+    assert_eq!(job(&stack, "shop-a")["task"]["hosts"]["db"], "10.0.0.1");
+    assert!(notes(&stack).contains("db stays 10.0.0.1"));
+}

@@ -59,6 +59,27 @@ impl Service<'_> {
         }
     }
 
+    /// A file with a mode belongs to the service's user, unless its `item` names another owner.
+    fn mode(&self, entry: &mut Value, node: &Node, item: &Node, project: &mut Project<'_>) -> Result {
+        let text = node.text()?;
+        entry["mode"] = format!("{:0>4}", text.trim_start_matches("0o")).into();
+        if !text.starts_with('0') {
+            project.notes.push(node.at.says(format!("the mode {text} is read as an octal number")));
+        }
+        let user = self.node.text_of("user")?.into_iter().flat_map(|user| user.split(':'));
+        for (key, id) in ["uid", "gid"].into_iter().zip(user).filter(|(key, _)| item.get(key).is_none()) {
+            match id.parse::<u32>() {
+                Ok(number) => entry[key] = number.into(),
+                Err(_) if id == "root" => {}
+                Err(_) => {
+                    let note = node.at.says(format!("the file belongs to root, not to {id}"));
+                    project.notes.push(note.hint(format!("set `{key}` to the number of {id}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// An item of `secrets` or `configs`.
     pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
         let (at, name) = (&item.at, item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?);
@@ -70,7 +91,7 @@ impl Service<'_> {
         for (key, node) in item.keys().into_iter().flatten() {
             match key {
                 "uid" | "gid" => entry[key] = node.whole()?.into(),
-                "mode" => entry[key] = format!("{:0>4}", node.text()?.trim_start_matches("0o")).into(),
+                "mode" => self.mode(&mut entry, node, item, project)?,
                 "source" | "target" => {}
                 _ => project.notes.push(node.at.says(format!("`{kind}.{key}` has no effect here"))),
             }

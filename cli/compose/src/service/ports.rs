@@ -132,6 +132,10 @@ impl Service<'_> {
 
     pub(super) fn extra_hosts(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         for (name, value) in node.entries()? {
+            if let Some(first) = self.job.document["task"]["hosts"][name].as_str() {
+                project.notes.push(value.at.says(format!("a name has one address: {name} stays {first}")));
+                continue;
+            }
             let address = match value.text()? {
                 "host-gateway" => {
                     let text = format!(
