@@ -37,6 +37,7 @@ help:
 	  'make recording                  record the first minute for the README, on three new hosts' \
 	  'make bench [NAME=] [COUNT=]     run benchmarks, compared with docker, crun and runc; NAME selects some of these:' \
 	  '                                $(BENCHES)' \
+	  'make bench COUNT=short          run all benchmarks with fewer rounds (2 hours)' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make fmt, make lint             format the code; check format and lints' \
 	  'make sim [SEEDS=2000]           run the seeded simulations of make test with that many seeds' \
@@ -135,7 +136,7 @@ recording: build
 # BINARY=target/dist/covey-amd64 measures the binary of the package. `install` and `package` need the package.
 bench: build $(if $(filter install package,$(or $(NAME),package)),deb)
 	$(needs) bench
-	@cargo build --release --locked --quiet --package test-vms --package gossip --package oci --package placement --package agent-core --package agent --package history \
+	@cargo build --release --locked --quiet --workspace \
 	  --bin covey-bench --example planner --example large_cell --example many_agents --example figures --example cycles --example services --example history_week
 	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
 

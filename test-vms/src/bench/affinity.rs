@@ -25,11 +25,11 @@ pub(crate) fn pin_agent(node: &Node) -> Result<()> {
     pin(node.agent_pid().cast_signed(), CLIENT_CPU)
 }
 
-/// Pins this program and the agents of a lab to one core. The agents' other processes get the other core, and so do all
+/// Pins this thread and the agents of a lab to one core. The agents' other processes get the other core, and so do all
 /// tasks from their start: they are children of each agent's fork server, which exists already.
 pub(crate) fn pin_hosts(lab: &Lab) -> lab::Result<()> {
     require_two_cpus()?;
-    pin(std::process::id().cast_signed(), CLIENT_CPU)?;
+    set_affinity(0, CLIENT_CPU).map_err(|why| Error::Missing(format!("cannot pin this thread: {why}")))?;
     for host in lab.hosts()? {
         let agent = lab.agent_pid(&host)?;
         for pid in lab.processes(&host)? {

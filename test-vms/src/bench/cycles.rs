@@ -94,6 +94,8 @@ impl NodeResources {
         walk(&node.data(), &mut files);
         let kept = KEPT_RUNS.map(|(name, _)| node.data().join(name));
         files.retain(|path| !kept.iter().any(|kept| Path::new(path).starts_with(kept)));
+        // The history creates it once, at a time that does not depend on the cycles.
+        files.retain(|path| !path.ends_with("/history/days.db"));
         let agent = node.agent_pid();
         Self {
             mounts: mounts("/proc/self/mounts", node)
