@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use super::terminal::{self, Raw};
 use super::wire::{self, FrameKind, Request, Response};
@@ -18,12 +19,17 @@ use super::{GUEST_ADDR, wire::read_message};
 
 /// An emulated kernel on a busy machine is slow to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Seconds between TCP keepalive probes. An emulator that is killed closes no connection; nine probes without an answer do.
+const KEEPALIVE_SECONDS: u32 = 10;
 /// How often the size of the terminal is checked, in milliseconds.
 const RESIZE_POLL_MS: u16 = 250;
 
 fn send_request(request: &Request) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(GUEST_ADDR), CONNECT_TIMEOUT)?;
     stream.set_nodelay(true)?;
+    setsockopt(&stream, sockopt::KeepAlive, &true)?;
+    setsockopt(&stream, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
+    setsockopt(&stream, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
     wire::write_message(&mut stream, request)?;
     Ok(stream)
 }
