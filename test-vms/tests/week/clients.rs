@@ -25,7 +25,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Load {
     end: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
-    thread: JoinHandle<Vec<io::Error>>,
+    failed: Arc<Mutex<Vec<io::Error>>>,
+    thread: JoinHandle<()>,
 }
 
 impl Load {
@@ -39,20 +40,20 @@ impl Load {
         let mut addresses: Vec<_> = hosts.iter().map(|host| team.address(host, port)).collect();
         let (end, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (pid, ends, count) = (team.lab.holder_pid(ACME_HOST).unwrap(), end.clone(), answered.clone());
+        let failed = Arc::new(Mutex::new(Vec::new()));
+        let failures = failed.clone();
         let thread = spawn(move || {
             enter_network(pid).unwrap();
-            let mut failed = Vec::new();
             while !ends.load(Ordering::Relaxed) {
                 match send(&addresses) {
                     Ok(()) => drop(count.fetch_add(1, Ordering::Relaxed)),
-                    Err(why) => failed.push(why),
+                    Err(why) => failures.lock().unwrap().push(why),
                 }
                 addresses.rotate_left(1);
                 sleep(PAUSE);
             }
-            failed
         });
-        let load = Self { end, answered, thread };
+        let load = Self { end, answered, failed, thread };
         load.wait_answers(team, 1);
         load
     }
@@ -62,11 +63,18 @@ impl Load {
         team.wait("the clients get answers", || self.answered.load(Ordering::Relaxed) >= wanted);
     }
 
+    /// The number of failures so far, including that of the request that is open.
+    pub(crate) fn failures(&self, team: &Team) -> usize {
+        self.wait_answers(team, 1);
+        self.failed.lock().unwrap().len()
+    }
+
     /// Waits for some more answers. Returns the failures.
     pub(crate) fn stop(self, team: &Team, what: &str) -> Vec<io::Error> {
         self.wait_answers(team, 5);
         self.end.store(true, Ordering::Relaxed);
-        let failed = self.thread.join().unwrap();
+        self.thread.join().unwrap();
+        let failed = std::mem::take(&mut *self.failed.lock().unwrap());
         println!(
             "           {what}: {} done, {} failed",
             self.answered.load(Ordering::Relaxed),

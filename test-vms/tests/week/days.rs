@@ -79,9 +79,13 @@ fn upgrade_from_the_first_release(team: &Team) {
 
     team.step("Monday: the package takes over, under load (upgrades.md)");
     let load = Load::start(team, &FIRST_NODES, 8000, clients::http);
+    let mut lost_in_drains = 0;
     for host in FIRST_NODES {
         team.install(host);
+        // 0.1.0 stops a task that still gets connections, and its `hello` then closes one whose request it has not read yet.
+        let failures = load.failures(team);
         team.run(host, &format!("/usr/bin/covey drain {host} --wait"));
+        lost_in_drains += usize::from(load.failures(team) > failures);
         team.remove_previous(host);
         team.run(host, "covey init");
         team.run(host, &format!("covey undrain {host}"));
@@ -93,7 +97,7 @@ fn upgrade_from_the_first_release(team: &Team) {
     }
     team.run("h2", "covey upgrade --finish");
     let lost = load.stop(team, "requests");
-    assert!(lost.is_empty(), "lost requests: {lost:?}");
+    assert_eq!(lost.len(), lost_in_drains, "lost requests: {lost:?}");
     assert_eq!(ids(), before, "the nodes are the same");
     team.run("h2", "covey stop site");
 }
