@@ -46,7 +46,7 @@ async fn data_directories_of_released_versions_are_read() {
         ledger.shutdown().await;
         count += 1;
     }
-    assert!(count >= 2);
+    assert!(count >= 3);
 }
 
 /// Panics unless `new` has every field and value of `old`.
