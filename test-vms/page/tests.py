@@ -124,7 +124,7 @@ class Step1Reading(PageTest):
             expect(page.locator("main").get_by_text(HOSTILE).filter(visible=True).first).to_be_visible()
             self.assertEqual(page.locator("img, [onerror]").count(), 0, view)
         search(page, "restart img")
-        expect(page.locator("dialog")).to_contain_text("1 task would restart")
+        expect(page.locator("dialog[open]")).to_contain_text("1 task would restart")
         self.assertEqual(shlex.split(page.locator(".equal").inner_text()), ["covey", "restart", HOSTILE])
         self.assertEqual(page.locator("img, [onerror]").count(), 0)
 
@@ -145,7 +145,7 @@ class Step1Reading(PageTest):
         keys.type("zt?")
         self.expect_equal(page, hour, lambda: (in_tokyo - 9) % 24)
         expect(page.locator("body")).to_have_css("background-color", "rgb(16, 19, 21)")
-        expect(page.locator("dialog")).to_contain_text("next row")
+        expect(page.locator("dialog[open]")).to_contain_text("next row")
 
     def test_keys_may_be_faster_than_the_events_of_the_browser(self):
         page = self.open()
@@ -200,7 +200,7 @@ class Step1Reading(PageTest):
         node = LAB.covey("task", "talker/0")["node"]
         rack = page.locator(".rack", has_text=node.replace("h", "r"))
         rack.click()
-        expect(page.locator("dialog")).to_contain_text(re.compile(r"talker/0\s+would move to h\d"))
+        expect(page.locator("dialog[open]")).to_contain_text(re.compile(r"talker/0\s+would move to h\d"))
         page.keyboard.press("Escape")
         page.locator(".map .sized").click(position={"x": int(rack.get_attribute("x")) + 5, "y": 5})
         expect(page.locator("h1")).to_have_text(node)
@@ -211,7 +211,7 @@ class Step1Reading(PageTest):
         expect(page.locator(".spark title")).to_contain_text("the limit is 1000000")
         expect(page.locator(".spark circle")).to_have_count(1)
         press(page, "Abort…")
-        expect(page.locator("dialog")).to_contain_text("1 task would restart.")
+        expect(page.locator("dialog[open]")).to_contain_text("1 task would restart.")
 
     def test_sql_runs_examples_and_typed_statements(self):
         page = self.open("h2", "--read-only")
@@ -297,7 +297,7 @@ class Step2Changing(PageTest):
         for view, command in [("cell", "covey promote"), ("job/root/picky", "covey label")]:
             go(page, view)
             press(page.locator(".command", has_text=command).first, "Do it…")
-            press(page.locator("dialog"), "Do it")
+            press(page.locator("dialog[open]"), "Do it")
             expect(page.locator(".toast")).to_contain_text(command)
         go(page, "cell")
         expect(page.locator("h1")).to_have_text("Nothing is wrong")
