@@ -286,6 +286,17 @@ fn environment(node: &Node) -> (u64, Value) {
     (env["COVEY_FENCING_TOKEN"].as_str().unwrap().parse().unwrap(), env["PW"].clone())
 }
 
+fn assert_has_nothing_private(saved: &str, node: &Node) {
+    assert!(
+        !saved.contains("correct horse") && !saved.contains("logins") && !saved.contains("sealed"),
+        "{saved}"
+    );
+    let member = document(node, "nodes")["items"][0].take();
+    for absent in ["s3cret", member["id"].as_str().unwrap(), member["addr"].as_str().unwrap(), "reports"] {
+        assert!(!saved.contains(absent), "{absent} in {saved}");
+    }
+}
+
 #[test]
 fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     let ((old, password), new) = (node_with_password(), Node::start("cpu=2,memory=1GiB"));
@@ -320,14 +331,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     new.run_job(&SINGLETON.replace("\"one\"", "\"other\"").replace("secrets", "#"));
     let (restore, saved) =
         (format!("snapshot restore {file} --password-file {password}"), fs::read_to_string(&file).unwrap());
-    assert!(
-        !saved.contains("correct horse") && !saved.contains("logins") && !saved.contains("sealed"),
-        "{saved}"
-    );
-    let member = document(&old, "nodes")["items"][0].take();
-    for absent in ["s3cret", member["id"].as_str().unwrap(), member["addr"].as_str().unwrap(), "reports"] {
-        assert!(!saved.contains(absent), "{absent} in {saved}");
-    }
+    assert_has_nothing_private(&saved, &old);
     for (changed, why) in [
         (saved[..saved.len() / 2].to_owned(), "is not a complete snapshot"),
         (saved.replace("\"format\":1", "\"format\":2"), "newer format"),
