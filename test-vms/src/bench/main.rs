@@ -149,7 +149,7 @@ const BENCHES: &[Bench] = &[
         Ok(page::run(count)?)
     }),
     ("soak", "N minutes of updates, drains and batch jobs, with a fault in each", [10, 3], soak::run),
-    ("domain", "requests over HTTPS during N updates of a job and a power loss", [100, 20], domain::run),
+    ("domain", "requests over HTTPS during N updates of a job and a power loss", [100, 100], domain::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", [10, 2], updates::run),
     (
         "reclaimed",
