@@ -11,8 +11,6 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::zone_file::ZoneFile;
-
 /// The name of the file in the responder's directory. Its first line is a [`Header`], each other line a [`JobEntry`].
 pub(crate) const ZONE_FILE: &str = "zone";
 /// While it is written.
@@ -87,11 +85,6 @@ pub(crate) struct Header {
 }
 
 impl Zone {
-    /// Whether `dir` has a zone with which a responder can start. A power loss may have left a part of one.
-    pub fn is_readable(dir: &Path) -> bool {
-        ZoneFile::open(dir).is_ok()
-    }
-
     /// Replace the zone file in the responder's directory `dir`. The responder uses it from its next answer on.
     ///
     /// The whole file is written, and read by the responder: collect frequent changes. Nothing is flushed to disk: write

@@ -12,7 +12,7 @@ use std::{
 
 use serde::Deserialize;
 
-use crate::zone::{Header, JobEntry, ZONE_FILE};
+use crate::zone::{Header, JobEntry, ZONE_FILE, Zone};
 
 /// A larger file is not read. 100,000 tasks take 6 MiB.
 const MAX_ZONE_BYTES: u64 = 64 << 20;
@@ -55,6 +55,13 @@ struct Key<'a> {
     owner: &'a str,
     name: &'a str,
     address: Ipv4Addr,
+}
+
+impl Zone {
+    /// Whether `dir` has a zone with which a responder can start. A power loss may have left a part of one.
+    pub fn is_readable(dir: &Path) -> bool {
+        ZoneFile::open(dir).is_ok()
+    }
 }
 
 impl ZoneFile {
@@ -152,7 +159,7 @@ impl OpenZone {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::zone::{TaskEntry, Zone};
+    use crate::zone::TaskEntry;
 
     /// Agent and responder may be of different versions: new fields are optional.
     const ZONE: &str = r#"{"cell":"prod","suffix":"covey.internal","clients":{"127.77.0.1":"ann"},"jobs":2}
