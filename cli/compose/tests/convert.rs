@@ -61,10 +61,17 @@ fn one(keys: &str) -> String {
     format!("services:\n  a:\n    {{ image: i, {keys} }}\n")
 }
 
+/// Each case has keys of a service, a JSON pointer into its job, and the value there.
+fn assert_converted(cases: &[(&str, &str, Value)]) {
+    for (keys, pointer, wanted) in cases {
+        let stack = stack(&[("c.yaml", &one(keys))]);
+        assert_eq!(job(&stack, "shop-a").pointer(pointer).unwrap_or(&Value::Null), wanted, "{keys}");
+    }
+}
+
 #[test]
-fn keys_become_those_of_a_job() {
-    let check = |command| json!({"command": command, "interval": "90s", "timeout": "30s", "start": "0s", "failures": 5});
-    let cases = [
+fn commands_and_ports_become_those_of_a_job() {
+    assert_converted(&[
         (r#"command: sh -c 'echo $$A "b"'"#, "/task/args", json!(["sh", "-c", "echo $$A \"b\""])),
         (r##"command: "--pass #x 'a #b' -v""##, "/task/args", json!(["--pass", "#x", "a #b", "-v"])),
         ("ports: [80]", "/public", json!(true)),
@@ -95,6 +102,19 @@ fn keys_become_those_of_a_job() {
             json!({"a": "self", "x": "1.2.3.4", "y": "node"}),
         ),
         ("scale: 2", "/task/hosts", Value::Null),
+        (
+            "ports: ['80:3000', '443:3001', '22:22'], x-covey: {domain: a.org}",
+            "/domain",
+            json!(["a.org=p3000"]),
+        ),
+        ("ports: ['80:3000', '443:3001', '22:22'], x-covey: {domain: a.org}", "/publish", json!(["22:22"])),
+    ]);
+}
+
+#[test]
+fn checks_limits_and_volumes_become_those_of_a_job() {
+    let check = |command| json!({"command": command, "interval": "90s", "timeout": "30s", "start": "0s", "failures": 5});
+    assert_converted(&[
         ("scale: 2, volumes: [/own]", "/task/volumes_of", Value::Null),
         (
             "healthcheck: {test: a b, interval: 1m30s, retries: 5}",
@@ -137,17 +157,7 @@ fn keys_become_those_of_a_job() {
         ),
         ("labels: {team: shop, text: two words}", "/labels", json!({"team": "shop"})),
         ("x-covey: {count: 3, task: {memory: 1GiB}}", "/task/memory", json!("1GiB")),
-        (
-            "ports: ['80:3000', '443:3001', '22:22'], x-covey: {domain: a.org}",
-            "/domain",
-            json!(["a.org=p3000"]),
-        ),
-        ("ports: ['80:3000', '443:3001', '22:22'], x-covey: {domain: a.org}", "/publish", json!(["22:22"])),
-    ];
-    for (keys, pointer, wanted) in cases {
-        let stack = stack(&[("c.yaml", &one(keys))]);
-        assert_eq!(job(&stack, "shop-a").pointer(pointer).unwrap_or(&Value::Null), &wanted, "{keys}");
-    }
+    ]);
 }
 
 #[test]

@@ -18,7 +18,18 @@ pub(crate) fn name() -> JobName {
 }
 
 pub(crate) fn requests() -> Vec<Request> {
-    let calls = vec![
+    let calls = [about_jobs(), what_if(), about_tasks(), about_images_secrets_and_alerts(), about_the_cell()];
+    let request = |call| Request {
+        protocol: PROTOCOL.into(),
+        principal: Some(Principal("root".into())),
+        id: RequestId("0123456789abcdef0123456789abcdef".into()),
+        call,
+    };
+    calls.into_iter().flatten().map(request).collect()
+}
+
+fn about_jobs() -> Vec<Call> {
+    vec![
         Call::Read(ReadCall::Nodes),
         Call::Read(ReadCall::Jobs),
         Call::Read(ReadCall::Job { job: JobName { owner: Some("ann".into()), name: "web".into() } }),
@@ -67,6 +78,11 @@ pub(crate) fn requests() -> Vec<Request> {
         })),
         Call::Read(ReadCall::JobOverview { job: name(), index: Some(1) }),
         Call::Read(ReadCall::NodeOverview { node: "n1".into() }),
+    ]
+}
+
+fn what_if() -> Vec<Call> {
+    vec![
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Crash { nodes: vec!["rack=r1".into()] })),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Drain { nodes: vec!["n2".into()] })),
         Call::Read(ReadCall::WhatIf(wire::WhatIfCall::Add {
@@ -93,6 +109,11 @@ pub(crate) fn requests() -> Vec<Request> {
             document: json!({"name": "web"}),
             owner: None,
         })),
+    ]
+}
+
+fn about_tasks() -> Vec<Call> {
+    vec![
         Call::Change(ChangeCall::Restart { job: name(), index: Some(0) }),
         Call::Change(ChangeCall::Delete { job: name() }),
         Call::Change(ChangeCall::Trigger { job: name() }),
@@ -136,6 +157,11 @@ pub(crate) fn requests() -> Vec<Request> {
             from: None,
             since_ms: Some(1_790_000_000_000),
         },
+    ]
+}
+
+fn about_images_secrets_and_alerts() -> Vec<Call> {
+    vec![
         Call::ImageLoad { path: "/a.tar".into(), name: Some("a:1".into()) },
         Call::ImageUpload { name: "a:1".into(), bytes: 1024 },
         Call::ImageLs,
@@ -161,6 +187,11 @@ pub(crate) fn requests() -> Vec<Request> {
         Call::Change(ChangeCall::RemoveRule { rule: name() }),
         Call::Change(ChangeCall::RemoveReceiver { name: "ops".into() }),
         Call::Change(ChangeCall::MetricsToken { hash: "ab".repeat(32), ttl_ms: 1000 }),
+    ]
+}
+
+fn about_the_cell() -> Vec<Call> {
+    vec![
         Call::Doctor,
         Call::NewHttpKey(wire::http::NewKey { for_page: true, read_only: false, ttl_ms: 1000 }),
         Call::EndHttpKeys,
@@ -223,14 +254,7 @@ pub(crate) fn requests() -> Vec<Request> {
             all: false,
         }),
         Call::StopHere { job: name(), index: Some(2) },
-    ];
-    let request = |call| Request {
-        protocol: PROTOCOL.into(),
-        principal: Some(Principal("root".into())),
-        id: RequestId("0123456789abcdef0123456789abcdef".into()),
-        call,
-    };
-    calls.into_iter().map(request).collect()
+    ]
 }
 
 pub(crate) fn replies() -> Vec<Reply> {

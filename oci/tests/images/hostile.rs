@@ -15,7 +15,13 @@ fn sized(kind: EntryType, path: &str, size: u64) -> tar::Header {
 }
 
 /// The archive, and the expected message.
-fn cases() -> Vec<(Tar, &'static str)> {
+type Case = (Tar, &'static str);
+
+fn cases() -> Vec<Case> {
+    [paths(), links(), special_entries(), sizes_and_headers()].into_iter().flatten().collect()
+}
+
+fn paths() -> Vec<Case> {
     let t = Tar::default;
     let deep = "d/".repeat(2048) + "f";
     vec![
@@ -51,6 +57,12 @@ fn cases() -> Vec<(Tar, &'static str)> {
             t().long(GNULongName, deep.as_bytes()).file("a", ""),
             r#", entry "././@LongLink": the path is longer than 4095 bytes"#,
         ),
+    ]
+}
+
+fn links() -> Vec<Case> {
+    let t = Tar::default;
+    vec![
         // Through symbolic links, to any target, in any order of entries.
         (
             t().symlink("l", "/").file("l/out", "x"),
@@ -119,6 +131,12 @@ fn cases() -> Vec<(Tar, &'static str)> {
             t().symlink("l", ""),
             r#", entry "l": the symbolic link's target is empty or longer than 4095 bytes"#,
         ),
+    ]
+}
+
+fn special_entries() -> Vec<Case> {
+    let t = Tar::default;
+    vec![
         (t().file(".wh..", ""), r#", entry ".wh..": whiteout of ".", which is no name"#),
         (t().file("a/.wh...", ""), r#", entry "a/.wh...": whiteout of "..", which is no name"#),
         (t().file(".wh.", ""), r#", entry ".wh.": whiteout of "", which is no name"#),
@@ -158,6 +176,12 @@ fn cases() -> Vec<(Tar, &'static str)> {
             t().entry(Tar::header(EntryType::new(b'V'), "f"), b""),
             r#", entry "f": unsupported tar entry type 'V'"#,
         ),
+    ]
+}
+
+fn sizes_and_headers() -> Vec<Case> {
+    let t = Tar::default;
+    vec![
         // Lengths without data.
         (
             t().entry(sized(GNULongName, "f", 1 << 40), b""),

@@ -221,11 +221,18 @@ fn a_snapshot_of_the_ledger() {
     assert_eq!(read.jobs[&key()].unknown_fields["later"], json!(7));
 }
 
+fn assert_formats(cases: impl IntoIterator<Item = (Command, Value)>) {
+    for (command, written) in cases {
+        assert_eq!(serde_json::to_value(&command).unwrap(), written);
+        assert_eq!(serde_json::from_value::<Command>(written).unwrap(), command);
+    }
+}
+
 #[test]
 fn commands_about_the_cell() {
     let labels = BTreeMap::from([("rack".to_string(), Some("r1".to_string())), ("disk".to_string(), None)]);
     let node = NodeId(0xA1);
-    for (command, written) in [
+    assert_formats([
         (Command::Remove { node, proof: None }, json!({"remove": {"node": "00000000000000a1"}})),
         (
             Command::Remove { node, proof: Some("30".into()) },
@@ -277,6 +284,12 @@ fn commands_about_the_cell() {
             },
             json!({"grant": {"principal": "ann", "give": ["admin.jobs"]}}),
         ),
+    ]);
+}
+
+#[test]
+fn settings_of_the_cell() {
+    assert_formats([
         (
             Command::Set {
                 domains: Default::default(),
@@ -304,10 +317,7 @@ fn commands_about_the_cell() {
             },
             json!({"set": {"host_network": "granted"}}),
         ),
-    ] {
-        assert_eq!(serde_json::to_value(&command).unwrap(), written);
-        assert_eq!(serde_json::from_value::<Command>(written).unwrap(), command);
-    }
+    ]);
 }
 
 /// Tokens and logins in a snapshot, and the answers to them.
