@@ -65,6 +65,8 @@ pub struct DesiredJob {
     pub passed: bool,
     /// The first time of its schedule that has no run yet, in milliseconds since 1970. None also while it is paused.
     pub next_run_ms: Option<u64>,
+    /// Ports to which `publish` or `domain` lead, each with the port that the old version has instead.
+    pub moved_ports: Vec<(u16, u16)>,
 }
 
 /// The version to which an open update can go back.
@@ -203,6 +205,7 @@ impl DesiredJob {
         let unread = DesiredJob {
             key: key.clone(),
             record: record.clone(),
+            moved_ports: job.as_ref().map(|job| record.moved_ports(job)).unwrap_or_default(),
             job,
             changes,
             settled,
@@ -226,6 +229,7 @@ impl DesiredJob {
             settled: None,
             newest,
             passed: true,
+            moved_ports: Vec::new(),
             next_run_ms: None,
         }
     }

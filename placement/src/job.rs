@@ -326,6 +326,11 @@ impl Job {
         self.overrides.values().map(|task| &**task).chain([&self.task])
     }
 
+    /// Whether clients can use this port of its service address.
+    pub fn has_port(&self, number: u16) -> bool {
+        self.task.service_ports.values().any(|port| *port == number)
+    }
+
     /// Whether the task of this index is latency-sensitive.
     pub fn is_latency_sensitive(&self, index: u32) -> bool {
         self.template(index).container.is_latency_sensitive(self.band)

@@ -22,6 +22,7 @@ mod identity;
 mod index;
 mod leases;
 pub mod level;
+mod moved_ports;
 mod origin;
 mod pairs;
 mod published;

@@ -82,7 +82,8 @@ impl ServiceList {
             // Two further ports take at most the bytes of an entry.
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
             let aliases = service.stack.as_ref().map_or(0, |member| 2 * member.aliases.len());
-            1 + aliases + (service.ports.len() + service.published.len()) / 2 + endpoints.sum::<usize>()
+            let ports = service.ports.len() + service.published.len() + service.moved_ports.len();
+            1 + aliases + ports / 2 + endpoints.sum::<usize>()
         };
         let (mut messages, mut entries): (Vec<ServiceChanges>, _) = (Vec::new(), 0);
         for (number, _) in (0..PARTS).zip(own).filter(|(n, own)| digests.get(*n as usize) != Some(*own)) {
@@ -190,6 +191,7 @@ mod tests {
             unready_since_ms: None,
             stack: None,
             published: Vec::new(),
+            moved_ports: Vec::new(),
             closed: true,
             reached: Vec::new(),
         }

@@ -158,6 +158,7 @@ mod tests {
             unready_since_ms: None,
             stack: None,
             published: Vec::new(),
+            moved_ports: Vec::new(),
             closed: true,
             reached: Vec::new(),
         };

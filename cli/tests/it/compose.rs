@@ -7,10 +7,12 @@ use std::{
     path::Path,
 };
 
+use serde_json::json;
+
 use crate::{
     access::{User, done},
     cell::text,
-    support::node::Node,
+    support::node::{Node, get},
 };
 
 const SHOP: &str = r#"
@@ -135,23 +137,28 @@ secrets: { pw: { file: pw } }
 #[test]
 fn a_version_that_publishes_a_closed_port_is_taken_back() {
     let node = Node::start("cpu=2,memory=2GiB");
-    let run = |inside: u16, deadline: &str| {
+    let run = |ports: &str, deadline: &str| {
         let file = format!(
             "services:
   web:
     image: hello:1
     command: --listen :8000
     expose: [8000]
-    ports: ['127.0.0.1:15480:{inside}']
+    ports: ['127.0.0.1:{ports}']
     x-covey: {{ update: {{ watch: 0s, deadline: {deadline} }} }}
 "
         );
         text(&node.covey(&["run", &write(node.dir.path(), "shop/compose.yaml", &file), "--wait"]))
     };
-    let said = run(8000, "5m");
+    let said = run("15480:8000", "5m");
     assert!(said.contains("is settled"), "{said}");
-    let said = run(80, "5s");
+    let said = run("15480:80", "5s");
     assert!(said.contains("taken back"), "{said}");
+    assert!(get(&json!({"ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
+    // The old version has never published this one.
+    run("15481:81", "5s");
+    let said = text(&node.covey(&["why"]));
+    assert!(said.contains("port 15481 does not answer"), "{said}");
     for part in ["shop", "web"] {
         assert!(text(&node.covey(&["job", part])).contains("did you mean shop-web?"));
     }

@@ -31,6 +31,9 @@ pub struct Service {
     /// The ports of all nodes that lead to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<Published>,
+    /// Pairs of port numbers: a task that does not have the first gets its connections at the second.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved_ports: Vec<(u16, u16)>,
     /// The ports of its tasks refuse clients outside the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,

@@ -187,7 +187,7 @@ impl Ledger {
             let job = record.job().ok();
             for route in routes_in(&record.document) {
                 if all.iter().all(|other| other.route.name != route.name || other.job.owner == key.owner) {
-                    let port = job.as_ref().and_then(|job| route.port_of(&job.task));
+                    let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
                     let (is_stopped, changed_ms) = (record.stopped, record.changed_ms);
                     all.push(JobRoute { route, job: key.clone(), is_stopped, port, changed_ms });
                 }

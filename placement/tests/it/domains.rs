@@ -2,10 +2,11 @@
 
 use placement::{
     ids::{CellId, Principal},
+    intent::DesiredJob,
     job::{Job, document::is_same_version},
     ledger::{
         Answer, Certificate, Command, DomainSettings, DomainStep, Entry, Expect, Ledger, OrderFailure,
-        Sealed, Submission,
+        Sealed, Submission, UpdateStep, UpdateVerb,
     },
 };
 use serde_json::{Value, json};
@@ -181,4 +182,27 @@ fn entries_about_domains() {
     let user = json!({"role": "user", "created_ms": 0});
     ledger.principals.insert(Principal("ann".into()), serde_json::from_value(user).unwrap());
     assert!(entries.iter().all(|entry| ledger.authorize(&Principal("ann".into()), entry).is_err()));
+}
+
+#[test]
+fn a_domain_keeps_the_port_of_the_old_version_during_an_update_and_after_it_went_back() {
+    let (ledger, job) = (&mut cell(6), key("ann/web"));
+    let submit = |port: u16| Command::Submit {
+        job: job.clone(),
+        document: json!({"name": "web", "domain": format!("a.org=p{port}"),
+            "task": {"image": "hello:1", "ports": [format!("p{port}={port}")]}}),
+        images: [("hello:1".into(), "sha256:1".into())].into(),
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    };
+    let ports =
+        |ledger: &Ledger| (ledger.routes()[0].port, DesiredJob::read(&job, &ledger.jobs[&job]).moved_ports);
+    assert_eq!(apply(ledger, submit(3000)), "");
+    let (uid, version) = (ledger.jobs[&job].uid, ledger.jobs[&job].version);
+    apply(ledger, Command::StepUpdate { uid, update: 0, seq: 0, step: UpdateStep::Passed { version } });
+    apply(ledger, submit(80));
+    assert_eq!(ports(ledger), (Some(80), vec![(80, 3000)]));
+    apply(ledger, Command::ControlUpdate { job: job.clone(), verb: UpdateVerb::Abort });
+    assert_eq!(ports(ledger), (Some(3000), vec![]));
 }

@@ -112,14 +112,13 @@ impl NodeCore {
             return;
         }
         let all = ports_inside(record);
-        let published =
-            self.services.get(&record.spec.job).into_iter().flat_map(|service| &service.published);
-        let published = published.filter(|port| all.contains(&port.target));
+        let mut public = self.services.get(&record.spec.job).map(|it| public_ports(it)).unwrap_or_default();
+        public.retain(|port| all.contains(port));
         // In a stack the task also has the ports that its image exposes, which its program may not use.
         let (ports, needed) = match record.spec.container.stack {
             None => (all, PortsNeeded::AllThenOne),
-            Some(_) if published.clone().all(|port| port.udp) => (all, PortsNeeded::OneThenNone),
-            Some(_) => (published.map(|port| port.target).collect(), PortsNeeded::One),
+            Some(_) if public.is_empty() => (all, PortsNeeded::OneThenNone),
+            Some(_) => (public, PortsNeeded::One),
         };
         self.out.push(Action::AwaitPorts { run: task.run_id(run.number), ports, needed });
     }
@@ -127,8 +126,8 @@ impl NodeCore {
     /// Changes the list of services. A task may have started before the node knew which of its ports are published.
     pub(crate) fn apply_services(&mut self, changes: ServiceChanges) {
         let publishes_others = |new: &&Service| {
-            let old = self.services.get(&new.job).into_iter().flat_map(|old| &old.published);
-            new.stack.is_some() && old.ne(&new.published)
+            let old = self.services.get(&new.job).map(|old| public_ports(old));
+            new.stack.is_some() && old.unwrap_or_default() != public_ports(new)
         };
         let jobs: BTreeSet<_> = changes.changed.iter().filter(publishes_others).map(|new| &new.job).collect();
         let waiting = self.tasks.iter().filter(|(_, task)| {
@@ -161,4 +160,11 @@ impl NodeCore {
 
 fn ports_inside(record: &TaskRecord) -> Vec<u16> {
     record.ports.keys().filter_map(|name| record.port_inside(name)).collect()
+}
+
+/// The ports of which one has to be open: the published ones, unless all are UDP, and those to which an update moves clients.
+fn public_ports(service: &Service) -> Vec<u16> {
+    let has_tcp = service.published.iter().any(|port| !port.udp);
+    let published = service.published.iter().filter(|_| has_tcp).map(|port| port.target);
+    published.chain(service.moved_ports.iter().map(|(new, _)| *new)).collect()
 }

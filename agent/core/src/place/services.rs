@@ -212,6 +212,7 @@ fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
         unready_since_ms: None,
         stack,
         published: job.map(|job| job.publish.clone()).unwrap_or_default(),
+        moved_ports: wanted.moved_ports.clone(),
         // The next job of this name may start before its node has the next list.
         closed: record.is_closed() || record.is_ended(),
         reached: Vec::from_iter(

@@ -66,6 +66,7 @@ pub(crate) fn of_job(
         return vec![Found { severity: Broken, ..found }];
     }
     let update = update.and_then(|update| job.update(update)).or_else(|| job.not_replaced());
+    let update = job.lacks_published_port().or(update);
     [
         job.blocked(),
         job.failing(),

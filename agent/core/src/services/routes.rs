@@ -230,11 +230,10 @@ impl Routes {
             (true, _) => Some(now_ms + MAX_WAIT_MS),
         };
         let waits_until = until.filter(|until| *until > now_ms);
-        let ports = service.ports.iter().filter_map(|(name, number)| {
-            let endpoints = endpoints
-                .iter()
-                .filter_map(|(node, endpoint)| Some(SocketAddrV4::new(*node, *endpoint.ports.get(name)?)));
-            Some(((*number)?, PortRoutes { endpoints: endpoints.collect(), waiting: waits_until.is_some() }))
+        let numbers = service.ports.values().flatten().chain(service.moved_ports.iter().map(|(new, _)| new));
+        let ports = numbers.map(|number| {
+            let endpoints = addresses(&endpoints, port_names(service, *number)).collect();
+            (*number, PortRoutes { endpoints, waiting: waits_until.is_some() })
         });
         let routes = ServiceRoutes { address, ports: ports.collect() };
         if before.is_none_or(|before| before.routes != routes) {
@@ -311,9 +310,9 @@ impl Routes {
             let endpoints = of_jobs
                 .entry(job)
                 .or_insert_with(|| list.get(job).map(|service| self.endpoints(service)).unwrap_or_default());
-            let to = endpoints
-                .iter()
-                .find_map(|(node, endpoint)| Some(SocketAddrV4::new(*node, *endpoint.ports.get(port)?)));
+            let mut names = list.get(job).map(|service| new_names(service, port)).unwrap_or_default();
+            names.push(port);
+            let to = addresses(endpoints, names).next();
             if to != moved.to {
                 moved.to = to;
                 changes.redirects.insert(*number, to);
@@ -321,6 +320,26 @@ impl Routes {
         }
         self.moved = moved;
     }
+}
+
+/// The names that tasks may have for a port: two versions may differ. A task uses the first one that it has.
+fn port_names(service: &Service, number: u16) -> Vec<&String> {
+    let old = service.moved_ports.iter().filter(|(new, _)| *new == number).map(|(_, old)| *old);
+    let named = |number| service.ports.iter().filter(move |(_, port)| **port == Some(number));
+    [number].into_iter().chain(old).flat_map(named).map(|(name, _)| name).collect()
+}
+
+/// The names of the port that takes the place of this one in the new version.
+fn new_names<'a>(service: &'a Service, name: &str) -> Vec<&'a String> {
+    let moved = service.moved_ports.iter().find(|(_, old)| service.ports.get(name) == Some(&Some(*old)));
+    moved.map(|(new, _)| port_names(service, *new)).unwrap_or_default()
+}
+
+/// The address of each task that has a port with one of these names.
+fn addresses(endpoints: &[(Ipv4Addr, Endpoint)], names: Vec<&String>) -> impl Iterator<Item = SocketAddrV4> {
+    endpoints.iter().filter_map(move |(node, endpoint)| {
+        Some(SocketAddrV4::new(*node, *names.iter().find_map(|name| endpoint.ports.get(*name))?))
+    })
 }
 
 /// Jobs whose endpoints differ.

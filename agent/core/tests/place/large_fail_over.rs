@@ -65,6 +65,7 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
         unready_since_ms: None,
         stack: None,
         published: Vec::new(),
+        moved_ports: Vec::new(),
         closed: false,
         reached: Vec::new(),
     };

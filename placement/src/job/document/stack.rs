@@ -63,8 +63,7 @@ pub(super) fn publish(table: &Table<'_>) -> Result<Vec<Published>, DocumentError
 
 /// Only for a submission: when an update goes back, the old version gets the `publish` of the new one.
 pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
-    let exists = |published: &&Published| job.task.service_ports.values().any(|n| *n == published.target);
-    match (table.get("publish"), job.publish.iter().find(|published| !exists(published))) {
+    match (table.get("publish"), job.publish.iter().find(|published| !job.has_port(published.target))) {
         (Some(f), Some(Published { target, .. })) => {
             let hint = format!("add it: ports = [\"NAME={target}\"]");
             Err(f.error(format_args!("leads to {target}, which no entry of `task.ports` has"), Some(hint)))

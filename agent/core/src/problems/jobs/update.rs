@@ -41,6 +41,21 @@ impl Job<'_> {
         Some(found)
     }
 
+    /// The job went back to a version without a port that it publishes.
+    pub(super) fn lacks_published_port(&self) -> Option<Found> {
+        let wanted = self.census.wanted;
+        let job = wanted.job.as_ref().ok()?;
+        let exists = |port| job.has_port(port) || wanted.moved_ports.iter().any(|(new, _)| *new == port);
+        let port = job.publish.iter().find(|port| !exists(port.target))?;
+        let cause = format!(
+            "the published port {} does not answer: the job went back to version {}, which has no port {}",
+            port.port, wanted.record.version.number, port.target
+        );
+        let mut found = self.problem(ProblemKind::UpdateFailed, cause);
+        found.fix(format!("covey history {}", self.key), "shows why; then run the corrected file");
+        Some(Found { severity: Broken, ..found })
+    }
+
     pub(super) fn update(&self, status: &UpdateStatus) -> Option<Found> {
         let update = self.census.wanted.record.update.as_ref()?;
         let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));

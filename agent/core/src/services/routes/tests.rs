@@ -29,6 +29,7 @@ fn service(endpoints: &[(u64, u16)], starting: bool) -> Service {
         unready_since_ms: None,
         stack: None,
         published: Vec::new(),
+        moved_ports: Vec::new(),
         closed: true,
         reached: Vec::new(),
     }
@@ -222,4 +223,19 @@ fn all_routes_are_repeated_when_the_packet_rules_may_lack_some() {
     // What was redirected is not forgotten: a new task at this port would lose its connections.
     let taken = routes.update(local(&[], services, &[20001]), nodes(&[]), 0);
     assert_eq!(taken.redirects, BTreeMap::from([(20001, None)]));
+}
+
+#[test]
+fn each_version_gets_connections_at_its_own_port() {
+    let mut listed = service(&[(2, 20002), (3, 20003)], false);
+    listed.ports.insert("new".into(), Some(80));
+    listed.endpoints.get_mut(&1).unwrap().ports.insert("new".into(), 20080);
+    (listed.published, listed.moved_ports) = (vec!["8080:80".parse().unwrap()], vec![(80, 5432)]);
+    let mut routes = Routes::new(NodeId(1));
+    routes.update(local(&[(2, 20001)], Some(listed.clone()), &[]), nodes(&[]), 0);
+    assert_eq!(routes.published()[0].1, [at(1, 20001), at(2, 20002), at(3, 20080)]);
+    // Late clients of the last old task.
+    listed.endpoints.remove(&0);
+    let changes = routes.update(local(&[], Some(listed), &[]), nodes(&[]), 0);
+    assert_eq!(changes.redirects[&20001], Some(at(3, 20080)));
 }

@@ -1,0 +1,42 @@
+//! Ports whose number changes between two versions of a job (PROTOCOL 181).
+//!
+//! `publish` and `domain` belong to the job, and its ports to a version. So they may lead to a port that the old tasks do not
+//! have: during an update, and after it went back.
+
+use alloc::{collections::BTreeMap, vec::Vec};
+
+use super::{JobRecord, VersionRecord};
+use crate::job::{Job, domain::Route};
+
+impl JobRecord {
+    /// Pairs of a port to which `job` leads a published port or a domain, and the port that the old version has instead.
+    /// `job`: the present document.
+    pub(crate) fn moved_ports(&self, job: &Job) -> Vec<(u16, u16)> {
+        if self.versions.len() < 2 || job.publish.is_empty() && job.domain.is_empty() {
+            return Vec::new();
+        }
+        let old = self.settled_record().or_else(|| self.version_record(self.version));
+        let Some(old) = old.and_then(as_submitted) else { return Vec::new() };
+        let published = job.publish.iter().filter_map(|new| {
+            Some((new.target, old.publish.iter().find(|old| old.key() == new.key())?.target))
+        });
+        let routed = job.domain.iter().filter_map(|new| Some((new.port_of(&job.task)?, port_in(&old, new)?)));
+        let moved = published.chain(routed).filter(|(new, _)| !old.has_port(*new));
+        moved.collect::<BTreeMap<_, _>>().into_iter().collect()
+    }
+
+    /// The port of a route. After an update went back, it may be the one that the old version was submitted with.
+    pub(super) fn port_of_route(&self, job: &Job, route: &Route) -> Option<u16> {
+        route
+            .port_of(&job.task)
+            .or_else(|| port_in(&as_submitted(self.version_record(self.version)?)?, route))
+    }
+}
+
+fn as_submitted(version: &VersionRecord) -> Option<Job> {
+    Job::from_document(&version.document.value()).ok()
+}
+
+fn port_in(job: &Job, route: &Route) -> Option<u16> {
+    route.port_of(&job.task).or_else(|| job.domain.iter().find(|own| own.is_same(route))?.port_of(&job.task))
+}
