@@ -3,7 +3,7 @@
 //! `publish` and `domain` belong to the job, and its ports to a version. So they may lead to a port that the old tasks do not
 //! have: during an update, and after it went back.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::{JobRecord, VersionRecord};
 use crate::job::{Job, domain::Route};
@@ -17,12 +17,15 @@ impl JobRecord {
         }
         let old = self.settled_record().or_else(|| self.version_record(self.version));
         let Some(old) = old.and_then(as_submitted) else { return Vec::new() };
-        let published = job.publish.iter().filter_map(|new| {
-            Some((new.target, old.publish.iter().find(|old| old.key() == new.key())?.target))
+        let published = job.publish.iter().map(|new| {
+            let same = old.publish.iter().find(|old| (old.key(), old.address) == (new.key(), new.address));
+            (new.target, same.map(|old| old.target))
         });
-        let routed = job.domain.iter().filter_map(|new| Some((new.port_of(&job.task)?, port_in(&old, new)?)));
-        let moved = published.chain(routed).filter(|(new, _)| !old.has_port(*new));
-        moved.collect::<BTreeMap<_, _>>().into_iter().collect()
+        let routed = job.domain.iter().filter_map(|new| Some((new.port_of(&job.task)?, port_in(&old, new))));
+        let all: BTreeSet<_> = published.chain(routed).filter(|(new, _)| !old.has_port(*new)).collect();
+        // All that lead to the new port must have led to the same old one. Otherwise clients would reach what was closed to them.
+        let unique = all.iter().filter(|(new, _)| all.iter().filter(|(other, _)| other == new).count() == 1);
+        unique.filter_map(|&(new, old)| Some((new, old?))).collect()
     }
 
     /// The port of a route. After an update went back, it may be the one that the old version was submitted with.

@@ -184,25 +184,43 @@ fn entries_about_domains() {
     assert!(entries.iter().all(|entry| ledger.authorize(&Principal("ann".into()), entry).is_err()));
 }
 
+/// A cell in which `ann/web` is being updated from the ports 3000 and 4000 to 80, and from one value of a key to another.
+fn moving_ports(name: &str, old: Value, new: Value) -> Ledger {
+    let (mut ledger, job) = (cell(6), key("ann/web"));
+    for (value, ports) in [(old, json!(["a=3000", "b=4000"])), (new, json!(["c=80"]))] {
+        let document = json!({"name": "web", name: value, "task": {"image": "hello:1", "ports": ports}});
+        let images = [("hello:1".into(), "sha256:1".into())].into();
+        let (expect, again, force) = (Expect::Any, false, false);
+        assert_eq!(
+            apply(&mut ledger, Command::Submit { job: job.clone(), document, images, expect, again, force }),
+            ""
+        );
+        let (uid, version) = (ledger.jobs[&job].uid, ledger.jobs[&job].versions[0].version);
+        apply(
+            &mut ledger,
+            Command::StepUpdate { uid, update: 0, seq: 0, step: UpdateStep::Passed { version } },
+        );
+    }
+    ledger
+}
+
+fn moved_ports(ledger: &Ledger) -> Vec<(u16, u16)> {
+    DesiredJob::read(&key("ann/web"), &ledger.jobs[&key("ann/web")]).moved_ports
+}
+
 #[test]
 fn a_domain_keeps_the_port_of_the_old_version_during_an_update_and_after_it_went_back() {
-    let (ledger, job) = (&mut cell(6), key("ann/web"));
-    let submit = |port: u16| Command::Submit {
-        job: job.clone(),
-        document: json!({"name": "web", "domain": format!("a.org=p{port}"),
-            "task": {"image": "hello:1", "ports": [format!("p{port}={port}")]}}),
-        images: [("hello:1".into(), "sha256:1".into())].into(),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
-    let ports =
-        |ledger: &Ledger| (ledger.routes()[0].port, DesiredJob::read(&job, &ledger.jobs[&job]).moved_ports);
-    assert_eq!(apply(ledger, submit(3000)), "");
-    let (uid, version) = (ledger.jobs[&job].uid, ledger.jobs[&job].version);
-    apply(ledger, Command::StepUpdate { uid, update: 0, seq: 0, step: UpdateStep::Passed { version } });
-    apply(ledger, submit(80));
-    assert_eq!(ports(ledger), (Some(80), vec![(80, 3000)]));
-    apply(ledger, Command::ControlUpdate { job: job.clone(), verb: UpdateVerb::Abort });
-    assert_eq!(ports(ledger), (Some(3000), vec![]));
+    let ledger = &mut moving_ports("domain", json!("a.org=a"), json!("a.org=c"));
+    assert_eq!((ledger.routes()[0].port, moved_ports(ledger)), (Some(80), vec![(80, 3000)]));
+    apply(ledger, Command::ControlUpdate { job: key("ann/web"), verb: UpdateVerb::Abort });
+    assert_eq!((ledger.routes()[0].port, moved_ports(ledger)), (Some(3000), vec![]));
+}
+
+#[test]
+fn an_old_port_gets_no_clients_that_could_not_reach_it() {
+    let moved = |new| moved_ports(&moving_ports("publish", json!(["8080:3000", "127.0.0.1:9090:4000"]), new));
+    assert_eq!(moved(json!(["8080:80"])), [(80, 3000)]);
+    assert_eq!(moved(json!(["8080:80", "127.0.0.1:9090:80"])), []);
+    assert_eq!(moved(json!(["8081:80", "127.0.0.1:9090:80"])), []);
+    assert_eq!(moved(json!(["9090:80"])), []);
 }
