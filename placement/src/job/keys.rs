@@ -347,7 +347,7 @@ pub(super) static UPDATE: Keys = Keys {
         key(
             "start_first",
             Form::Flag,
-            "Whether the new task starts beside the old one. Default: where that is safe.",
+            "Whether the new task starts beside the old one. Default: where that is safe and the node has room. With `true` the update waits for room.",
         ),
         key("gate", Form::Table(&GATE), "Judges the new version by a metric of its own tasks."),
     ],
