@@ -23,6 +23,9 @@ use work::{SERVICES, Work};
 
 /// The host whose agent is never killed, so that one agent runs for the whole time. All other faults hit it too.
 const SURVIVOR: &str = "h1";
+const MEMORY_BYTES: u64 = 4 << 30;
+/// All services together ask for 6.3 cores. So no node is ever full, where an update with `start_first = true` would wait.
+const CONFIG: &str = "capacity = { cpu = 8 }\n";
 const MINUTE: Duration = Duration::from_secs(60);
 /// Requests in a second from each host that the fault leaves connected.
 const REQUESTS_PER_SECOND: u32 = 25;
@@ -43,7 +46,7 @@ struct Requests {
 pub(crate) fn run(minutes: usize) -> Result<bool> {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = seed.unwrap_or_else(|| std::process::id().into());
-    let (cell, _) = Cell::up()?;
+    let cell = Cell::up_with(MEMORY_BYTES, CONFIG)?;
     println!(
         "  SEED={seed}; the logs of the agents are in {}",
         test_vms::lab::directory(cell.name()).display()
