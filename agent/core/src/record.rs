@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use placement::{
     ids::{Generation, JobKey, TaskKey, Version},
-    job::container::Network,
+    job::{Kind, container::Network},
     preemption::Victim,
     task::{Exit, State, Successor, TaskSpec},
 };
@@ -69,6 +69,9 @@ pub struct TaskRecord {
     /// Health check results of the newest run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check_results: Option<CheckResults>,
+    /// The first run that has not opened its ports yet. None: readiness does not depend on that, or an older agent wrote the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_run: Option<u32>,
     /// One of its runs has passed its watch.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub watched: bool,
@@ -97,6 +100,11 @@ impl TaskRecord {
     /// The record of this generation, in what is stored of a task.
     pub fn of(&self, generation: Generation) -> Option<&TaskRecord> {
         if self.generation == generation { Some(self) } else { self.newer.as_ref()?.of(generation) }
+    }
+
+    /// Whether a run is ready only once its ports accept connections.
+    pub(crate) fn awaits_ports(&self) -> bool {
+        self.spec.kind == Kind::Service && !self.spec.is_checked() && !self.ports.is_empty()
     }
 
     /// The number of a named port inside the container's network.

@@ -66,6 +66,7 @@ impl NodeCore {
             preemption,
             pending_update: None,
             check_results: None,
+            awaited_run: None,
             watched: false,
             machine_lost: false,
             trial: beside.map(|_| Trial::On),
@@ -74,6 +75,7 @@ impl NodeCore {
             unknown: Default::default(),
             spec,
         });
+        task.record.awaited_run = task.record.awaits_ports().then_some(0);
         self.inherit_failures(key, &mut task);
         task.accepting = Some(session);
         task.need.profile = profile;

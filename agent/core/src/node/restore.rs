@@ -86,8 +86,8 @@ impl NodeCore {
             FoundRun::Starting | FoundRun::NeverStarted | FoundRun::Ended(_) => Stage::Starting,
         };
         let initializing = matches!(found, FoundRun::Initializing { .. });
-        // What runs was ready before, most likely. If not, its clients are refused for a moment.
-        let listening = matches!(found, FoundRun::Running { .. });
+        let has_opened = task.record.awaited_run.is_none_or(|awaited| awaited > task.record.run);
+        let listening = has_opened && matches!(found, FoundRun::Running { .. });
         task.run = Some(Run { initializing, listening, ..Run::new(task.record.run, stage) });
         task.state = task.state_now();
         match found {
@@ -98,6 +98,7 @@ impl NodeCore {
                 self.record_event(copy, "readopted", format!("still running with pid {pid}"));
                 if goes_on {
                     self.resume_checks(copy);
+                    self.await_ports(copy);
                 }
             }
             FoundRun::Initializing { .. } => {

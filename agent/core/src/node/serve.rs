@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use placement::{job::Kind, task::State};
+use placement::task::State;
 use wire::service::{Endpoint, Service, ServiceChanges};
 
 use super::{NodeCore, task::Goal};
@@ -108,7 +108,7 @@ impl NodeCore {
     pub(crate) fn await_ports(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get(&copy) else { return };
         let (record, Some(run)) = (&task.record, &task.run) else { return };
-        if record.spec.kind != Kind::Service || record.spec.is_checked() || record.ports.is_empty() {
+        if !record.awaits_ports() || run.listening {
             return;
         }
         let all = ports_inside(record);
@@ -138,11 +138,14 @@ impl NodeCore {
         waiting.into_iter().for_each(|copy| self.await_ports(copy));
     }
 
+    /// The result is stored for a restarted agent. Nothing waits for that write.
     pub(crate) fn on_listening(&mut self, copy: CopyId) {
-        if let Some(run) = self.tasks.get_mut(&copy).and_then(|task| task.run.as_mut()) {
-            run.listening = true;
-            self.dirty.insert(copy.key);
-        }
+        let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
+        let Some(run) = task.run.as_mut() else { return };
+        run.listening = true;
+        task.record.awaited_run = Some(run.number + 1);
+        self.dirty.insert(copy.key);
+        self.save(copy.key);
     }
 
     pub(crate) fn withdraw(&mut self, copy: CopyId) {
