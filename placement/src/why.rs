@@ -265,7 +265,7 @@ fn of_index(
     if let Some(stuck) = now.blocked.get(&key) {
         obstacles.extend(stuck.iter().cloned());
     }
-    obstacles.extend(copy.and_then(|(node, copy)| failing_successor(wanted, node, copy, name)));
+    obstacles.extend(copy.and_then(|(node, copy)| unready_successor(wanted, node, copy, name)));
     obstacles.extend(waiting_update(wanted).map(|text| Obstacle::everywhere(Infeasible::Job(text))));
     obstacles
 }
@@ -280,6 +280,10 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
             let reason = update.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
             Some(format!("the update to version {number} has stopped{reason}"))
         }
+        UpdateState::Queued => {
+            let after = wanted.job.as_ref().ok()?.after.join(" and ");
+            Some(format!("the update to version {number} waits until {after} is ready"))
+        }
         UpdateState::Paused => Some(format!("the update to version {number} is paused")),
         UpdateState::Moving if stages.get(update.stage as usize) == Some(&Stage::Approve) => {
             Some(format!("the update to version {number} waits for an approval"))
@@ -289,16 +293,17 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
 }
 
 /// The obstacle of a copy that stays because no successor becomes ready.
-fn failing_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
-    let next = copy
-        .successor
-        .as_ref()
-        .filter(|next| next.failures > 0 && next.version == wanted.version(copy.key.index))?;
+fn unready_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
+    let next = copy.successor.as_ref().filter(|next| next.version == wanted.version(copy.key.index))?;
     let reason = next.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
-    let text = format!(
-        "its successor in version {} has failed{reason} (`covey logs --previous {name}/{}` shows its last output)",
-        next.version.number, copy.key.index
-    );
+    let state = match next.failures {
+        0 => format!("is not ready yet{reason}"),
+        _ => format!(
+            "has failed{reason} (`covey logs --previous {name}/{}` shows its last output)",
+            copy.key.index
+        ),
+    };
+    let text = format!("its successor in version {} {state}", next.version.number);
     Some(Obstacle::on(Infeasible::Unhealthy(text), node))
 }
 
@@ -319,7 +324,7 @@ fn not_well(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Optio
         _ => "it has ended".to_string(),
     };
     if let Some(reason) = &copy.reason {
-        text = format!("{text}: {reason}");
+        text = format!("{text}: {}", reason.trim_start_matches("stopping: "));
     }
     if copy.exit.is_some() || copy.restarts > 0 {
         text = format!("{text} (`covey logs --previous {name}/{}` shows its last output)", copy.key.index);

@@ -425,6 +425,7 @@ fn failed_tasks(
 fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> String {
     let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
     let report = task.copy.map(|copy| copy.report);
+    let reason = reason.or_else(|| start_first::on_trial(task.copy.as_ref()?)?.reason.clone());
     let reason = reason.or_else(|| report.and_then(|report| report.reason.clone()));
     // Its gate has no figure before it is ready.
     let gate = report.and_then(|report| report.gate.as_ref()).filter(|_| task.is_ready);

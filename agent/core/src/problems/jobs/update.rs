@@ -6,25 +6,32 @@ use wire::problems::{
     ProblemSeverity::{Broken, Waiting},
 };
 
-use super::{Found, Job};
+use super::{Found, Job, USUAL_START_MS};
 use crate::place::{UpdateStatus, census::Counted};
 
 /// For how long an update that was taken back is a problem.
 const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
 
 impl Job<'_> {
-    /// Tasks that an open update cannot replace: their successors fail, or the new version has no place.
+    /// Tasks that an open update or a rollback cannot replace: their successors fail or wait, or the version has no place.
     pub(super) fn not_replaced(&self) -> Option<Found> {
-        let to = self.census.wanted.record.open_update()?.to;
+        let record = &self.census.wanted.record;
+        let update = record.update.as_ref().filter(|update| update.state != UpdateState::Done)?;
+        let is_open = update.state.is_open();
+        let to = if is_open { update.to } else { record.version };
         let why = |task: &Counted<'_>| {
             // A drain has its own problem.
-            let copy = task.copy.filter(|copy| !copy.node.draining)?.report;
-            if let Some(next) = copy.successor.as_ref().filter(|next| next.failures > 0 && next.version == to)
-            {
-                return Some(format!(
-                    "a successor has failed: {}",
-                    next.reason.as_deref().unwrap_or("it ended")
-                ));
+            let copy =
+                task.copy.filter(|copy| !copy.node.draining && (is_open || copy.report.version != to))?;
+            if let Some(next) = copy.report.successor.as_ref().filter(|next| next.version == to) {
+                let reason = next.reason.as_deref();
+                if next.failures > 0 {
+                    return Some(format!("a successor has failed: {}", reason.unwrap_or("it ended")));
+                }
+                let is_late = self.now.wall_ms.saturating_sub(next.since_ms) > USUAL_START_MS;
+                if let Some(reason) = reason.filter(|_| is_late) {
+                    return Some(format!("a successor is not ready: {reason}"));
+                }
             }
             let lasting = self.census.obstacles_to_replace(task).iter().find(|obstacle| {
                 !obstacle.reason.is_passing()
@@ -35,9 +42,11 @@ impl Job<'_> {
         let (mut found, task) =
             self.select(ProblemKind::UpdateWaits, ["waits", "wait"], |task| why(task).is_some())?;
         found.problem.cause += &format!(" for version {}: {}", to.number, why(task)?);
-        found.since_ms = Some(self.census.wanted.record.changed_ms);
+        found.since_ms = Some(record.changed_ms);
         found.fix(format!("covey why {}", self.key), "shows what would help");
-        found.fix(format!("covey abort {}", self.key), "gives the update up");
+        if is_open {
+            found.fix(format!("covey abort {}", self.key), "gives the update up");
+        }
         Some(found)
     }
 
