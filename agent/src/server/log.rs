@@ -61,6 +61,8 @@ pub(super) async fn here(
         let over = !follow || over(services, task).await;
         let runs = runs(services, task, wanted).await?;
         match Reader::begin(&runs, wanted) {
+            // The log was moved while its end was searched.
+            Some(reader) if !reader.dir.exists() => {}
             Some(reader) => break reader,
             None if over || wanted.previous => return Ok(false),
             None => sleep(POLL_INTERVAL).await,
@@ -121,8 +123,9 @@ pub(super) async fn names(
 }
 
 fn task_runs(mut all: Vec<RunId>, report: Option<&Report>) -> TaskRuns {
-    let trial =
-        report.and_then(|report| report.successor.as_ref()).filter(|next| next.state != State::Failed);
+    let trial = report
+        .and_then(|report| report.successor.as_ref())
+        .filter(|next| !matches!(next.state, State::Stopping | State::Failed));
     all.retain(|run| trial.is_none_or(|next| run.generation != next.generation));
     let newest = all.iter().rfind(|run| report.is_none_or(|seen| run.generation <= seen.generation)).copied();
     TaskRuns { all, newest }
