@@ -47,6 +47,8 @@ pub(crate) enum TokenVerb {
 pub(crate) enum Quota {
     /// Set the quota of an owner in a band
     ///
+    /// It replaces the whole quota of that band: a resource that you do not name has no limit.
+    ///
     /// The quotas of production and monitoring promise capacity: together they may not exceed what the cell has, unless --force is given.
     /// Lower bands may be oversold.
     #[command(

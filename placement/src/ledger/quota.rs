@@ -299,7 +299,7 @@ impl Ledger {
                     resource_name(name)
                 );
                 let hint = format!(
-                    "an admin can raise it to {}: `covey quota set {owner} {band} …`; `band = \"free\"` needs no quota",
+                    "an admin can raise it to {}: `covey quota set {owner} {band} …`, with all its limits; `band = \"free\"` needs no quota",
                     show(wants)
                 );
                 return Err(Refusal::over_quota(message, &hint));
