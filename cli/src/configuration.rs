@@ -54,7 +54,9 @@ pub(crate) async fn read(
 ) -> Result<Vec<Described>, Failure> {
     if compose_file::is_compose(paths)? {
         let request = Request { files: paths, options: &Default::default(), owner: None, sets };
-        return Ok(of_stack(compose_file::read(&request, Purpose::Show, session).await?));
+        let converted = compose_file::read(&request, Purpose::Show, session).await?;
+        note_uncompared_secrets(&converted);
+        return Ok(of_stack(converted));
     }
     let mut jobs = Vec::new();
     for path in paths {
@@ -72,6 +74,13 @@ pub(crate) async fn read(
     match jobs.is_empty() {
         true => Err(Failure::Arguments(format!("{} describes no job", paths.join(", ")))),
         false => Ok(jobs),
+    }
+}
+
+/// For commands that only say what a run would change.
+pub(crate) fn note_uncompared_secrets(stack: &Converted) {
+    if !stack.secrets.is_empty() {
+        say!("note: the values of secrets are not compared; a new value restarts the tasks that use it");
     }
 }
 

@@ -33,6 +33,9 @@ pub(super) async fn prepare(
 ) -> Result<(Vec<Described>, Places), Failure> {
     let mut converted =
         compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
+    if dry_run {
+        configuration::note_uncompared_secrets(&converted);
+    }
     let (secrets, owner) = (std::mem::take(&mut converted.secrets), request.owner.cloned());
     let places = std::mem::take(&mut converted.places);
     let jobs = configuration::of_stack(converted);
@@ -45,8 +48,6 @@ pub(super) async fn prepare(
                 say!("the secret {shown} has a new value");
             }
         }
-    } else if !secrets.is_empty() {
-        say!("note: the values of secrets are not compared");
     }
     Ok((jobs, places))
 }
