@@ -1,5 +1,6 @@
 //! `covey run --wait`: shows the progress of a job until it is settled.
 
+mod excerpt;
 mod progress;
 
 use std::{future::pending, io::IsTerminal, ops::ControlFlow, time::Duration};
@@ -11,7 +12,7 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
-use wire::{Call, JobName, Reply};
+use wire::{Call, Reply};
 
 pub(super) use self::progress::Target;
 use self::progress::{Progress, UnreadyTask, Verdict};
@@ -19,7 +20,7 @@ use crate::{
     document,
     failure::Failure,
     names::JobDisplay,
-    output::{Output, bar, printable},
+    output::{Output, bar},
     session::{ReplyReader, Session},
     times::DurationArg,
 };
@@ -27,13 +28,9 @@ use crate::{
 /// How long to wait for an active placer that knows the new version.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Lines of a failing task's log that are shown.
-const MAX_LOG_LINES: u64 = 5;
 /// A state that lasts this long is worth a line in a file or pipe.
 const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
-/// The log is only additional information, so the command does not wait longer for it.
-const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Follows the job until it is settled. Fails if it cannot settle, after `timeout`, or at Ctrl-C. The job itself continues in
 /// each case.
@@ -112,62 +109,12 @@ async fn unsettled(
     for UnreadyTask { task, text, .. } in progress.unready.iter().filter(|task| !task.text.is_empty()) {
         message.push_str(&format!("\n  {task}: {text}"));
     }
-    // After an update went back, the old version runs: only the log of the run before is of interest.
     if let Some(failed) = progress.unready.iter().find(|task| task.ran)
-        && let Some(lines) = log_excerpt(&target.job, failed, failed.text.is_empty(), session).await
+        && let Some(lines) = excerpt::last_lines(&target.job, failed.index, &failed.runs, session).await
     {
         message.push_str(&format!("\n  last lines of the log of {}:{lines}", failed.task));
     }
     Failure::Unsettled { message, hint }
-}
-
-/// The last lines of a failing task's log; those of the previous run if the current one has written nothing.
-async fn log_excerpt(
-    job: &JobName,
-    task: &UnreadyTask,
-    only_previous: bool,
-    session: &Session,
-) -> Option<String> {
-    for previous in [false, true].into_iter().filter(|previous| *previous || !only_previous) {
-        let mut log = Log { job: job.clone(), index: task.index, previous, text: String::new() };
-        // Errors are ignored: the log is only additional information.
-        let _ = timeout(LOG_TIMEOUT, session.follow(&mut log)).await;
-        let lines: Vec<_> = log.text.lines().collect();
-        let skip = lines.len().saturating_sub(usize::try_from(MAX_LOG_LINES).unwrap_or(0));
-        if !lines.is_empty() {
-            return Some(lines[skip..].iter().map(|line| format!("\n    {}", printable(line))).collect());
-        }
-    }
-    None
-}
-
-struct Log {
-    job: JobName,
-    index: u32,
-    previous: bool,
-    text: String,
-}
-
-impl ReplyReader for Log {
-    fn call(&self) -> Call {
-        let (follow, tail, from) = (false, Some(MAX_LOG_LINES), None);
-        Call::Logs {
-            job: self.job.clone(),
-            index: self.index,
-            follow,
-            previous: self.previous,
-            tail,
-            from,
-            since_ms: None,
-        }
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        if let Reply::Log { text, .. } = part {
-            self.text.push_str(&text);
-        }
-        Ok(ControlFlow::Continue(()))
-    }
 }
 
 struct Watch {

@@ -15,6 +15,7 @@ mod dev;
 mod devices;
 mod disk;
 mod eviction;
+mod failed_updates;
 mod freeze;
 mod gate;
 mod http;

@@ -15,6 +15,7 @@ use wire::{
     },
 };
 
+use super::excerpt::Runs;
 use crate::{
     names::JobDisplay,
     output::{counted, describe_exit, printable},
@@ -89,6 +90,7 @@ pub(super) struct UnreadyTask {
     has_details: bool,
     /// Whether it has run, and so may have a log.
     pub(super) ran: bool,
+    pub(super) runs: Runs,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -162,6 +164,11 @@ impl Progress {
                 text: String::new(),
                 has_details: false,
                 ran: true,
+                runs: Runs::of(
+                    details,
+                    details.tasks.iter().find(|task| task.index == index),
+                    target.version,
+                ),
             });
             let counts = match halted {
                 Some(_) => "the update has stopped".to_owned(),
@@ -176,7 +183,7 @@ impl Progress {
         Progress {
             verdict,
             counts,
-            unready: other.into_iter().map(|task| unready_task(target, task)).collect(),
+            unready: other.into_iter().map(|task| unready_task(details, target, task)).collect(),
         }
     }
 }
@@ -193,7 +200,7 @@ fn closed_ports(details: &JobDetails, target: &Target) -> String {
     }
 }
 
-fn unready_task(target: &Target, task: &Task) -> UnreadyTask {
+fn unready_task(job: &JobDetails, target: &Target, task: &Task) -> UnreadyTask {
     let running = target.kind == Kind::Service && task.state.is(State::Running);
     let mut text = printable(&task.state.to_string()).into_owned();
     let mut details = String::new();
@@ -225,6 +232,7 @@ fn unready_task(target: &Target, task: &Task) -> UnreadyTask {
         text,
         has_details: !details.is_empty(),
         ran,
+        runs: Runs::of(job, Some(task), target.version),
     }
 }
 
