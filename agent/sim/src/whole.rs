@@ -199,7 +199,7 @@ fn each_rule_that_is_left_out_is_missed() {
             Rule::SilentNodes => &["after "],
             Rule::Keep => &["finished", "copies"],
             Rule::DurableWrites => &["flushed"],
-            Rule::CancelOnTrial => &["start_first", "disruption_limit"],
+            Rule::CancelOnTrial => &["start_first", "disruption_limit", "needless_stop"],
             // A version that only ran on trial counts as one that has passed.
             Rule::OnTrial => &["needless_stop", "going_back"],
             // Steps that were computed too early also release too many tasks.
