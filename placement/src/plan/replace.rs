@@ -3,6 +3,7 @@
 //! node has enough free capacity.
 
 use alloc::{format, sync::Arc, vec::Vec};
+use core::cmp::Reverse;
 
 use super::{
     Plan, PlannedRestart, PlannedStop, allocs,
@@ -23,15 +24,22 @@ use crate::{
 };
 
 pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
+    // The highest priority chooses first (rule P7). Otherwise a task is stopped for a place that it then loses.
+    let mut order: Vec<usize> = (0..budgets.open.len()).collect();
+    order.sort_by_cached_key(|at| {
+        Reverse(budgets.open[*at].wanted.job.as_ref().map_or(0, |job| job.priority))
+    });
     // Their successors start once they have ended. Until then their place is not free for the successors of others, which would
     // be stopped with nowhere to go.
-    for now in &mut *budgets.open {
+    for at in &order {
+        let now = &mut budgets.open[*at];
         for copy in core::mem::take(&mut now.stopping) {
             let _ = reserve_for_successor(now, &copy, Target::HereFirst, nodes);
         }
     }
-    (0..budgets.open.len()).for_each(|at| replace_allocs(budgets, at, nodes, plan));
-    for now in &mut *budgets.open {
+    order.iter().for_each(|at| replace_allocs(budgets, *at, nodes, plan));
+    for at in &order {
+        let now = &mut budgets.open[*at];
         // PROTOCOL 11: a replacement is a new generation, too.
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
