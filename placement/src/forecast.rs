@@ -1,6 +1,6 @@
 //! What a cell does next if all goes well: the planner and the ledger run on a copy of the state until nothing is left to do.
 //!
-//! Nodes accept every order and carry it out at once. New tasks become ready and use their whole limits. Tasks that fail now go on
+//! Nodes accept every order and are equally fast. New tasks become ready and use their whole limits. Tasks that fail now go on
 //! failing, no task ends by itself, and no time passes.
 
 mod nodes;
@@ -69,14 +69,21 @@ impl Forecast {
     pub fn settle(&mut self, has_time: HasTime<'_>, mut observe: impl FnMut(&Plan)) -> Option<Plan> {
         nodes::finish_orders(&mut self.view, &self.intent);
         let mut planner = Planner::default();
-        // A start takes longer than orders and entries do, so the placer acts on those first.
-        let mut starting = Vec::new();
+        // A stop takes longer than orders and entries do, and a start still longer. The placer sees their results in that order.
+        let (mut stopping, mut starting) = (Vec::new(), Vec::new());
         for _ in 0..MAX_PLANS {
             if !has_time() {
                 break;
             }
             let mut plan = planner.plan(&self.intent, &self.view);
             plan.balanced.iter().for_each(|job| _ = self.view.rebalancing.remove(job));
+            if plan.is_empty() && !stopping.is_empty() {
+                for (node, key) in stopping.drain(..) {
+                    nodes::finish_stop(&mut self.view, node, key);
+                    planner.node_changed(node);
+                }
+                continue;
+            }
             if plan.is_empty() && !starting.is_empty() {
                 for (node, key) in starting.drain(..) {
                     nodes::set_ready(&mut self.view, node, key, true);
@@ -92,7 +99,8 @@ impl Forecast {
             }
             observe(&plan);
             let before = (!plan.steps.is_empty() || !plan.complete.is_empty()).then(|| self.intent.clone());
-            self.carry_out(&plan).into_iter().for_each(|node| planner.node_changed(node));
+            self.begin(&plan).into_iter().for_each(|node| planner.node_changed(node));
+            stopping.extend(nodes::stopped(&plan));
             for offer in &plan.offers {
                 nodes::set_ready(&mut self.view, offer.node, offer.key, false);
                 starting.push((offer.node, offer.key));
@@ -104,8 +112,8 @@ impl Forecast {
         None
     }
 
-    /// Carries out a plan on the nodes and in the ledger. Returns the nodes that have changed.
-    pub fn carry_out(&mut self, plan: &Plan) -> BTreeSet<NodeId> {
+    /// Commits the entries of a plan, and gives its orders to the nodes. Returns the nodes that have changed.
+    fn begin(&mut self, plan: &Plan) -> BTreeSet<NodeId> {
         let step = |PlannedStep { uid, update, seq, step }| Command::StepUpdate { uid, update, seq, step };
         let mut commands: Vec<Command> = plan.steps.iter().cloned().map(step).collect();
         commands
@@ -115,7 +123,7 @@ impl Forecast {
             commands.into_iter().for_each(|command| drop(self.commit(command)));
             self.intent = Intent::read(&self.ledger, &self.intent);
         }
-        carry_out(&mut self.view, plan, &mut self.next)
+        nodes::begin_orders(&mut self.view, plan, &mut self.next)
     }
 
     fn commit(&mut self, command: Command) -> Result<(), Refusal> {

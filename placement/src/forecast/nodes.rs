@@ -1,4 +1,4 @@
-//! Nodes that carry out each order at once.
+//! Nodes that carry out each order.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem::take;
@@ -16,13 +16,34 @@ use crate::{
 /// Carries out a plan's orders to nodes; its entries for the ledger are left to the caller. New copies get generations from `next` on.
 /// Returns the nodes that have changed.
 pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSet<NodeId> {
+    let changed = begin_orders(view, plan, next);
+    stopped(plan).for_each(|(id, key)| finish_stop(view, id, key));
+    changed
+}
+
+/// The copies that a plan stops or preempts, with their nodes.
+pub(super) fn stopped(plan: &Plan) -> impl Iterator<Item = (NodeId, TaskKey)> {
+    let victims =
+        plan.offers.iter().flat_map(|offer| offer.victims.iter().map(|victim| (offer.node, victim.key)));
+    plan.stops.iter().map(|stop| (stop.node, stop.key)).chain(victims)
+}
+
+/// Ends a copy that is being stopped, unless another one has replaced it.
+pub(super) fn finish_stop(view: &mut View, id: NodeId, key: TaskKey) {
+    if let Some(node) = view.nodes.get_mut(&id).filter(|node| node.stops.contains_key(&key)) {
+        end(node, key);
+    }
+}
+
+/// As [`carry_out`], but the copies that are [`stopped`] keep their resources until [`finish_stop`].
+pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSet<NodeId> {
     let mut changed = BTreeSet::new();
     let mut on = |id: NodeId, order: &dyn Fn(&mut NodeView)| {
         changed.insert(id);
         view.nodes.get_mut(&id).into_iter().for_each(order);
     };
     for stop in &plan.stops {
-        on(stop.node, &|node| end(node, stop.key));
+        on(stop.node, &|node| node.stops.extend([(stop.key, stop.generation)]));
         view.moving.insert(stop.key, stop.node);
     }
     view.destinations.extend(plan.destinations.iter().copied());
@@ -46,7 +67,7 @@ pub fn carry_out(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSe
     }
     for offer in &plan.offers {
         for victim in &offer.victims {
-            on(offer.node, &|node| end(node, victim.key));
+            on(offer.node, &|node| node.stops.extend([(victim.key, victim.generation)]));
             view.moving.insert(victim.key, offer.node);
             view.preempted.insert(victim.key);
         }

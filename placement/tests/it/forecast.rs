@@ -1,8 +1,8 @@
 //! Plans that are carried out on a copy of the state.
 
 use placement::{
-    forecast::Forecast,
-    ids::NodeId,
+    forecast::{Forecast, carry_out},
+    ids::{Generation, NodeId},
     ledger::{Command, Expect, level::LEVEL},
     node::PredictedUsage,
     resources::Resources,
@@ -20,7 +20,8 @@ fn it_names_the_nodes_that_a_plan_changes() {
     let mut world = three();
     world.submit("me", "web", json!({"count": 2, "require": ["node!=n2"]}));
     let mut cell = world.forecast();
-    assert_eq!(cell.carry_out(&world.plan()), [NodeId(1), NodeId(3)].into());
+    let mut next = Generation { cell: cell.intent.cell, activation: 1, seq: 0 };
+    assert_eq!(carry_out(&mut cell.view, &world.plan(), &mut next), [NodeId(1), NodeId(3)].into());
     assert_eq!(counts(&cell), [1, 0, 1]);
 }
 

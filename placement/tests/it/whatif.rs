@@ -65,11 +65,41 @@ fn an_abort_concerns_only_the_tasks_that_the_update_has_reached() {
 }
 
 #[test]
+fn a_task_that_is_being_stopped_still_has_its_memory_when_the_update_begins() {
+    let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4)]);
+    world.entry(Command::RaiseLevel { level: LEVEL });
+    let version = |count, memory| json!({"count": count, "task.memory": memory});
+    world.submit("me", "web", version(2, "2GiB"));
+    world.run(1, "me", "web", 0);
+    world.run(1, "me", "web", 1);
+    let mut cell = world.forecast();
+    cell.settle(&|| true, |_| ());
+    (world.ledger, world.view) = (cell.ledger, cell.view);
+    world.submit("me", "web", version(1, "3GiB"));
+    assert_eq!(shown(&world, &Scenario::AsItIs), ["me/web/1 Stop n1 -", "me/web/0 Restart n1 n1"]);
+}
+
+#[test]
 fn what_blocks_a_drain_is_shown_also_once_it_has_begun() {
     let mut world = cell();
     for draining in [false, true] {
         world.node(1).draining = draining;
         assert_eq!(shown(&world, &Scenario::Drain([NodeId(1)].into())), ["you/low/0 Blocked n1 n1"]);
+    }
+}
+
+#[test]
+fn in_a_drain_the_highest_priority_gets_the_only_place() {
+    for [high, low] in [["a", "b"], ["b", "a"]] {
+        let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 2)]);
+        world.entry(Command::RaiseLevel { level: LEVEL });
+        world.node(2).info.as_mut().unwrap().ledger_level = LEVEL;
+        for (name, priority) in [(high, 150), (low, 110)] {
+            world.submit("me", name, json!({"priority": priority, "task.memory": "2GiB"}));
+            world.run(1, "me", name, 0);
+        }
+        let expected = [format!("me/{low}/0 Blocked n1 n1"), format!("me/{high}/0 Move n1 n2")];
+        assert_eq!(shown(&world, &Scenario::Drain([NodeId(1)].into())), expected);
     }
 }
 

@@ -41,6 +41,9 @@ struct Tally {
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let cell = Cell::up_with(MEMORY_BYTES, CONFIG)?;
+    // The moves that follow the return of a node are then over when the cell is at rest. After the default of 30 s they would count as
+    // effects of whichever action is done at that time.
+    cell.covey("h1", &["cell", "set", "rebalance-after=500ms"])?;
     let (mut random, mut tally) = (Random(24), Tally::default());
     let mut before = Places::new();
     for round in 1..=count {
