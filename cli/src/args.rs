@@ -1,4 +1,7 @@
 //! The command-line arguments: verbs, options, and the texts of `--help`.
+//!
+//! With `defer = true` clap builds only the arguments of the verb that is used. A doc comment on a struct of arguments then replaces
+//! the summary of its verb.
 
 pub(crate) mod access;
 mod agent;
@@ -30,7 +33,7 @@ pub(crate) mod whatif;
 
 use std::{path::PathBuf, str::FromStr};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Arg, ArgAction, Args, Parser, Subcommand};
 use wire::{JobName, selector::Selector};
 
 pub(crate) use self::{
@@ -87,11 +90,14 @@ fn number_within<T: FromStr + PartialOrd>(
 }
 
 /// `events --node` takes both: `HOST:PORT` is the node that is asked, a plain name selects the events of that node.
-fn endpoint_or_node_name(text: &str) -> Result<String, String> {
-    if text.contains(':') { endpoint(text) } else { Ok(text.to_owned()) }
+fn endpoint_or_node_name(node: Arg) -> Arg {
+    let parse = |text: &str| if text.contains(':') { endpoint(text) } else { Ok(text.to_owned()) };
+    let node = node.help("Only events that this node has written; HOST:PORT: send the request there");
+    node.help_heading(None).value_name("NAME|HOST:PORT").value_parser(parse).action(ArgAction::Append)
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     Init(install::Init),
     Join(install::Join),
@@ -178,8 +184,8 @@ pub(crate) enum Verb {
     /// Remove a job that has ended
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
-    #[command(after_help = "Example: covey rm etl", mut_arg("target", select::only_job))]
-    Rm(Targets),
+    #[command(after_help = "Example: covey rm etl")]
+    Rm(select::Rm),
     /// Restart the tasks of a job, or one of them
     ///
     /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
@@ -340,7 +346,6 @@ pub(crate) struct Tasks {
     pub(crate) wide: Wide,
 }
 
-/// `-o wide`.
 #[derive(Debug, Args)]
 pub(crate) struct Wide {
     /// Print all columns: wide
@@ -408,7 +413,8 @@ pub(crate) struct Endpoints {
 /// Events are kept for a week, also those of deleted jobs and of nodes that are gone.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey events --job web --since 10m\n  covey events web/0 -n 20\n  covey events -f --json"
+    after_help = "Examples:\n  covey events --job web --since 10m\n  covey events web/0 -n 20\n  covey events -f --json",
+    mut_arg("node", endpoint_or_node_name)
 )]
 pub(crate) struct Events {
     /// The same as --job; with an index, the history of one task
@@ -417,8 +423,7 @@ pub(crate) struct Events {
     /// Only events of this job: NAME or OWNER/NAME
     #[arg(long, value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: Option<JobName>,
-    /// Only events that this node has written; HOST:PORT: send the request there
-    #[arg(long, value_name = "NAME|HOST:PORT", value_parser = endpoint_or_node_name)]
+    #[arg(from_global)]
     pub(crate) node: Vec<String>,
     /// Only events of this node, and what others say about it, such as that it is gone
     #[arg(long, value_name = "NODE")]

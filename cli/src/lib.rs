@@ -52,7 +52,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         let result = commands::install::package::run(step);
         return report(&mut Output::new(false), "run this step of the package", result, 1);
     }
-    let matches = args::help::examples_first(Cli::command()).try_get_matches_from(&args);
+    let matches = Cli::command().try_get_matches_from(&args);
+    // Building all verbs takes 2 ms, and only help and errors need them.
+    let matches = matches.or_else(|_| args::help::examples_first(Cli::built()).try_get_matches_from(&args));
     match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => {
             let mut out = Output::new(cli.global.json);

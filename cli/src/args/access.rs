@@ -7,6 +7,7 @@ use wire::audit::MAX_ENTRIES;
 use crate::times::{DateArg, TimeArg};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum User {
     /// List the users and admins who have logged in, and their rights
     #[command(after_help = "Example: covey user ls")]
@@ -27,6 +28,7 @@ pub(crate) enum User {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum TokenVerb {
     /// List the tokens that can still be used, or whose nodes are members
     #[command(after_help = "Example: covey token ls")]
@@ -44,6 +46,7 @@ pub(crate) enum TokenVerb {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Quota {
     /// Set the quota of an owner in a band
     ///

@@ -28,6 +28,7 @@ A file:
   problem = \"pending\"                     # a kind of `covey why --json`";
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Alert {
     /// Create or replace the rules and receivers that a file describes
     ///

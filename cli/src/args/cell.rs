@@ -82,6 +82,7 @@ fn parse_context_name(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Context {
     /// List the cells that you have logged in to
     #[command(after_help = "Example: covey context ls")]
@@ -192,6 +193,7 @@ pub(crate) struct Drain {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Node {
     /// Remove a node that is gone, and revoke its certificate
     ///
@@ -277,6 +279,7 @@ pub(crate) struct Cell {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum CellVerb {
     /// Change settings of the cell
     ///

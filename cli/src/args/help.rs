@@ -2,7 +2,9 @@
 //!
 //! A verb has its examples in the first paragraph of its `after_help`. Further paragraphs, such as a sample file, stay at the end.
 
-use clap::{Command, builder::StyledStr};
+use clap::{Command, CommandFactory as _, builder::StyledStr};
+
+use super::Cli;
 
 const TEMPLATE: &str = "{about}\n\n{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 
@@ -27,6 +29,15 @@ impl Texts {
     }
 }
 
+impl Cli {
+    /// The command with the arguments and texts of all verbs.
+    pub(crate) fn built() -> Command {
+        let mut command = Cli::command();
+        command.build();
+        command
+    }
+}
+
 /// Puts the examples of all verbs below `command` directly after their summaries.
 pub(crate) fn examples_first(command: Command) -> Command {
     command.mut_subcommands(|verb| {
@@ -46,16 +57,18 @@ pub(crate) fn examples_first(command: Command) -> Command {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use clap::CommandFactory as _;
+    use std::collections::BTreeSet;
 
     use super::*;
-    use crate::args::Cli;
 
     /// `shown` is `declared` after `examples_first`.
-    fn check(declared: &Command, shown: &mut Command, path: &str) {
-        for verb in declared.get_subcommands() {
+    fn check(declared: &Command, shown: &Command, path: &str) {
+        for verb in declared.get_subcommands().filter(|verb| verb.get_name() != "help") {
             let name = format!("{path} {}", verb.get_name());
-            let shown = shown.find_subcommand_mut(verb.get_name()).unwrap();
+            let mut shown = shown.find_subcommand(verb.get_name()).unwrap().clone().term_width(0);
+            // A second argument with the name of a global one would never get a value.
+            let names: BTreeSet<_> = verb.get_arguments().map(|arg| arg.get_id()).collect();
+            assert_eq!(names.len(), verb.get_arguments().count(), "{name}");
             let (short, long) = (shown.render_help().to_string(), shown.render_long_help().to_string());
             for help in [&short, &long] {
                 let paragraphs: Vec<&str> = help.split("\n\n").collect();
@@ -70,14 +83,12 @@ mod tests {
             for line in texts.map(|text| format!("{text}\n")).collect::<String>().lines() {
                 assert!(long.contains(line.trim_end_matches('.')), "{name} lacks: {line}");
             }
-            check(verb, shown, &name);
+            check(verb, &shown, &name);
         }
     }
 
     #[test]
     fn the_help_of_each_verb_has_one_line_then_an_example_and_then_the_rest() {
-        let mut shown = examples_first(Cli::command()).term_width(0);
-        shown.build();
-        check(&Cli::command(), &mut shown, "covey");
+        check(&Cli::built(), &examples_first(Cli::built()), "covey");
     }
 }

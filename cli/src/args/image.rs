@@ -7,6 +7,7 @@ use clap::Subcommand;
 use crate::times::DurationArg;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Image {
     /// Load an image from a file: an OCI layout (directory or tar) or a `docker save` archive
     #[command(after_help = "Example: docker save app:2 -o app.tar && covey image load app.tar")]

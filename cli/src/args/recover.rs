@@ -46,6 +46,7 @@ impl Recover {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum RecoverVerb {
     /// Let held changes take effect
     #[command(after_help = "Examples:\n  covey recover adopt web user:ann\n  covey recover adopt --all")]

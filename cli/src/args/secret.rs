@@ -5,6 +5,7 @@ use placement::job::files::{SECRET_NAME_RULE, is_secret_name};
 use wire::JobName;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Secret {
     /// Create a secret, or give it a new value, from standard input
     ///

@@ -27,8 +27,15 @@ pub(crate) struct Stop {
     pub(crate) here: bool,
 }
 
+#[derive(Debug, Args)]
+#[command(mut_arg("target", only_job))]
+pub(crate) struct Rm {
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+}
+
 /// For verbs that take no task.
-pub(super) fn only_job(arg: clap::Arg) -> clap::Arg {
+fn only_job(arg: clap::Arg) -> clap::Arg {
     let parse = |text: &str| crate::names::parse_job(text).map(|job| Target { job, index: None });
     arg.value_name("JOB").help("NAME or OWNER/NAME").value_parser(parse)
 }

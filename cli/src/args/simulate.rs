@@ -8,6 +8,7 @@ use estimate::Policy;
 use crate::times::DurationArg;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Simulate {
     Overcommit(Overcommit),
     Placement(Placement),

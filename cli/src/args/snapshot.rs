@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use placement::job::backup::DEFAULT_KEPT_BACKUPS;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Snapshot {
     /// Write the jobs, settings, quotas, rights and secrets of the cell to a file
     ///

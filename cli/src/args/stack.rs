@@ -35,6 +35,7 @@ pub(crate) enum Compose {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Stack {
     /// List stacks: the jobs of Compose files, and others with the key `stack`
     #[command(after_help = "Example: covey stack ls      and for its jobs: covey jobs -l stack=shop")]

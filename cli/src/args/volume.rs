@@ -7,6 +7,7 @@ use clap::Subcommand;
 use crate::names::{TaskName, VolumeName};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Volume {
     /// List volumes and the nodes that have them
     ///
@@ -89,6 +90,7 @@ pub(crate) enum Volume {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Store {
     /// Show the store, and the schedule of snapshots
     #[command(after_help = "Example: covey volume store show")]

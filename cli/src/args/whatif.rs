@@ -10,6 +10,7 @@ use crate::{
 };
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum WhatIf {
     /// Nodes fail at the same time
     #[command(after_help = "Examples:\n  covey whatif crash n2\n  covey whatif crash rack=r1")]

@@ -1,6 +1,6 @@
 //! The reference of all verbs, from their texts for `--help`.
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 
 use super::{markdown, row};
 use crate::args::{Cli, help::Texts};
@@ -13,8 +13,7 @@ A job is `NAME` or `OWNER/NAME`, a task `JOB/INDEX`. All commands have these opt
 ";
 
 pub(super) fn page() -> String {
-    let mut root = Cli::command();
-    root.build();
+    let root = Cli::built();
     let global =
         |arg: &Arg| root.get_arguments().any(|it| it.is_global_set() && it.get_help() == arg.get_help());
     let mut text = INTRODUCTION.to_owned() + &table(root.get_arguments().filter(|arg| global(arg)));
