@@ -22,6 +22,9 @@ use crate::{
     resources::Resources,
 };
 
+/// What a node puts before the reason of a stop when it reports the task.
+pub const STOPPING_PREFIX: &str = "stopping: ";
+
 /// The state of a task, as users see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -35,7 +35,7 @@ use crate::{
     ledger::UpdateState,
     obstacle::{FrozenStep, Infeasible, Obstacle},
     plan::{Plan, plan},
-    task::{Report, State},
+    task::{Report, STOPPING_PREFIX, State},
     view::NodeStatus,
 };
 
@@ -324,7 +324,7 @@ fn not_well(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Optio
         _ => "it has ended".to_string(),
     };
     if let Some(reason) = &copy.reason {
-        text = format!("{text}: {}", reason.trim_start_matches("stopping: "));
+        text = format!("{text}: {}", reason.trim_start_matches(STOPPING_PREFIX));
     }
     if copy.exit.is_some() || copy.restarts > 0 {
         text = format!("{text} (`covey logs --previous {name}/{}` shows its last output)", copy.key.index);

@@ -89,10 +89,7 @@ impl Task {
         }
         match self.record.spec.is_checked() {
             true => self.healthy() == Some(true),
-            false => {
-                let waits = !self.is_batch() && !self.record.ports.is_empty();
-                !waits || self.run.as_ref().is_some_and(|run| run.listening)
-            }
+            false => !self.record.awaits_ports() || self.run.as_ref().is_some_and(|run| run.listening),
         }
     }
 }

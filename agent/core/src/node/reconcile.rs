@@ -3,7 +3,7 @@
 use placement::{
     ids::TaskKey,
     job::{Kind, quantity::format_duration},
-    task::Cause,
+    task::{Cause, STOPPING_PREFIX},
 };
 
 use super::{
@@ -302,7 +302,7 @@ impl NodeCore {
         if task.record.outcome.is_none() {
             // The reason of a preemption is still shown when the task is pending again.
             task.record.reason =
-                Some(if is_preempted { reason.clone() } else { format!("stopping: {reason}") });
+                Some(if is_preempted { reason.clone() } else { format!("{STOPPING_PREFIX}{reason}") });
         }
         // Store the stop, so that it survives a restart of the agent. `end_run` does that for a running container.
         let mark = matches!(&task.run, Some(r) if r.stage == Stage::Starting || told_ms.is_some());

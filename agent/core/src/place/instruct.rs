@@ -7,7 +7,7 @@ use placement::{
     intent::Verdict,
     ledger::Command,
     plan::{Plan, PlannedOffer, PlannedRestart, PlannedStep, PlannedStop, PlannedUpdate, plan},
-    task::State,
+    task::{STOPPING_PREFIX, State},
     time::Now,
     view::{NodeStatus, NodeView, OpenUpdate, SentStep},
 };
@@ -148,7 +148,7 @@ impl Active {
         Some(match (node.status, planned.or_else(ended)) {
             (NodeStatus::Gone, _) => format!("from {name}, which was gone"),
             _ if node.draining => format!("from {name}, which is being drained"),
-            (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches("stopping: ")),
+            (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches(STOPPING_PREFIX)),
             (_, None) => format!("from {name}"),
         })
     }

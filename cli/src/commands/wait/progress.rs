@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use placement::{
     job::{Job, Kind, quantity::format_duration},
     ledger::UpdateState,
-    task::State,
+    task::{STOPPING_PREFIX, State},
 };
 use wire::{
     JobName,
@@ -214,7 +214,7 @@ fn unready_task(job: &JobDetails, target: &Target, task: &Task) -> UnreadyTask {
         details.push_str(", no check has passed yet");
     }
     if let Some(reason) = task.reason.as_ref().filter(|reason| !reason.is_empty()) {
-        details.push_str(&format!(": {}", printable(reason.trim_start_matches("stopping: "))));
+        details.push_str(&format!(": {}", printable(reason.trim_start_matches(STOPPING_PREFIX))));
     }
     if let Some(how) = describe_exit(task.exit.as_ref()).filter(|how| !details.contains(how)) {
         details.push_str(&format!("; the previous run {how}"));
