@@ -17,6 +17,10 @@ use super::LocalServices;
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
 const MAX_WAIT_MS: u64 = 5_000;
+/// A port with this many endpoints gets further ones at most once in [`GROWTH_INTERVAL_MS`]. Otherwise each task of a large job that
+/// becomes ready makes each node write packet rules.
+const MANY_ENDPOINTS: usize = 8;
+const GROWTH_INTERVAL_MS: u64 = 100;
 /// Endpoints that have left and are remembered; the oldest ones are forgotten.
 const MAX_DEPARTED: usize = 1_024;
 /// Redirects that are kept; the oldest ones end. All of a job change with each of its stops, so their number must not grow.
@@ -31,6 +35,20 @@ pub struct ServiceRoutes {
     pub address: u16,
     /// By the port that clients use. Empty: the service is gone.
     pub ports: BTreeMap<u16, PortRoutes>,
+}
+
+impl ServiceRoutes {
+    /// Whether `newer` only adds endpoints to ports that have many.
+    fn only_grows_to(&self, newer: &ServiceRoutes) -> bool {
+        let grows = |(old, new): (&PortRoutes, &PortRoutes)| {
+            // The endpoints keep their order.
+            let mut new = new.endpoints.iter();
+            old.endpoints.len() >= MANY_ENDPOINTS && old.endpoints.iter().all(|old| new.any(|new| new == old))
+        };
+        self.address == newer.address
+            && self.ports.keys().eq(newer.ports.keys())
+            && self.ports.values().zip(newer.ports.values()).all(grows)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -95,6 +113,17 @@ struct Known {
     routes: ServiceRoutes,
     /// The end of the wait for a ready task, in monotonic milliseconds.
     waits_until: Option<u64>,
+    /// When `routes` last changed, in monotonic milliseconds.
+    changed_ms: u64,
+    /// `routes` lacks new endpoints.
+    is_behind: bool,
+}
+
+impl Known {
+    /// When the routes change by time alone.
+    fn due_ms(&self) -> Option<u64> {
+        self.waits_until.or(self.is_behind.then_some(self.changed_ms + GROWTH_INTERVAL_MS))
+    }
 }
 
 #[derive(Debug)]
@@ -150,7 +179,7 @@ impl Routes {
         for service in list.iter() {
             let known = self.known.get(&service.job);
             let same = known.is_some_and(|known| Arc::ptr_eq(&known.service, service));
-            let waited = known.and_then(|known| known.waits_until).is_some_and(|until| until <= now_ms);
+            let waited = known.and_then(Known::due_ms).is_some_and(|until| until <= now_ms);
             if !same || members_changed || waited || own.contains(&service.job) {
                 self.update_service(service, same, now_ms, &mut changes);
             }
@@ -202,7 +231,7 @@ impl Routes {
 
     /// When `update` must be called again without a change.
     pub fn next_ms(&self) -> Option<u64> {
-        self.known.values().filter_map(|known| known.waits_until).min()
+        self.known.values().filter_map(Known::due_ms).min()
     }
 
     fn update_service(
@@ -236,10 +265,18 @@ impl Routes {
             (*number, PortRoutes { endpoints, waiting: waits_until.is_some() })
         });
         let routes = ServiceRoutes { address, ports: ports.collect() };
-        if before.is_none_or(|before| before.routes != routes) {
-            changes.services.push(routes.clone());
-        }
-        self.known.insert(service.job.clone(), Known { service: service.clone(), routes, waits_until });
+        let can_wait = |before: &Known| {
+            now_ms < before.changed_ms + GROWTH_INTERVAL_MS && before.routes.only_grows_to(&routes)
+        };
+        let service = service.clone();
+        let known = match before.filter(|before| before.routes == routes || can_wait(before)) {
+            Some(before) => Known { service, waits_until, is_behind: before.routes != routes, ..before },
+            None => {
+                changes.services.push(routes.clone());
+                Known { service, routes, waits_until, changed_ms: now_ms, is_behind: false }
+            }
+        };
+        self.known.insert(known.service.job.clone(), known);
     }
 
     /// The ready tasks: of this node those that it knows itself, of others those on living nodes. Those on suspected nodes count

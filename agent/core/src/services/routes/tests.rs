@@ -83,6 +83,28 @@ fn own_tasks_count_before_the_placer_has_heard_of_them() {
 }
 
 #[test]
+fn further_endpoints_of_a_large_job_are_gathered_and_one_that_leaves_is_not() {
+    let mut routes = Routes::new(NodeId(1));
+    let listed = |ports: std::ops::Range<u16>| {
+        local(&[], Some(service(&Vec::from_iter(ports.map(|port| (2, port))), false)), &[])
+    };
+    // The number of endpoints that are written, and the time of the next update.
+    let mut update = |local, now_ms| {
+        let changes = routes.update(local, nodes(&[]), now_ms);
+        ((!changes.services.is_empty()).then(|| only(&changes).0.len()), routes.next_ms())
+    };
+    assert_eq!(update(listed(0..7), 0), (Some(7), None));
+    assert_eq!(update(listed(0..8), 1), (Some(8), None));
+    assert_eq!(update(listed(0..9), 2), (None, Some(101)));
+    let ten = listed(0..10);
+    assert_eq!(update(ten.clone(), 100), (None, Some(101)));
+    assert_eq!(update(ten, 101), (Some(10), None));
+    assert_eq!(update(listed(0..11), 102), (None, Some(201)));
+    assert_eq!(update(listed(1..12), 103), (Some(11), None));
+    assert_eq!(update(listed(1..13), 203), (Some(12), None));
+}
+
+#[test]
 fn connections_avoid_a_suspected_node_unless_it_has_the_last_task() {
     let mut routes = Routes::new(NodeId(1));
     let listed = local(&[], Some(service(&[(2, 20002), (3, 20003)], false)), &[]);
