@@ -1,12 +1,15 @@
-//! `run --wait`: sends a job's document after each change, until the job has settled or cannot settle.
+//! `run --wait`: sends a job's document when it has changed, until the job has settled or cannot settle.
 //! Continues with the next placer if the placer changes.
 
+use std::time::Duration;
+
+use agent_core::place::RolloutStatus;
 use placement::ids::{JobKey, NodeId};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout_at},
 };
 use wire::{Reply, documents::job::JobSettled, peer_request::ForwardedRequest};
 
@@ -17,6 +20,10 @@ use super::{
     invalid,
     read::Read,
 };
+
+/// The pause after a document, for each task in it. A document for each change would cost the square of a job's size.
+const PAUSE_PER_TASK: Duration = Duration::from_millis(4);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The current source of the documents.
 enum Source {
@@ -29,13 +36,14 @@ pub(super) struct Watching {
     job: JobKey,
     changed: watch::Receiver<u64>,
     last: Value,
+    pause_end: Instant,
 }
 
 impl Watching {
     pub(super) fn new(services: &Services, job: &JobKey) -> Watching {
         let mut changed = services.placer.changed();
         changed.mark_changed();
-        Watching { job: job.clone(), changed, last: Value::Null }
+        Watching { job: job.clone(), changed, last: Value::Null, pause_end: Instant::now() }
     }
 
     /// Returns the next document that differs from the last one.
@@ -43,10 +51,27 @@ impl Watching {
         loop {
             let ending = |_| ForwardError::Refused(invalid("the agent is ending".to_string()));
             self.changed.changed().await.map_err(ending)?;
+            if Instant::now() < self.pause_end {
+                let _ = timeout_at(self.pause_end, self.while_in_progress(services)).await;
+            }
             let document = as_placer(services, &Read::Job(self.job.clone())).await?;
+            let tasks = document["tasks"].as_array().map_or(0, Vec::len) as u32;
+            self.pause_end = Instant::now() + PAUSE_PER_TASK.saturating_mul(tasks).min(MAX_PAUSE);
             if document != self.last {
                 self.last.clone_from(&document);
                 return Ok(document);
+            }
+        }
+    }
+
+    /// Waits until the rollout is decided, or this node is no longer the placer. The last document must not wait for a pause.
+    async fn while_in_progress(&mut self, services: &Services) {
+        loop {
+            let job = self.job.clone();
+            let status = services.placer.read(move |core| core.rollout_status(&job)).await.flatten();
+            if !matches!(status, Some(RolloutStatus::InProgress(_))) || self.changed.changed().await.is_err()
+            {
+                return;
             }
         }
     }
