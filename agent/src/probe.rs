@@ -35,9 +35,10 @@ pub(crate) enum Target {
     },
 }
 
-/// The first pause after a failed check, if the task has not been healthy yet. It doubles up to the interval.
+/// The first pause after a failed check, if the task has not been healthy yet. Later it is a share of the time so far, up to the
+/// interval.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// The same for a command, which costs more.
+/// The same for a command. It costs more, so its pause doubles.
 const FIRST_COMMAND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest pause between attempts to connect to a port that does not listen yet.
 const MAX_CONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,12 +70,8 @@ pub(crate) async fn watch(
     };
     // Until the first success, checks are more frequent, so that a task that is ready soon is also reported
     // as ready soon. The failures of these additional checks do not count.
-    let mut pause = match &command {
-        _ if good => interval,
-        Some(_) => FIRST_COMMAND_RETRY_INTERVAL,
-        None => FIRST_RETRY_INTERVAL,
-    };
-    let mut next_counted = Instant::now();
+    let (first, mut was_healthy) = (Instant::now(), good);
+    let mut next_counted = first;
     loop {
         let begun = Instant::now();
         let (ok, text) = match (&of, &command) {
@@ -89,14 +86,16 @@ pub(crate) async fn watch(
             return;
         }
         good = ok;
-        if ok {
-            pause = interval;
-        }
+        was_healthy |= ok;
+        let pause = match &command {
+            _ if was_healthy => interval,
+            Some(_) => begun - first + FIRST_COMMAND_RETRY_INTERVAL,
+            None => (begun - first) / 4 + FIRST_RETRY_INTERVAL,
+        };
         if counts {
             next_counted = begun + interval;
         }
         sleep_until(next_counted.min(begun + pause.min(interval))).await;
-        pause = pause.saturating_mul(2);
     }
 }
 
