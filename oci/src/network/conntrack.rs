@@ -44,9 +44,14 @@ pub(super) fn forget(
     established: bool,
 ) -> io::Result<Vec<Connection>> {
     let hosts: BTreeSet<Ipv4Addr> = endpoints.iter().map(|endpoint| *endpoint.ip()).collect();
+    // For each request the kernel walks its whole hash table, which takes 10 ms even if that is empty. A filter takes one host.
+    let requests = match hosts.len() {
+        0..=2 => hosts.into_iter().map(answered_by).collect(),
+        _ => vec![message(GET)],
+    };
     let mut found = Vec::new();
-    for host in hosts {
-        socket.ask(answered_by(host), NLM_F_DUMP, |answer| {
+    for request in requests {
+        socket.ask(request, NLM_F_DUMP, |answer| {
             let record = answer.content.get(4..).unwrap_or_default();
             found.extend(parse(record, endpoints, established));
         })?;

@@ -263,4 +263,12 @@ fn udp_clients_move_on_from_a_stopped_endpoint() {
     assert_eq!(ask(), '1', "it stays with the old one");
     assert_eq!(one.agent(|networks| networks.move_clients(&endpoints[..1])).unwrap(), 1);
     assert_eq!(ask(), '2');
+
+    // Endpoints on many nodes are found without the kernel's filter.
+    one.set(&[service(DB, &[endpoints[0]])]);
+    let mut left = Vec::from_iter((1..=3).map(|n| SocketAddrV4::new([192, 0, 2, n].into(), 20001)));
+    assert_eq!(one.agent(|networks| networks.move_clients(&left)).unwrap(), 0);
+    left.push(endpoints[1]);
+    assert_eq!(one.agent(|networks| networks.move_clients(&left)).unwrap(), 1);
+    assert_eq!(ask(), '1');
 }
