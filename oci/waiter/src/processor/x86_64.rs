@@ -35,10 +35,12 @@ unsafe extern "C" fn covey_entry() -> ! {
         "push rdx",
         "sub rsp, 8",
         "call {run_if_waiter}",
+        "call {prepare_relocations}",
         "add rsp, 8",
         "pop rdx",
         "jmp {start}",
         run_if_waiter = sym run_if_waiter,
+        prepare_relocations = sym prepare_relocations,
         start = sym _start,
     )
 }
@@ -52,4 +54,16 @@ unsafe extern "C" {
 unsafe extern "C" fn run_if_waiter(stack: *const usize) {
     // SAFETY: the stack of a new program: argc, then argv with NUL-terminated strings.
     unsafe { crate::run_if_waiter(core::slice::from_raw_parts(stack.add(1).cast::<*const c_char>(), *stack)) }
+}
+
+/// Has the kernel copy the 300 pages that the C library is about to relocate, in half the time of as many page faults. A kernel
+/// before 5.14 refuses, which does no harm.
+extern "C" fn prepare_relocations() {
+    let (start, end): (usize, usize);
+    // SAFETY: linkers define these symbols before and after `.data.rel.ro`. The call changes no content.
+    unsafe {
+        asm!("lea {}, [rip + __init_array_start]", "lea {}, [rip + _DYNAMIC]", out(reg) start, out(reg) end);
+        let (page, advice) = (start & !0xfff, libc::MADV_POPULATE_WRITE as usize);
+        system_call(libc::SYS_madvise, [page, end.saturating_sub(page), advice, 0, 0, 0]);
+    }
 }
