@@ -150,9 +150,6 @@ impl Active {
             }
         }
         let mut rows: BTreeMap<(JobKey, u32), TaskRow> = BTreeMap::new();
-        for (name, seen) in &newest {
-            rows.insert((name.0.clone(), name.1), self.row_of_copy(*seen));
-        }
         let mut rows_left = MAX_ROWS_WITHOUT_COPY;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
             let listed = if wanted.record.stopped || wanted.record.schedule.is_some() {
@@ -203,6 +200,9 @@ impl Active {
                         (unlisted, Some(format!("and {unlisted} more, not listed{why}")));
                 });
             }
+        }
+        for ((job, index), seen) in newest {
+            rows.entry((job.clone(), index)).or_insert_with(|| self.row_of_copy(seen));
         }
         rows.into_values().collect()
     }

@@ -281,12 +281,13 @@ impl Routes {
 
     /// The ready tasks: of this node those that it knows itself, of others those on living nodes. Those on suspected nodes count
     /// only if there is no other.
-    fn endpoints(&self, service: &Service) -> Vec<(Ipv4Addr, Endpoint)> {
+    fn endpoints<'a>(&'a self, service: &'a Service) -> Vec<(Ipv4Addr, &'a Endpoint)> {
         let own = self.local.own.range((service.job.clone(), 0)..=(service.job.clone(), u32::MAX));
-        let own = own.map(|(_, endpoint)| endpoint.clone());
-        let others = service.endpoints.values().filter(|endpoint| endpoint.node != self.me).cloned();
-        let at =
-            |endpoint: Endpoint| Some((self.nodes.get(&endpoint.node).filter(|node| node.alive)?, endpoint));
+        let own = own.map(|(_, endpoint)| endpoint);
+        let others = service.endpoints.values().filter(|endpoint| endpoint.node != self.me);
+        let at = |endpoint: &'a Endpoint| {
+            Some((self.nodes.get(&endpoint.node).filter(|node| node.alive)?, endpoint))
+        };
         let (suspected, sure): (Vec<_>, Vec<_>) =
             own.chain(others).filter_map(at).partition(|(node, _)| node.suspected);
         let best = if sure.is_empty() { suspected } else { sure };
@@ -373,7 +374,7 @@ fn new_names<'a>(service: &'a Service, name: &str) -> Vec<&'a String> {
 }
 
 /// The address of each task that has a port with one of these names.
-fn addresses(endpoints: &[(Ipv4Addr, Endpoint)], names: Vec<&String>) -> impl Iterator<Item = SocketAddrV4> {
+fn addresses(endpoints: &[(Ipv4Addr, &Endpoint)], names: Vec<&String>) -> impl Iterator<Item = SocketAddrV4> {
     endpoints.iter().filter_map(move |(node, endpoint)| {
         Some(SocketAddrV4::new(*node, *names.iter().find_map(|name| endpoint.ports.get(*name))?))
     })
