@@ -12,7 +12,7 @@ use agent_core::{
     event::Event,
     eviction::{
         memory_pressure::{MemoryPressurePolicy, MemorySample, NodeMemory},
-        snapshot::Protected,
+        snapshot::{Protected, Snapshot},
         victims::VictimSelector,
     },
 };
@@ -46,6 +46,7 @@ pub(crate) struct Bounds {
 
 /// Starts the evictor's thread. It ends with the node's loop.
 pub(crate) fn start(tree: Tree, tasks: Snapshots, node: NodeHandle, journal: Journal, bounds: Bounds) {
+    let mut changes = tasks.clone();
     let spawned = thread::Builder::new().name("memory evictor".into()).spawn({
         let journal = journal.clone();
         move || {
@@ -57,9 +58,18 @@ pub(crate) fn start(tree: Tree, tasks: Snapshots, node: NodeHandle, journal: Jou
             }
         }
     });
-    if let Err(error) = spawned {
-        journal.node("warning", format!("memory eviction is off: its thread cannot start: {error}"));
-    }
+    let evictor = match spawned {
+        Ok(spawned) => spawned.thread().clone(),
+        Err(error) => {
+            return journal
+                .node("warning", format!("memory eviction is off: its thread cannot start: {error}"));
+        }
+    };
+    tokio::spawn(async move {
+        while changes.changed().await.is_ok() {
+            evictor.unpark();
+        }
+    });
 }
 
 /// Raises the priority of a thread, if the agent may do so. 0 is the calling thread.
@@ -178,8 +188,12 @@ impl MemoryEvictor {
         Some(Duration::from_millis(step.next_check_ms))
     }
 
-    /// Waits, but not longer than until a task stalls on memory, if the kernel can report that.
+    /// Waits, but not longer than until a task stalls on memory, if the kernel can report that. A node without tasks has nothing to
+    /// evict or protect, and waits for the first one or the next update.
     fn wait(&mut self, pause: Duration) {
+        if **self.tasks.borrow() == Snapshot::default() {
+            return thread::park_timeout(UPDATE_INTERVAL);
+        }
         match self.trigger.as_ref().map(|trigger| trigger.wait(pause)) {
             None => thread::sleep(pause),
             Some(TriggerEvent::Timeout) => {}
