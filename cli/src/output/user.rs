@@ -4,7 +4,7 @@ use placement::{
     job::quantity::format_bytes,
     ledger::Role,
     obstacle::{format_amount, resource_name},
-    resources::{CPU, MEMORY, Resources},
+    resources::Resources,
 };
 use wire::documents::{
     List,
@@ -128,14 +128,15 @@ pub(crate) fn quota_capacity(quotas: &Quotas) -> String {
 }
 
 pub(crate) fn quota_changed(quota: &QuotaChange, limits: &Resources) -> String {
-    let named =
+    let limits =
         limits.0.iter().map(|(name, most)| format!("{} {}", resource_name(name), format_amount(name, *most)));
-    // The earlier quota may have had a limit for them.
-    let others = [CPU, MEMORY].into_iter().filter(|name| !limits.0.contains_key(*name));
-    let others = others.map(|name| format!("no limit on {}", resource_name(name)));
-    let limits = named.chain(others).collect::<Vec<_>>().join(", ");
+    let limits = limits.collect::<Vec<_>>().join(", ");
     let already = if quota.changed { "" } else { "already " };
-    format!("{} {already}has this quota in the band {}: {limits}", text(&quota.owner), text(&quota.band))
+    format!(
+        "{} {already}has this quota in the band {}: {limits}; other resources have no limit",
+        text(&quota.owner),
+        text(&quota.band)
+    )
 }
 
 pub(crate) fn quota_removed(quota: &QuotaChange) -> String {
