@@ -41,6 +41,10 @@ impl Cli {
 /// Puts the examples of all verbs below `command` directly after their summaries.
 pub(crate) fn examples_first(command: Command) -> Command {
     command.mut_subcommands(|verb| {
+        if verb.get_name() == "help" {
+            // Building has given it a copy of each verb, without the deferred texts.
+            return verb.mut_subcommands(|copy| copy.hide(true));
+        }
         let Texts { examples, description, appendix } = Texts::of(&verb);
         let mut verb = verb.help_template(TEMPLATE).long_about(None).after_help(None);
         if !description.is_empty() {
