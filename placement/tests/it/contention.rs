@@ -162,17 +162,28 @@ fn an_older_agent_gets_no_victims() {
 
 #[test]
 fn tasks_that_are_stopped_for_drains_keep_the_places_that_were_found_for_them() {
-    let mut cell = cell([2, 4, 4, 2].map(|cores| amounts(cores, 0, 0)));
-    // The small one chooses first, and would take the only node that is left for the large one.
-    cell.submit("me", job("large", 200, 1, amounts(4, 0, 0)));
-    cell.submit("me", job("small", 210, 1, amounts(2, 0, 0)));
     let tasks = |cell: &Cell| cell.view.nodes.values().map(|node| node.tasks.len()).collect::<Vec<_>>();
-    cell.settle();
-    assert_eq!(tasks(&cell), [1, 1, 0, 0]);
-    cell.view.nodes.values_mut().take(2).for_each(|node| node.draining = true);
-    cell.planner = Default::default();
-    cell.settle();
-    assert_eq!(tasks(&cell), [0, 0, 1, 1]);
+    for (keeps, expected) in [(true, [0, 0, 1, 1]), (false, [0, 1, 1, 0])] {
+        let mut cell = cell([2, 4, 4, 2].map(|cores| amounts(cores, 0, 0)));
+        // The small one is placed first, and would take the only node that is left for the large one.
+        cell.submit("me", job("large", 200, 1, amounts(4, 0, 0)));
+        cell.submit("me", job("small", 210, 1, amounts(2, 0, 0)));
+        cell.settle();
+        assert_eq!(tasks(&cell), [1, 1, 0, 0]);
+        // The large one is still stopping when the second drain begins. Both end at the same time.
+        let stops = [1, 0].map(|at| {
+            cell.view.nodes.values_mut().nth(at).unwrap().draining = true;
+            cell.planner = Default::default();
+            let plan = cell.plan();
+            let [stop] = &plan.stops[..] else { panic!("{plan:?}") };
+            cell.view.nodes.get_mut(&stop.node).unwrap().stops.insert(stop.key, stop.generation);
+            plan
+        });
+        stops.iter().for_each(|plan| cell.carry_out(plan));
+        cell.view.destinations.retain(|_, _| keeps);
+        cell.settle();
+        assert_eq!(tasks(&cell), expected);
+    }
 }
 
 #[test]
