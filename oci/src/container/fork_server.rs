@@ -5,6 +5,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
@@ -20,6 +21,7 @@ pub struct ForkServer {
     exe: PathBuf,
     cgroups: Vec<PathBuf>,
     running: Mutex<Option<Running>>,
+    is_stopped: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -33,7 +35,12 @@ impl ForkServer {
     /// Execute `exe`, a covey binary, so that it is ready for the first container. Its shims run in the cgroups that
     /// `tree` has for them.
     pub fn start(exe: &Path, tree: &Tree) -> Result<ForkServer, Error> {
-        let server = ForkServer { exe: exe.into(), cgroups: tree.shim_cgroups(), running: Mutex::default() };
+        let server = ForkServer {
+            exe: exe.into(),
+            cgroups: tree.shim_cgroups(),
+            running: Mutex::default(),
+            is_stopped: false.into(),
+        };
         server.ensure_running()?;
         Ok(server)
     }
@@ -41,9 +48,8 @@ impl ForkServer {
     /// Execute it again if it has died. Call this regularly, so that a start need not wait for it.
     pub fn ensure_running(&self) -> Result<(), Error> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(server) = &mut *running
-            && matches!(server.child.try_wait(), Ok(None))
-        {
+        let lives = running.as_mut().is_some_and(|server| matches!(server.child.try_wait(), Ok(None)));
+        if lives || self.is_stopped.load(Ordering::SeqCst) {
             return Ok(());
         }
         // Reap the dead server first.
@@ -52,8 +58,9 @@ impl ForkServer {
         Ok(())
     }
 
-    /// End the server. The next start executes a new one.
+    /// End the server. From now on only the start of a container executes a new one.
     pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::SeqCst);
         *self.running.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 

@@ -51,6 +51,16 @@ fn it_is_executed_again_before_it_is_needed() {
 }
 
 #[test]
+fn it_is_not_executed_again_once_it_was_stopped() {
+    let world = World::new();
+    world.server().stop();
+    let children = || read("/proc/thread-self/children");
+    let before = children();
+    world.server().ensure_running().unwrap();
+    assert_eq!(children(), before);
+}
+
+#[test]
 fn it_ends_with_the_agent_and_the_next_agent_finds_its_shims() {
     let mut world = World::new();
     let running = world.program("stays", &["sleep", "1000"]).start();
