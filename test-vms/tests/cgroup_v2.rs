@@ -101,6 +101,9 @@ section mounts; grep -c overlay /proc/mounts
 kill $agent
 wait $agent
 section "agent ended"; echo $?
+section "cgroups left"; find $slice/covey.service -mindepth 1 -type d | wc -l
+# As systemd starts the unit again.
+section "next start"; (echo 0 > $slice/covey.service/cgroup.procs); echo $?
 exit 0
 "#;
 
@@ -118,7 +121,9 @@ fn bands_and_a_limited_container_on_pure_cgroup_v2() {
 
     bands(&seen);
     limited(&seen);
-    assert_eq!(seen["agent ended"], "0");
+    for section in ["agent ended", "cgroups left", "next start"] {
+        assert_eq!(seen[section], "0", "{section}");
+    }
 }
 
 /// Memory pressure evicts free tasks before batch tasks, and never production. Checks the cgroup

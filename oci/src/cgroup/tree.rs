@@ -298,9 +298,8 @@ impl Tree {
         for (key, tree) in &self.trees {
             if let Some(root) = self.roots.get(key).filter(|_| tree.join("agent").exists()) {
                 // On v2 a cgroup with controllers enabled for its children cannot have processes.
-                for controller in ["-cpu", "-memory", "-pids", "-io"] {
-                    let _ = fs::write(root.own.join("cgroup.subtree_control"), controller);
-                }
+                disable_controllers_in(tree);
+                disable_controllers(&root.own);
                 join(&root.own)?;
             }
             remove_tree(tree)?;
@@ -410,6 +409,19 @@ fn create_unified(
         }
     }
     Ok(tree)
+}
+
+/// From the leaves up: a cgroup cannot disable a controller that one of its children has enabled.
+fn disable_controllers_in(tree: &Path) {
+    group::subdirectories(tree).for_each(|(_, dir)| disable_controllers_in(&dir));
+    disable_controllers(tree);
+}
+
+/// Best effort: a controller may not exist.
+fn disable_controllers(dir: &Path) {
+    for controller in USED_CONTROLLERS {
+        let _ = fs::write(dir.join("cgroup.subtree_control"), format!("-{controller}"));
+    }
 }
 
 /// Enable the controllers in [`USED_CONTROLLERS`] for the children of a cgroup, as far as they exist. An error if one
