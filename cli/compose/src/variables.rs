@@ -18,13 +18,15 @@ const MAX_DEPTH: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Variables {
     pub(crate) values: BTreeMap<String, String>,
+    /// The names whose values come from `.env` or `--env-file`, once the Compose files are read.
+    pub(crate) defaults: BTreeSet<String>,
     /// One for each variable that is used and not set.
     pub(crate) warnings: Vec<Message>,
     unset: BTreeSet<String>,
     filled_bytes: usize,
 }
 
-/// Variables that count if the others lack a name.
+/// Variables that count if the others lack a name, or have only a default.
 type More = BTreeMap<String, String>;
 
 impl Variables {
@@ -74,7 +76,8 @@ impl Variables {
     /// `inside`: `NAME`, `NAME:-DEFAULT` and so on.
     fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
         let (name, operation) = inside.split_at(name_length(inside));
-        let value = self.values.get(name).or(more.get(name)).cloned();
+        let (outer, own) = (self.values.get(name), more.get(name));
+        let value = if self.defaults.contains(name) { own.or(outer) } else { outer.or(own) }.cloned();
         let (value, rest) = match operation.strip_prefix(':') {
             Some(rest) => (value.filter(|value| !value.is_empty()), rest),
             None => (value, operation),

@@ -253,6 +253,17 @@ fn a_file_of_variables_uses_its_own_values_and_then_those_of_earlier_files() {
 }
 
 #[test]
+fn an_env_file_overrides_the_file_of_the_project_but_not_the_environment() {
+    let stack = stack(&[
+        ("c.yaml", &one("env_file: [1.env, 2.env]")),
+        (".env", "HOST=a\nDB=d\nSET=2\n"),
+        ("1.env", "HOST=b\nSET=3\n"),
+        ("2.env", "URL=$HOST/$DB/$SET\n"),
+    ]);
+    assert_eq!(job(&stack, "shop-a")["task"]["env"]["URL"], "b/d/1");
+}
+
+#[test]
 fn the_name_of_the_stack_is_also_that_in_its_variable() {
     let text = format!("name: own\n{}", one("environment: {N: $COMPOSE_PROJECT_NAME}"));
     let env = "COMPOSE_PROJECT_NAME=set";
