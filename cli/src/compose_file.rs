@@ -132,6 +132,7 @@ pub(crate) async fn read(
             if purpose == Purpose::Run {
                 build::all(&draft, session).await?;
             }
+            pull_images(&draft, purpose, session).await?;
             facts.images = describe_images(&draft, purpose, session).await?;
             jobs
         }
@@ -210,6 +211,29 @@ fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
         };
         let hint = "rename the service, or the stack with --stack NAME".to_owned();
         return Err(at(&job.place, format!("the job {} exists, and {whose}", job.name), Some(hint)).into());
+    }
+    Ok(())
+}
+
+/// Pulls the images of services with `pull_policy: always`, so that their tags mean what the registry has now.
+async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Result<(), Failure> {
+    let images: BTreeMap<_, _> =
+        stack.jobs.iter().filter(|job| job.pulls).map(|job| (&job.image, job)).collect();
+    for (image, job) in images {
+        if purpose == Purpose::Show {
+            say!("note: only `covey run` asks the registry for a newer {}", printable(image));
+            continue;
+        }
+        say!("pulling {}", printable(image));
+        let place = job.place_of(&["task".into(), "image".into()]);
+        session.ask_with_bar(Call::ImagePull { reference: image.clone() }).await.map_err(
+            |why| match why {
+                Failure::Refused(why) => {
+                    at(place, format!("`pull_policy` is `always`: {}", why.message), why.hint).into()
+                }
+                other => other,
+            },
+        )?;
     }
     Ok(())
 }

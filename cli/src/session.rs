@@ -23,6 +23,7 @@ use crate::{
     document,
     endpoint::{Endpoint, SendError},
     failure::Failure,
+    output::{self, printable},
 };
 
 /// How long to reconnect after a broken connection. A restart of the agent takes a second or two.
@@ -104,6 +105,19 @@ impl Session {
                 Err(why) => outage.wait_to_retry(&self.endpoint, why).await?,
             }
         }
+    }
+
+    /// The same with a progress bar of bytes.
+    pub(crate) async fn ask_with_bar(&self, call: Call) -> Result<Value, Failure> {
+        let bar = output::bar("{bar:30} {bytes}/{total_bytes} {msg}");
+        let show = |what: &str, done, total| {
+            bar.set_length(total);
+            bar.set_position(done);
+            bar.set_message(printable(what).into_owned());
+        };
+        let answer = self.ask_with_progress(call, show).await;
+        bar.finish_and_clear();
+        answer
     }
 
     async fn attempt(

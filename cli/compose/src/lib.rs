@@ -91,6 +91,8 @@ pub struct Job {
     pub image: String,
     pub document: Value,
     pub build: Option<Build>,
+    /// `pull_policy: always`, unless the image is built.
+    pub pulls: bool,
     /// What is worth saying when the job is new.
     pub remarks: Vec<Message>,
     /// Where the service begins.

@@ -101,6 +101,7 @@ impl<'a> Service<'a> {
                 image: format!("{job}:latest"),
                 name: job,
                 build: None,
+                pulls: false,
                 remarks: Vec::new(),
                 place: node.at.clone(),
                 places: BTreeMap::new(),
@@ -118,6 +119,7 @@ impl<'a> Service<'a> {
             Ok(keys) => errors.extend(keys.filter_map(|(key, node)| service.key(key, node, project).err())),
             Err(error) => errors.push(error),
         }
+        service.job.pulls &= service.job.build.is_none();
         service
     }
 
@@ -131,6 +133,8 @@ impl<'a> Service<'a> {
                 if node.text()?.trim_matches(':').is_empty() => {}
             "image" => self.job.image = node.text()?.to_owned(),
             "build" => self.build(node, project)?,
+            "pull_policy" if node.text()? == "always" => self.job.pulls = true,
+            "pull_policy" if matches!(node.text()?, "missing" | "if_not_present") => {}
             "container_name" => _ = self.aliases.insert(node.text()?.to_lowercase(), at.clone()),
             "hostname" => {
                 self.aliases.insert(node.text()?.to_lowercase(), at.clone());

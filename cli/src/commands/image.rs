@@ -5,13 +5,12 @@ use std::{
     path,
 };
 
-use serde_json::Value;
 use wire::{Call, Secret};
 
 use crate::{
     args::Image,
     failure::Failure,
-    output::{self, Output, printable},
+    output::{self, Output},
     session::Session,
 };
 
@@ -39,10 +38,10 @@ pub(super) async fn image(args: Image, session: &Session, out: &mut Output) -> R
                 Failure::Arguments(format!("the path {} is not UTF-8: rename the file", path.display()))
             })?;
             let call = Call::ImageLoad { path: path.to_owned(), name };
-            out.print(&with_bar(session, call).await?, output::images)
+            out.print(&session.ask_with_bar(call).await?, output::images)
         }
         Image::Pull { reference } => {
-            out.print(&with_bar(session, Call::ImagePull { reference }).await?, output::images)
+            out.print(&session.ask_with_bar(Call::ImagePull { reference }).await?, output::images)
         }
         Image::Login { registry, user, .. } => {
             let password = password()?;
@@ -78,17 +77,4 @@ fn password() -> Result<Secret, Failure> {
         return Err(Failure::Arguments("standard input is empty: it must contain the password".into()));
     }
     Ok(Secret(password.to_owned()))
-}
-
-async fn with_bar(session: &Session, call: Call) -> Result<Value, Failure> {
-    let bar = output::bar("{bar:30} {bytes}/{total_bytes} {msg}");
-    let answer = session
-        .ask_with_progress(call, |what, done, total| {
-            bar.set_length(total);
-            bar.set_position(done);
-            bar.set_message(printable(what).into_owned());
-        })
-        .await;
-    bar.finish_and_clear();
-    answer
 }

@@ -7,11 +7,13 @@ use std::{
     path::Path,
 };
 
+use placement::ledger::level::LEVEL;
 use serde_json::json;
 
 use crate::{
     access::{User, done},
-    cell::text,
+    cell::{self, text},
+    registry::Registry,
     support::node::{Node, get},
 };
 
@@ -162,4 +164,28 @@ fn a_version_that_publishes_a_closed_port_is_taken_back() {
     for part in ["shop", "web"] {
         assert!(text(&node.covey(&["job", part])).contains("did you mean shop-web?"));
     }
+}
+
+#[test]
+fn a_tag_that_has_moved_is_followed_if_the_policy_is_always() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = cell::Node::start_version(dir.path(), "n1", "127.0.0.1:0", &[], "", LEVEL);
+    let registry = Registry::start(dir.path(), &node, "password");
+    let covey = |verb, policy| {
+        let keys = format!("image: '{}', scale: 0, pull_policy: {policy}", registry.image);
+        let file = write(dir.path(), "shop/compose.yaml", &format!("services: {{ web: {{ {keys} }} }}"));
+        text(&node.covey(&[verb, &file]))
+    };
+    let version_after = |policy| {
+        let said = covey("run", policy);
+        assert!(said.starts_with("Some(0)") && !said.contains("no effect"), "{said}");
+        node.json(&["job", "shop-web", "--json"])["version"].as_u64().unwrap()
+    };
+    assert_eq!(["always", "always"].map(version_after), [1, 1]);
+    registry.move_tag();
+    assert!(covey("diff", "always").contains("only `covey run` asks the registry"));
+    assert_eq!(["missing", "always"].map(version_after), [1, 2]);
+    done(node.command(&["image", "logout", registry.image.split('/').next().unwrap()]));
+    let said = covey("run", "always");
+    assert!(!said.starts_with("Some(0)") && said.contains("`pull_policy` is `always`"), "{said}");
 }

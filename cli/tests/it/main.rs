@@ -27,6 +27,7 @@ mod once;
 mod orphans;
 mod power;
 mod problems;
+mod registry;
 mod rotation;
 mod schedule;
 mod secrets;

@@ -1,7 +1,6 @@
 //! Workers, with real agents and containers. In `attack`, root on a worker tries all that its key allows. Needs root.
 
 mod attack;
-mod registry;
 
 use std::{
     fs,
@@ -14,10 +13,10 @@ use nix::sys::signal::Signal;
 use placement::ledger::level::LEVEL;
 use serde_json::Value;
 
-use self::registry::Registry;
 use crate::{
     access::{User, cell, done, until, until_stored},
     cell::{Node, text},
+    registry::Registry,
 };
 
 /// All that the worker must never have begins with this.

@@ -12,7 +12,10 @@ const NO_EFFECT: [(&str, &str); 11] = [
     ("security_opt", "every task has no-new-privileges and covey's seccomp filter"),
     ("ulimits", "a task may open as many files as its node allows"),
     ("tty stdin_open attach", "`covey exec -t` opens a terminal"),
-    ("pull_policy pull_refresh_after", "an image is pulled if no node has it, or by `covey image pull`"),
+    (
+        "pull_policy pull_refresh_after",
+        "an image is pulled if no node has it, with `always`, or by `covey image pull`",
+    ),
     ("group_add", "`user: USER:GROUP` sets one group"),
     ("external_links", "other jobs are reached by their names"),
     (

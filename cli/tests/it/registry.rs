@@ -22,17 +22,18 @@ use crate::{access::done, cell::Node};
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-pub(super) struct Registry {
+pub(crate) struct Registry {
     /// The name of its image, which has /busybox.
-    pub(super) image: String,
+    pub(crate) image: String,
     /// The digest of its layer. No other image has it.
-    pub(super) layer: String,
+    pub(crate) layer: String,
     has_sent_layer: Arc<AtomicBool>,
+    has_moved: Arc<AtomicBool>,
 }
 
 impl Registry {
     /// Starts one, and logs the cell of `node` in to it.
-    pub(super) fn start(dir: &Path, node: &Node<'_>, password: &str) -> Registry {
+    pub(crate) fn start(dir: &Path, node: &Node<'_>, password: &str) -> Registry {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let host = listener.local_addr().unwrap().to_string();
         fs::write(dir.join("host"), &host).unwrap();
@@ -53,12 +54,13 @@ impl Registry {
             "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": digest(config.as_bytes()), "size": config.len()},
             "layers": [{"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": layer, "size": tar.len()}],
         });
-        let manifest = manifest.to_string().into_bytes();
+        let [manifest, newer] = [format!("{manifest}"), format!("{manifest:#}")].map(String::into_bytes);
+        let (has_moved, newer_digest) = (Arc::new(AtomicBool::new(false)), digest(&newer));
         let mut content = BTreeMap::from([("1".to_owned(), manifest.clone()), (String::new(), Vec::new())]);
-        content.extend([manifest, config.into_bytes(), tar].map(|bytes| (digest(&bytes), bytes)));
+        content.extend([manifest, newer, config.into_bytes(), tar].map(|bytes| (digest(&bytes), bytes)));
         let (login, has_sent_layer) =
             (STANDARD.encode(format!("ci:{password}")), Arc::new(AtomicBool::new(false)));
-        let (sent, the_layer) = (has_sent_layer.clone(), layer.clone());
+        let (sent, moved, the_layer) = (has_sent_layer.clone(), has_moved.clone(), layer.clone());
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let lines = BufReader::new(&stream).lines().map_while(Result::ok);
@@ -67,6 +69,7 @@ impl Registry {
                     .first()
                     .and_then(|line| line.split(' ').nth(1)?.rsplit('/').next())
                     .unwrap_or_default();
+                let name = if name == "1" && moved.load(Ordering::Relaxed) { &newer_digest } else { name };
                 let (status, body) = match content.get(name) {
                     _ if !head.iter().any(|line| line.ends_with(&login)) => ("401 Unauthorized", &[][..]),
                     Some(body) => ("200 OK", &body[..]),
@@ -85,10 +88,15 @@ impl Registry {
         let mut login = node.command(&["image", "login", &host, "--user", "ci", "--password-stdin"]);
         login.stdin(fs::File::open(dir.join("value")).unwrap());
         done(login);
-        Registry { image: format!("{host}/app:1"), layer, has_sent_layer }
+        Registry { image: format!("{host}/app:1"), layer, has_sent_layer, has_moved }
     }
 
-    pub(super) fn has_sent_layer(&self) -> bool {
+    /// From now on the tag has another digest.
+    pub(crate) fn move_tag(&self) {
+        self.has_moved.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_sent_layer(&self) -> bool {
         self.has_sent_layer.load(Ordering::Relaxed)
     }
 }
