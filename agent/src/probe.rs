@@ -234,14 +234,17 @@ fn has_udp_socket(pid: i32, port: u16) -> bool {
 /// Checks a port once. Returns whether it is healthy, and a description of the result.
 async fn once(health: &Health, to: SocketAddr) -> (bool, String) {
     let (most, ms) = (Duration::from_millis(health.timeout_ms), health.timeout_ms);
-    let Probe::Http { http, .. } = &health.probe else {
+    let Probe::Http { http, host, .. } = &health.probe else {
         return match timeout(most, TcpStream::connect(to)).await {
             Ok(Ok(_)) => (true, format!("{to} accepts connections")),
             Ok(Err(why)) => (false, format!("no connection to {to}: {why}")),
             Err(_) => (false, format!("no connection to {to} within {ms} ms")),
         };
     };
-    match timeout(most, get(to, http)).await {
+    match timeout(most, get(to, host.as_deref(), http)).await {
+        Ok(Ok(status @ (400 | 403 | 421))) if host.is_none() => {
+            (false, format!("GET http://{to}{http} answered {status} (does the check need a `host`?)"))
+        }
         Ok(Ok(status)) => ((200..400).contains(&status), format!("GET http://{to}{http} answered {status}")),
         Ok(Err(why)) => (false, format!("GET http://{to}{http} failed: {why}")),
         Err(_) => (false, format!("GET http://{to}{http} did not answer within {ms} ms")),
@@ -250,10 +253,11 @@ async fn once(health: &Health, to: SocketAddr) -> (bool, String) {
 
 /// Sends a GET request, and returns the status of the response. It uses no HTTP client: with hundreds of
 /// checks a second, it must keep no state and allocate little.
-async fn get(to: SocketAddr, path: &str) -> Result<u16, String> {
+async fn get(to: SocketAddr, host: Option<&str>, path: &str) -> Result<u16, String> {
+    let host = host.map_or_else(|| to.to_string(), str::to_owned);
     let mut stream = TcpStream::connect(to).await.map_err(|e| e.to_string())?;
     let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {to}\r\nuser-agent: covey-health\r\naccept: */*\r\nconnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: covey-health\r\naccept: */*\r\nconnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
     let (mut answer, mut len) = ([0; MAX_ANSWER_BYTES], 0);
@@ -291,7 +295,7 @@ mod tests {
 
     fn health() -> Health {
         Health {
-            probe: Probe::Http { http: "/healthz".into(), port: "http".into() },
+            probe: Probe::Http { http: "/healthz".into(), port: "http".into(), host: None },
             interval_ms: 1,
             timeout_ms: 300,
             failures: 3,
@@ -380,12 +384,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_program_that_refuses_other_hosts_passes_a_check_that_names_its_own() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let to = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = Vec::with_capacity(512);
+                stream.read_buf(&mut request).await.unwrap();
+                let is_own = String::from_utf8(request).unwrap().contains("\r\nhost: shop.example\r\n");
+                stream.write_all(if is_own { OK.as_bytes() } else { b"HTTP/1.1 400\r\n" }).await.unwrap();
+            }
+        });
+        for (host, end) in [(None, "need a `host`?)"), (Some("shop.example"), "answered 200")] {
+            let probe = Probe::Http { http: "/".into(), port: "http".into(), host: host.map(String::from) };
+            let (ok, text) = once(&Health { probe, timeout_ms: 60_000, ..health() }, to).await;
+            assert!(ok == host.is_some() && text.ends_with(end), "{text}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_port_is_open_or_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
         for (probe, word) in [
             (Probe::Tcp { tcp: "http".into() }, "no connection"),
-            (Probe::Http { http: "/".into(), port: "http".into() }, "refused"),
+            (Probe::Http { http: "/".into(), port: "http".into(), host: None }, "refused"),
         ] {
             let health = Health { probe, ..health() };
             if word == "no connection" {

@@ -70,7 +70,7 @@ fn spec() -> TaskSpec {
         grace_ms: 10_000,
         settle_ms: 3_000,
         health: Some(Health {
-            probe: Probe::Http { http: "/healthz".into(), port: "http".into() },
+            probe: Probe::Http { http: "/healthz".into(), port: "http".into(), host: None },
             interval_ms: 2_000,
             timeout_ms: 1_000,
             failures: 3,

@@ -27,6 +27,9 @@ pub enum Probe {
         http: String,
         /// Name of one of the task's ports.
         port: String,
+        /// The header `Host`. None: `ADDRESS:PORT`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        host: Option<String>,
     },
     /// Healthy if the port accepts a connection.
     Tcp {

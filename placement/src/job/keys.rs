@@ -374,6 +374,7 @@ pub(super) static HEALTH: Keys = Keys {
     known: &[
         key("http", Form::Text, "A path that must answer with a status from 200 to 399. Needs `port`."),
         key("port", Form::Text, "Name of one of the task's ports."),
+        key("host", Form::Text, "With `http`: the header `Host`. Default: the task's address and port."),
         key("tcp", Form::Text, "Name of a port that must accept connections."),
         key("command", TEXTS, "A program in the container that must exit with 0."),
         key("interval", Form::Time, "Time between two checks. Default `2s`."),

@@ -41,7 +41,9 @@ use crate::{
 ///
 /// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots, backups, workers, rotations, the identities of
 /// tasks, and the keys of members.
-pub const LEVEL: u32 = 8;
+///
+/// 9: the key `host` of health checks.
+pub const LEVEL: u32 = 9;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
 pub(crate) const REPLACED_LEVEL: u32 = 4;
@@ -87,6 +89,8 @@ const TASK_KEYS: &[(u32, &[&str])] = &[
 ];
 /// The same for a volume.
 const VOLUME_KEYS: &[(u32, &[&str])] = &[(8, &["no_links"]), (6, &["write", "stay", "read_only", "image"])];
+/// The same for a health check.
+const CHECK_KEYS: &[(u32, &[&str])] = &[(9, &["host"])];
 
 impl Command {
     /// The level at which this kind was added; of a job, that of its newest key.
@@ -149,7 +153,9 @@ impl Command {
 fn job_level(document: &Value, images: &BTreeMap<String, String>) -> u32 {
     let tasks = || task_tables(document);
     let volumes = tasks().flat_map(|task| items(task, "volumes")).map(|volume| (volume, VOLUME_KEYS));
-    let tables = tasks().map(|task| (task, TASK_KEYS)).chain(volumes).chain([(document, JOB_KEYS)]);
+    let checks = tasks().flat_map(|task| ["health", "ready", "startup"].map(|key| (&task[key], CHECK_KEYS)));
+    let tables =
+        tasks().map(|task| (task, TASK_KEYS)).chain(volumes).chain(checks).chain([(document, JOB_KEYS)]);
     let of_keys = tables.flat_map(|(table, added)| {
         added.iter().filter(move |(_, keys)| keys.iter().any(|key| table.get(key).is_some()))
     });

@@ -10,7 +10,7 @@ use alloc::{
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
     image::ARCH,
-    job::{Job, Kind, container::Container},
+    job::{Job, Kind, Probe, container::Container},
     obstacle::{FrozenStep, Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
@@ -39,7 +39,10 @@ pub(super) struct Request<'a> {
 fn needed_level(job: &Job) -> Option<(u32, &'static str)> {
     let any = |has: fn(&Container) -> bool| job.templates().any(|task| has(&task.container));
     let has_identity = any(|it| it.identity.is_some() || it.volumes.iter().any(|volume| volume.no_links));
+    let mut checks = job.templates().flat_map(|task| [&task.health, &task.ready, &task.startup]).flatten();
+    let has_host = checks.any(|check| matches!(check.probe, Probe::Http { host: Some(_), .. }));
     let features = [
+        (has_host, 9, "`host` in health checks"),
         (has_identity, 8, "`identity` and `no_links`"),
         (any(|it| !it.files.is_empty() || it.images().next().is_some()), 6, "files and secrets"),
         (job.task.container.stack.is_some(), 6, "stacks"),

@@ -4,6 +4,7 @@
 mod allocs;
 mod architectures;
 mod change;
+mod check_host;
 mod closed_ports;
 mod constraints;
 mod contention;

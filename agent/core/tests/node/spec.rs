@@ -56,7 +56,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             None if *word == "batch" => spec.kind = Kind::Batch,
             None if *word == "production" => spec.band = Band::Production,
             None if *word == "health" => {
-                spec.health = health(Probe::Http { http: "/healthz".into(), port: "http".into() })
+                spec.health = health(Probe::Http { http: "/healthz".into(), port: "http".into(), host: None })
             }
             None if *word == "startup" => spec.startup = health(Probe::Tcp { tcp: "http".into() }),
             None if *word == "ready" => {

@@ -25,8 +25,12 @@ pub(super) fn health(f: &Field<'_>) -> Result<Health, DocumentError> {
 }
 
 fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
+    if table.get("http").is_none() {
+        table.refuse(&["host"], "is for checks with `http`", "remove it")?;
+    }
+    let host = table.get("host").as_ref().map(host).transpose()?;
     match (table.get("http"), table.get("tcp"), table.get("command")) {
-        (Some(http), None, None) => Ok(Probe::Http { http: path(&http)?, port: port(table)? }),
+        (Some(http), None, None) => Ok(Probe::Http { http: path(&http)?, port: port(table)?, host }),
         (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: tcp.text("a string")?.to_string() }),
         (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
         (None, None, None) => {
@@ -38,6 +42,16 @@ fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
         }
         _ => Err(f.error("may have one of `http`, `tcp` and `command`", None)),
     }
+}
+
+/// The header `Host` of an HTTP request.
+fn host(f: &Field<'_>) -> Result<String, DocumentError> {
+    let host = f.text("a string")?;
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._:[]".contains(&b);
+    if (1..=255).contains(&host.len()) && host.bytes().all(is_allowed) {
+        return Ok(host.to_string());
+    }
+    Err(f.error("must be a host name such as \"shop.example.com\", with or without a port", None))
 }
 
 /// The port of an HTTP request.

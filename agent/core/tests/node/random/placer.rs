@@ -41,7 +41,7 @@ fn task_spec(job: usize) -> TaskSpec {
     if job == 1 {
         spec.ports = vec!["http".into(), "admin".into()];
         spec.health = Some(Health {
-            probe: Probe::Http { http: "/".into(), port: "http".into() },
+            probe: Probe::Http { http: "/".into(), port: "http".into(), host: None },
             interval_ms: 1,
             timeout_ms: 1,
             failures: 2,
