@@ -24,6 +24,10 @@ use wire::service::{Endpoint, Service, ServiceChanges};
 const PARTS: u32 = 64;
 /// About how many services and endpoints a message has at most. Each takes 200 bytes, and a job has up to 10,000.
 const MAX_ENTRIES: usize = 20_000;
+/// A service with this many endpoints gets further ones at most once in [`GROWTH_INTERVAL_MS`]. Otherwise each task of a large job that
+/// becomes ready sends all endpoints to each node, which writes packet rules.
+const MANY_ENDPOINTS: usize = 8;
+pub(crate) const GROWTH_INTERVAL_MS: u64 = 100;
 
 /// All services of the cell, by job. Clones share their contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,6 +60,16 @@ impl ServiceList {
         changes.changed.extend(newer.into_iter().filter(differs).map(|(_, service)| service));
         self.apply(changes.clone());
         changes
+    }
+
+    /// This list's version of a service, if that has many endpoints and `newer` only adds some.
+    pub(crate) fn before_growth(&self, newer: &Service) -> Option<Service> {
+        let old = self
+            .get(&newer.job)
+            .filter(|old| (MANY_ENDPOINTS..newer.endpoints.len()).contains(&old.endpoints.len()))?;
+        let mut before = newer.clone();
+        before.endpoints.retain(|index, _| old.endpoints.contains_key(index));
+        (before == **old).then_some(before)
     }
 
     /// A digest of each part.

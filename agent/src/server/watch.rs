@@ -64,13 +64,16 @@ impl Watching {
         }
     }
 
-    /// Waits until the rollout is decided, or this node is no longer the placer. The last document must not wait for a pause.
+    /// Waits until the rollout is decided and no task starts, or this node is no longer the placer. The last document must not wait
+    /// for a pause.
     async fn while_in_progress(&mut self, services: &Services) {
         loop {
             let job = self.job.clone();
-            let status = services.placer.read(move |core| core.rollout_status(&job)).await.flatten();
-            if !matches!(status, Some(RolloutStatus::InProgress(_))) || self.changed.changed().await.is_err()
-            {
+            let goes_on = services.placer.read(move |core| {
+                core.is_starting(&job)
+                    || matches!(core.rollout_status(&job), Some(RolloutStatus::InProgress(_)))
+            });
+            if goes_on.await != Some(true) || self.changed.changed().await.is_err() {
                 return;
             }
         }

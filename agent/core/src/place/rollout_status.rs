@@ -29,6 +29,14 @@ impl PlacerCore {
         let active = self.active.as_ref()?;
         Some(active.status_of(active.intent.jobs.get(job)?))
     }
+
+    /// Whether a task of the job is starting. This costs much less than [`Self::rollout_status`].
+    pub fn is_starting(&self, job: &JobKey) -> bool {
+        let nodes = self.active.iter().flat_map(|active| active.view.nodes.values());
+        nodes
+            .flat_map(|node| node.tasks.values())
+            .any(|task| task.state == State::Starting && task.job == *job)
+    }
 }
 
 impl Active {

@@ -19,7 +19,7 @@ use wire::{
 
 use super::{Active, PlacerAction};
 use crate::{
-    services::{ServiceList, endpoint, reached},
+    services::{GROWTH_INTERVAL_MS, ServiceList, endpoint, reached},
     standby::MIN_LARGE_CELL_MEMBERS,
 };
 
@@ -40,6 +40,24 @@ pub(super) struct Sharing {
     gone: BTreeSet<NodeId>,
     /// The earliest time for the next message.
     next_ms: u64,
+    /// The same for new endpoints of large services, and whether some wait for it.
+    next_growth_ms: u64,
+    has_growth: bool,
+}
+
+impl Sharing {
+    /// Takes the endpoints out of `newest` that have to wait.
+    fn gather_growth(&mut self, newest: &mut BTreeMap<JobKey, Service>, now_ms: u64) {
+        self.has_growth = false;
+        for service in newest.values_mut() {
+            let Some(before) = self.list.before_growth(service) else { continue };
+            if now_ms >= self.next_growth_ms {
+                self.next_growth_ms = now_ms + GROWTH_INTERVAL_MS;
+                return;
+            }
+            (*service, self.has_growth) = (before, true);
+        }
+    }
 }
 
 impl Active {
@@ -59,9 +77,10 @@ impl Active {
     /// Sends all nodes what has changed. In a cell of N nodes changes are gathered for 0.3 ms × N, so that this costs a
     /// limited share of the placer's time.
     pub(super) fn share_services(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
-        if self.services.changed && now.mono_ms >= self.services.next_ms {
+        if self.services_due().is_some_and(|at| at <= now.mono_ms) {
             self.services.changed = false;
-            let newest = self.collect_services(now);
+            let mut newest = self.collect_services(now);
+            self.services.gather_growth(&mut newest, now.mono_ms);
             let mut changes = self.services.list.update(newest);
             changes.lost_nodes = self.newly_gone();
             let items = self.last.len() + self.intent.jobs.len() + self.links.len();
@@ -100,7 +119,8 @@ impl Active {
 
     /// The time of the next message, if changes wait for it.
     pub(super) fn services_due(&self) -> Option<u64> {
-        self.services.changed.then_some(self.services.next_ms)
+        let Sharing { changed, next_ms, has_growth, next_growth_ms, .. } = self.services;
+        changed.then_some(next_ms).or(has_growth.then_some(next_ms.max(next_growth_ms)))
     }
 
     fn collect_services(&self, now: Now) -> BTreeMap<JobKey, Service> {

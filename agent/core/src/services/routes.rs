@@ -13,14 +13,12 @@ use placement::{
 };
 use wire::service::{Endpoint, Service};
 
-use super::LocalServices;
+use super::{GROWTH_INTERVAL_MS, LocalServices, MANY_ENDPOINTS};
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
 const MAX_WAIT_MS: u64 = 5_000;
-/// A port with this many endpoints gets further ones at most once in [`GROWTH_INTERVAL_MS`]. Otherwise each task of a large job that
-/// becomes ready makes each node write packet rules.
-const MANY_ENDPOINTS: usize = 8;
-const GROWTH_INTERVAL_MS: u64 = 100;
+/// How long a new task of this node waits for the placer's list, in a service with many endpoints. Then one write has both.
+const OWN_GROWTH_DELAY_MS: u64 = 2 * GROWTH_INTERVAL_MS;
 /// Endpoints that have left and are remembered; the oldest ones are forgotten.
 const MAX_DEPARTED: usize = 1_024;
 /// Redirects that are kept; the oldest ones end. All of a job change with each of its stops, so their number must not grow.
@@ -122,7 +120,7 @@ struct Known {
 impl Known {
     /// When the routes change by time alone.
     fn due_ms(&self) -> Option<u64> {
-        self.waits_until.or(self.is_behind.then_some(self.changed_ms + GROWTH_INTERVAL_MS))
+        self.waits_until.or(self.is_behind.then_some(self.changed_ms + OWN_GROWTH_DELAY_MS))
     }
 }
 
@@ -266,7 +264,7 @@ impl Routes {
         });
         let routes = ServiceRoutes { address, ports: ports.collect() };
         let can_wait = |before: &Known| {
-            now_ms < before.changed_ms + GROWTH_INTERVAL_MS && before.routes.only_grows_to(&routes)
+            same && now_ms < before.changed_ms + OWN_GROWTH_DELAY_MS && before.routes.only_grows_to(&routes)
         };
         let service = service.clone();
         let known = match before.filter(|before| before.routes == routes || can_wait(before)) {

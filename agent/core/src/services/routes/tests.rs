@@ -83,7 +83,7 @@ fn own_tasks_count_before_the_placer_has_heard_of_them() {
 }
 
 #[test]
-fn further_endpoints_of_a_large_job_are_gathered_and_one_that_leaves_is_not() {
+fn own_new_tasks_of_a_large_job_wait_for_the_list_and_one_that_leaves_does_not() {
     let mut routes = Routes::new(NodeId(1));
     let listed = |ports: std::ops::Range<u16>| {
         local(&[], Some(service(&Vec::from_iter(ports.map(|port| (2, port))), false)), &[])
@@ -93,15 +93,18 @@ fn further_endpoints_of_a_large_job_are_gathered_and_one_that_leaves_is_not() {
         let changes = routes.update(local, nodes(&[]), now_ms);
         ((!changes.services.is_empty()).then(|| only(&changes).0.len()), routes.next_ms())
     };
-    assert_eq!(update(listed(0..7), 0), (Some(7), None));
-    assert_eq!(update(listed(0..8), 1), (Some(8), None));
-    assert_eq!(update(listed(0..9), 2), (None, Some(101)));
-    let ten = listed(0..10);
-    assert_eq!(update(ten.clone(), 100), (None, Some(101)));
-    assert_eq!(update(ten, 101), (Some(10), None));
-    assert_eq!(update(listed(0..11), 102), (None, Some(201)));
-    assert_eq!(update(listed(1..12), 103), (Some(11), None));
-    assert_eq!(update(listed(1..13), 203), (Some(12), None));
+    let with_own = |list: &LocalServices, count: u16| {
+        let own = Vec::from_iter((20..20 + count).map(|n| (u32::from(n), n)));
+        LocalServices { list: list.list.clone(), ..local(&own, None, &[]) }
+    };
+    let (seven, eight) = (listed(0..7), listed(0..8));
+    assert_eq!(update(with_own(&seven, 0), 0), (Some(7), None));
+    assert_eq!(update(with_own(&seven, 1), 1), (Some(8), None));
+    assert_eq!(update(with_own(&seven, 2), 2), (None, Some(201)));
+    assert_eq!(update(with_own(&seven, 2), 201), (Some(9), None));
+    assert_eq!(update(with_own(&seven, 3), 202), (None, Some(401)));
+    assert_eq!(update(with_own(&eight, 3), 203), (Some(11), None));
+    assert_eq!(update(with_own(&eight, 2), 204), (Some(10), None));
 }
 
 #[test]
