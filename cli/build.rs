@@ -1,7 +1,7 @@
 //! Sets the entry point of the program to the one in the crate `waiter`, which explains it, and puts the functions of an idle
 //! agent next to each other (docs/performance.md, Idle code).
 
-use std::env::var;
+use std::{env::var, process::Command};
 
 fn main() {
     let link = |argument: &str| println!("cargo::rustc-link-arg-bins={argument}");
@@ -11,9 +11,18 @@ fn main() {
             link(&format!("-T{dir}/idle-code.ld"));
         }
     }
+    // Relocations in the short format: 2 MB less to read at each start. Only glibc 2.36 and later applies them.
+    if glibc_minor_version() >= Some(36) {
+        link("-Wl,-z,pack-relative-relocs");
+    }
     if let Ok(path) = var("COVEY_LINK_MAP") {
         link(&format!("-Wl,-Map={path}"));
     }
     println!("cargo::rerun-if-changed=idle-code.ld");
     println!("cargo::rerun-if-env-changed=COVEY_LINK_MAP");
+}
+
+fn glibc_minor_version() -> Option<u32> {
+    let said = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
+    String::from_utf8(said).ok()?.trim().split('.').nth(1)?.parse().ok()
 }
