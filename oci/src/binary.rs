@@ -14,7 +14,7 @@ pub use self::file::{Error as FileError, image_from_file};
 use crate::content::documents::{
     CONFIG, Descriptor, ImageConfig, LAYER_TAR, MANIFEST, Manifest, RootFs, RunConfig,
 };
-use crate::content::{Error, Flush, Lease, LocalBuild, Record, Store, boot_id, now_ms};
+use crate::content::{Error, Flush, Lease, LocalBuild, Record, Store, boot_id};
 use crate::digest::{Digest, Hasher};
 use crate::layout::LoadedImage;
 use crate::processor::ARCHITECTURE;
@@ -60,41 +60,37 @@ pub fn image_from_binary(
         return Ok(image);
     }
     let mut lease = store.lease();
-    let made = build(store, &mut lease, &exe, meta.len(), binary)?;
-    store.write_record(&Record {
-        reference: reference.tagged(),
-        digest: made.digest,
-        variants: None,
-        set_ms: now_ms(),
-        made: Some(LocalBuild { stamp, boot: boot_id()?, content: made.content }),
-    })?;
+    let made = build(store, &mut lease, &Executable { file: exe, len: meta.len(), binary })?;
+    let local = LocalBuild { stamp, boot: boot_id()?, content: made.content };
+    store.write_record(&Record { made: Some(local), ..Record::new(reference, made.digest) })?;
     Ok(LoadedImage { reference: reference.tagged(), digest: made.digest, size: made.size })
 }
 
+/// A [`Binary`] that is open.
+struct Executable<'a> {
+    binary: &'a Binary<'a>,
+    file: File,
+    len: u64,
+}
+
 /// An image that was built, but has no name and is not flushed yet.
-pub(crate) struct BuiltImage {
+struct BuiltImage {
     /// The digest of the manifest.
-    pub(crate) digest: Digest,
-    pub(crate) size: u64,
+    digest: Digest,
+    size: u64,
     /// Paths relative to the store.
     content: Vec<PathBuf>,
 }
 
 /// Build the image's blobs and the unpacked layer. The lease pins them.
-pub(crate) fn build(
-    store: &Store,
-    lease: &mut Lease,
-    exe: &File,
-    len: u64,
-    binary: &Binary<'_>,
-) -> Result<BuiltImage, Error> {
-    let (layer, layer_dir) = write_layer(store, lease, exe, len, binary)?;
+fn build(store: &Store, lease: &mut Lease, exe: &Executable<'_>) -> Result<BuiltImage, Error> {
+    let (layer, layer_dir) = write_layer(store, lease, exe)?;
     let config = ImageConfig {
         architecture: ARCHITECTURE.into(),
         os: "linux".into(),
         config: Some(RunConfig {
-            entrypoint: vec![format!("/{}", binary.name)],
-            cmd: binary.cmd.iter().map(|arg| (*arg).to_owned()).collect(),
+            entrypoint: vec![format!("/{}", exe.binary.name)],
+            cmd: exe.binary.cmd.iter().map(|arg| (*arg).to_owned()).collect(),
             ..RunConfig::default()
         }),
         rootfs: RootFs { kind: "layers".into(), diff_ids: vec![layer.digest] },
@@ -102,9 +98,7 @@ pub(crate) fn build(
     let config = write_document(store, lease, CONFIG, &config)?;
     let blobs = [layer.digest, config.digest];
     let size = layer.size + config.size;
-    let manifest =
-        Manifest { schema_version: 2, media_type: Some(MANIFEST.into()), config, layers: vec![layer] };
-    let manifest = write_document(store, lease, MANIFEST, &manifest)?;
+    let manifest = write_document(store, lease, MANIFEST, &Manifest::new(config, vec![layer]))?;
     let relative = |path: &Path| path.strip_prefix(store.root()).map(Path::to_owned).unwrap_or_default();
     let mut content: Vec<PathBuf> = blobs.iter().map(|blob| relative(&store.blob_path(blob))).collect();
     content.extend([relative(&store.blob_path(&manifest.digest)), relative(&layer_dir)]);
@@ -127,15 +121,13 @@ fn made_before(store: &Store, reference: &Reference, stamp: &str) -> Option<Load
 fn write_layer(
     store: &Store,
     lease: &mut Lease,
-    exe: &File,
-    len: u64,
-    binary: &Binary<'_>,
+    exe: &Executable<'_>,
 ) -> Result<(Descriptor, PathBuf), Error> {
     let mut blob = store.temp();
     let dir = store.temp();
     let ((digest, size), file) = std::thread::scope(|scope| {
-        let unpacking = scope.spawn(|| write_unpacked(exe, len, dir.path(), binary));
-        let written = write_archive(exe, len, blob.path(), binary);
+        let unpacking = scope.spawn(|| write_unpacked(exe, dir.path()));
+        let written = write_archive(exe, blob.path());
         let unpacked = unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         unpacked.and(written)
     })?;
@@ -147,24 +139,11 @@ fn write_layer(
         Err(_) if path.is_dir() => {}
         renamed => renamed.map_err(Error::io("name the layer", &path))?,
     }
-    Ok((
-        Descriptor {
-            media_type: LAYER_TAR.into(),
-            digest,
-            size,
-            platform: None,
-            annotations: Default::default(),
-        },
-        path,
-    ))
+    Ok((Descriptor::new(LAYER_TAR, digest, size), path))
 }
 
-fn write_archive(
-    exe: &File,
-    len: u64,
-    path: &Path,
-    binary: &Binary<'_>,
-) -> Result<((Digest, u64), File), Error> {
+fn write_archive(exe: &Executable<'_>, path: &Path) -> Result<((Digest, u64), File), Error> {
+    let Executable { binary, len, .. } = *exe;
     let mut header = Header::new_ustar();
     header.set_path(binary.name).map_err(Error::io("name in the archive the executable", binary.exe))?;
     header.set_entry_type(EntryType::Regular);
@@ -179,7 +158,7 @@ fn write_archive(
     let mut write = |bytes: &[u8]| file.write_all(bytes).and_then(|()| hasher.write_all(bytes));
     let written = (|| {
         write(header.as_bytes())?;
-        copy(exe, len, &mut write)?;
+        copy(exe, &mut write)?;
         // Fill the last block, and end the archive with two empty blocks.
         write(&vec![0; (512 - len as usize % 512) % 512 + 1024])
     })();
@@ -187,12 +166,12 @@ fn write_archive(
     Ok((hasher.finish(), file))
 }
 
-fn write_unpacked(exe: &File, len: u64, dir: &Path, binary: &Binary<'_>) -> Result<(), Error> {
+fn write_unpacked(exe: &Executable<'_>, dir: &Path) -> Result<(), Error> {
     DirBuilder::new().mode(0o755).create(dir).map_err(Error::io("make the directory", dir))?;
-    let path = dir.join(binary.name);
+    let path = dir.join(exe.binary.name);
     let written = (|| {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o755).open(&path)?;
-        copy(exe, len, &mut |bytes| file.write_all(bytes))?;
+        copy(exe, &mut |bytes| file.write_all(bytes))?;
         // The umask may have removed some bits.
         file.set_permissions(fs::Permissions::from_mode(0o755))?;
         file.set_modified(std::time::UNIX_EPOCH)?;
@@ -201,17 +180,12 @@ fn write_unpacked(exe: &File, len: u64, dir: &Path, binary: &Binary<'_>) -> Resu
     written.map_err(Error::io("write the unpacked executable", &path))
 }
 
-fn copy(exe: &File, len: u64, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+fn copy(exe: &Executable<'_>, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
-    let mut offset = 0;
-    while offset < len {
-        let wanted = usize::try_from(len - offset).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
-        let n = exe.read_at(&mut buffer[..wanted], offset)?;
-        if n == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        write(&buffer[..n])?;
-        offset += n as u64;
+    for offset in (0..exe.len).step_by(CHUNK_BYTES) {
+        let chunk = &mut buffer[..CHUNK_BYTES.min((exe.len - offset) as usize)];
+        exe.file.read_exact_at(chunk, offset)?;
+        write(chunk)?;
     }
     Ok(())
 }
@@ -230,6 +204,5 @@ fn write_document(
     file.write_all(&bytes).map_err(Error::io("write the blob", temp.path()))?;
     lease.pin(&digest);
     store.adopt_blob(&mut temp, &file, &digest, Flush::Later)?;
-    let (media_type, size) = (media_type.to_owned(), bytes.len() as u64);
-    Ok(Descriptor { media_type, digest, size, platform: None, annotations: Default::default() })
+    Ok(Descriptor::new(media_type, digest, bytes.len() as u64))
 }

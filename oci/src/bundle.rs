@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use self::bind::{Bind, BindKind};
 use crate::cgroup::{Limits, Placement};
 use crate::network::Attachment;
+use crate::os::if_found;
 pub use crate::pidfd::Process;
 
 /// The version that this build writes, and the newest that it can read.
@@ -238,8 +239,8 @@ impl Bundle {
     pub(crate) fn write_documents(&self, config: &BundleConfig, spec: &Spec) -> Result<(), Error> {
         create_dir(&self.upper(), 0o755)?;
         // Not atomically: nothing reads them before all are written.
-        self.write_in_place("config.json", spec)?;
-        self.write_in_place("bundle.json", config)
+        self.write("config.json", spec, overwrite)?;
+        self.write("bundle.json", config, overwrite)
     }
 
     /// The directory.
@@ -277,8 +278,8 @@ impl Bundle {
     }
     /// Record new limits of a run, and its cgroups, which may be more than before.
     pub fn change_limits(&self, cgroup: &Placement, limits: &Limits) -> Result<(), Error> {
-        let config = self.config()?;
-        self.write("bundle.json", &BundleConfig { cgroup: cgroup.clone(), limits: *limits, ..config })
+        let config = BundleConfig { cgroup: cgroup.clone(), limits: *limits, ..self.config()? };
+        self.write("bundle.json", &config, replace)
     }
     /// Read `config.json`.
     pub fn spec(&self) -> Result<Spec, Error> {
@@ -313,18 +314,14 @@ impl Bundle {
     }
     /// Remove `exit.json`, if it exists: the run then counts as lost, as after a power failure.
     pub fn remove_exit_record(&self) -> io::Result<()> {
-        match fs::remove_file(self.dir.join("exit.json")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        if_found(fs::remove_file(self.dir.join("exit.json"))).map(drop)
     }
     /// Write `state.json`, as a hard link to the lock file, which exists and is empty. This saves an inode.
     pub(crate) fn write_state(&self, lock: &File, state: &State) -> Result<(), Error> {
-        let path = self.dir.join("state.json");
-        let text = serde_json::to_vec(state).map_err(|source| Error::Parse { path: path.clone(), source })?;
         // Complete before it gets its name.
-        let written = lock.write_all_at(&text, 0).and_then(|()| fs::hard_link(self.lock(), &path));
-        written.map_err(|source| Error::Io { op: "write", path, source })
+        self.write("state.json", state, |path, text| {
+            lock.write_all_at(text, 0).and_then(|()| fs::hard_link(self.lock(), path))
+        })
     }
     /// Give the run a lease, before its shim starts. The shim kills the container at `kill_at_ms` of `CLOCK_BOOTTIME`.
     pub fn create_lease(&self, kill_at_ms: u64) -> Result<(), Error> {
@@ -340,24 +337,20 @@ impl Bundle {
     }
     fn write_lease(&self, kill_at_ms: u64, create: bool) -> Result<(), Error> {
         let path = self.dir.join(OsStr::from_bytes(waiter::lease::FILE.to_bytes()));
-        let file = File::options().create(create).truncate(false).write(true).mode(0o600).open(&path);
-        let written = file.and_then(|file| file.write_all_at(&waiter::lease::bytes(kill_at_ms), 0));
+        let written =
+            open(&path, create).and_then(|file| file.write_all_at(&waiter::lease::bytes(kill_at_ms), 0));
         written.map_err(|source| Error::Io { op: "write", path, source })
     }
     /// Reserve disk space for the exit record, so that it can be written even when the disk is full.
     pub(crate) fn reserve_exit_record(&self) -> Result<(), Error> {
         let path = self.dir.join("exit.json.tmp");
-        let reserve = || {
-            let mut file =
-                File::options().create(true).truncate(false).write(true).mode(0o600).open(&path)?;
-            // Written, not preallocated: most runs end before the page cache is written to disk.
-            file.write_all(&[0; 4096])
-        };
-        reserve().map_err(|source| Error::Io { op: "reserve", path: path.clone(), source })
+        // Written, not preallocated: most runs end before the page cache is written to disk.
+        let written = open(&path, true).and_then(|mut file| file.write_all(&[0; 4096]));
+        written.map_err(|source| Error::Io { op: "reserve", path, source })
     }
     /// Write `exit.json`. It is not flushed to disk: see [`waiter::record`].
     pub(crate) fn write_exit_record(&self, record: &ExitRecord) -> Result<(), Error> {
-        self.write("exit.json", record)
+        self.write("exit.json", record, replace)
     }
 
     fn read_if_there<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
@@ -383,26 +376,24 @@ impl Bundle {
         serde_json::from_slice(&text).map_err(parse)
     }
 
-    /// Not atomic: nothing reads the document yet. No flush either, since a power failure ends the run anyway.
-    fn write_in_place(&self, name: &str, document: &impl Serialize) -> Result<(), Error> {
+    /// Without a flush, since a power failure ends the run anyway.
+    fn write(
+        &self,
+        name: &str,
+        document: &impl Serialize,
+        store: impl FnOnce(&Path, &[u8]) -> io::Result<()>,
+    ) -> Result<(), Error> {
         let path = self.dir.join(name);
         let text =
             serde_json::to_vec(document).map_err(|source| Error::Parse { path: path.clone(), source })?;
-        overwrite(&path, &text).map_err(|source| Error::Io { op: "write", path, source })
+        store(&path, &text).map_err(|source| Error::Io { op: "write", path, source })
     }
+}
 
-    /// Replace the document atomically.
-    fn write(&self, name: &str, document: &impl Serialize) -> Result<(), Error> {
-        let path = self.dir.join(name);
-        let temp = self.dir.join(format!("{name}.tmp"));
-        let text =
-            serde_json::to_vec(document).map_err(|source| Error::Parse { path: path.clone(), source })?;
-        overwrite(&temp, &text).and_then(|()| fs::rename(&temp, &path)).map_err(|source| Error::Io {
-            op: "write",
-            path: path.clone(),
-            source,
-        })
-    }
+/// Replace a file atomically.
+fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
+    let temp = path.with_added_extension("tmp");
+    overwrite(&temp, text).and_then(|()| fs::rename(&temp, path))
 }
 
 fn create_dir(dir: &Path, mode: u32) -> Result<(), Error> {
@@ -411,17 +402,14 @@ fn create_dir(dir: &Path, mode: u32) -> Result<(), Error> {
 }
 
 /// Not truncated before writing: a full disk would not give the reserved space back.
-fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
-    let mut file = File::options().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-    file.write_all(text)?;
-    if file.metadata()?.len() == text.len() as u64 { Ok(()) } else { file.set_len(text.len() as u64) }
+fn open(path: &Path, create: bool) -> io::Result<File> {
+    File::options().create(create).truncate(false).write(true).mode(0o600).open(path)
 }
 
-/// Milliseconds since 1970.
-pub(crate) fn now_ms() -> u64 {
-    std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| since.as_millis() as u64)
+fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
+    let mut file = open(path, true)?;
+    file.write_all(text)?;
+    if file.metadata()?.len() == text.len() as u64 { Ok(()) } else { file.set_len(text.len() as u64) }
 }
 
 #[cfg(test)]

@@ -24,12 +24,15 @@ mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::os::if_found;
 use crate::pidfd;
 
 pub use devices::Device;
@@ -52,6 +55,9 @@ pub const PREEMPTIBLE: &str = "spare";
 
 /// The v1 controller of devices.
 const DEVICES: &str = "devices";
+
+/// How long killed processes may take to end.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cgroup operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -96,6 +102,12 @@ pub enum Error {
         /// Some of them.
         pids: Vec<i32>,
     },
+}
+
+impl Error {
+    fn io(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::Io { op, path: path.into(), source }
+    }
 }
 
 /// The priority band of a run: a cgroup with a weight.
@@ -183,82 +195,67 @@ enum Hierarchy {
 }
 
 impl Placement {
-    pub(crate) fn in_tree(&self, tree: &Path) -> PathBuf {
-        tree.join(self.band.name()).join(&self.run)
+    /// The run's directory in one hierarchy, by its key in `trees`.
+    pub(crate) fn dir(&self, hierarchy: &str) -> Option<PathBuf> {
+        Some(self.trees.get(hierarchy)?.join(self.band.name()).join(&self.run))
     }
 
     /// The run's directories. Controllers that are mounted together share one.
     pub fn dirs(&self) -> BTreeSet<PathBuf> {
-        self.trees.values().map(|tree| self.in_tree(tree)).collect()
+        self.trees.keys().filter_map(|hierarchy| self.dir(hierarchy)).collect()
     }
 
     /// Freeze or thaw all processes of the run. Returns false where it is not possible: only v2 supports it here.
     pub fn freeze(&self, freeze: bool) -> bool {
-        let Some(tree) = self.trees.get(UNIFIED) else { return false };
-        fs::write(self.in_tree(tree).join("cgroup.freeze"), if freeze { "1" } else { "0" }).is_ok()
+        let Some(dir) = self.dir(UNIFIED) else { return false };
+        fs::write(dir.join("cgroup.freeze"), if freeze { "1" } else { "0" }).is_ok()
     }
 
     /// The run's directory for `controller`: in its v1 hierarchy, or else in the unified one if the controller is
     /// enabled there.
     fn controller_dir(&self, controller: &str) -> Option<Hierarchy> {
-        if let Some(tree) = self.trees.get(controller) {
-            return Some(Hierarchy::V1(self.in_tree(tree)));
+        if let Some(dir) = self.dir(controller) {
+            return Some(Hierarchy::V1(dir));
         }
-        let dir = self.in_tree(self.trees.get(UNIFIED)?);
+        let dir = self.dir(UNIFIED)?;
         let enabled = fs::read_to_string(dir.join("cgroup.controllers")).ok()?;
         enabled.split_whitespace().any(|c| c == controller).then_some(Hierarchy::V2(dir))
     }
 
     /// Create the run's cgroups, empty and without limits.
     pub fn create(&self) -> Result<(), Error> {
-        for dir in self.dirs() {
-            fs::create_dir_all(&dir).map_err(|source| Error::Io { op: "make", path: dir.clone(), source })?;
-        }
-        Ok(())
+        self.dirs().iter().try_for_each(|dir| create(dir))
     }
 
     /// Create the run's cgroups, and allow these devices beside the default ones. Only for a placement of
     /// [`Tree::placement_with_devices`].
     pub fn allow_devices(&self, more: &[Device]) -> Result<(), Error> {
         self.create()?;
-        let dir = |key| self.trees.get(key).map(|tree| self.in_tree(tree));
-        let v1 = dir(DEVICES).map(|dir| devices::restrict_v1(&dir, more));
-        let v2 = dir(UNIFIED).map(|dir| devices::restrict_v2(&dir, more));
-        // As for the bands: one working mechanism is enough. If none works, nothing is forbidden either.
-        let done: Vec<_> = v1.into_iter().chain(v2).collect();
-        if done.iter().any(Result::is_ok) { Ok(()) } else { done.into_iter().collect() }
+        devices::by_any_mechanism(|hierarchy, restrict| Some(restrict(&self.dir(hierarchy)?, more)))
     }
 
     /// Open the run's cgroup in the unified hierarchy, if it has one.
     pub(crate) fn unified_procs(&self) -> Result<CgroupProcs, Error> {
-        CgroupProcs::open(&self.unified(), "cgroup.procs")
+        CgroupProcs::open(&self.dir(UNIFIED), "cgroup.procs")
     }
 
     /// Open the run's v1 cgroups, for a process with one thread. A thread that moves itself through `tasks` does not wait on
     /// current kernels. Any other move waits for an RCU grace period, of about ten milliseconds, after a quiet time.
     pub(crate) fn v1_tasks(&self) -> Result<CgroupProcs, Error> {
-        let unified = self.unified();
+        let unified = self.dir(UNIFIED);
         CgroupProcs::open(self.dirs().iter().filter(|dir| Some(*dir) != unified.as_ref()), "tasks")
-    }
-
-    fn unified(&self) -> Option<PathBuf> {
-        self.trees.get(UNIFIED).map(|tree| self.in_tree(tree))
     }
 
     /// The run's cgroup in the unified hierarchy, for `CLONE_INTO_CGROUP`.
     pub(crate) fn clone_into_cgroup_fd(&self) -> Option<File> {
-        File::open(self.unified()?).ok()
+        File::open(self.dir(UNIFIED)?).ok()
     }
 
     /// Move the calling process to the cgroup of the node's shims.
     pub(crate) fn join_shims(&self) -> Result<(), Error> {
         let shims: BTreeSet<PathBuf> =
             self.trees.values().map(|tree| node_tree(tree).join("shims")).collect();
-        for dir in shims {
-            fs::create_dir_all(&dir).map_err(|source| Error::Io { op: "make", path: dir.clone(), source })?;
-            join(&dir)?;
-        }
-        Ok(())
+        shims.iter().try_for_each(|dir| create(dir).and_then(|()| join(dir)))
     }
 
     /// The processes in all cgroups of the run.
@@ -268,44 +265,51 @@ impl Placement {
 
     /// Kill all processes of the run and wait until they have ended. An empty or missing cgroup is no error.
     pub fn kill(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + Duration::from_secs(5);
-        let mut pause = Duration::from_micros(200);
-        loop {
-            let left = self.processes();
-            let Some(&first) = left.first() else { return Ok(()) };
-            if Instant::now() > deadline {
-                let path = self.dirs().into_iter().find(|d| pids_in(d).contains(&first)).unwrap_or_default();
-                return Err(Error::Unkillable { path, pids: left.into_iter().take(8).collect() });
-            }
-            // `cgroup.kill` is atomic where the kernel has it. Everywhere else: one by one, until no new processes
-            // appear.
-            if let Some(tree) = self.trees.get(UNIFIED) {
-                let _ = fs::write(self.in_tree(tree).join("cgroup.kill"), "1");
-            }
-            let held: Vec<_> = left.iter().filter_map(|&pid| Some((pid, pidfd::open(pid).ok()?))).collect();
-            // Listed again after the pidfd is open: this excludes another process that has reused the pid.
-            let still = self.processes();
-            for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
-                let _ = pidfd::signal(fd, libc::SIGKILL);
-                let _ = pidfd::release_memory(fd);
-            }
-            std::thread::sleep(pause);
-            pause = (pause * 2).min(Duration::from_millis(20));
-        }
+        // `cgroup.kill` is atomic where the kernel has it. Everywhere else: one by one, until no new processes
+        // appear.
+        let at_once = |_: &mut _| _ = self.dir(UNIFIED).map(|dir| fs::write(dir.join("cgroup.kill"), "1"));
+        let pauses = Duration::from_micros(200)..=Duration::from_millis(20);
+        let left = kill_in_rounds(|| self.processes(), KILL_TIMEOUT, pauses, at_once);
+        let Some(first) = left.first() else { return Ok(()) };
+        let path = self.dirs().into_iter().find(|dir| pids_in(dir).contains(first)).unwrap_or_default();
+        Err(Error::Unkillable { path, pids: left.into_iter().take(8).collect() })
     }
 
     /// Remove the run's cgroups if they are empty, as after most exits. False if processes are left.
     pub fn remove_if_empty(&self) -> bool {
-        let gone = |dir: &PathBuf| match fs::remove_dir(dir) {
-            Ok(()) => true,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        self.dirs().iter().all(gone)
+        self.dirs().iter().all(|dir| if_found(fs::remove_dir(dir)).is_ok())
     }
 
     /// Remove the run's cgroups, which must have no processes. Missing ones are no error.
     pub fn remove(&self) -> Result<(), Error> {
         self.dirs().iter().try_for_each(|dir| remove_tree(dir))
+    }
+}
+
+/// Kill the processes of `list` until it is empty or `patience` is over. Returns those that are left. `prepare` begins each
+/// round, and may leave processes for a later one. The pause after a round doubles within `pauses`.
+fn kill_in_rounds(
+    list: impl Fn() -> BTreeSet<i32>,
+    patience: Duration,
+    pauses: RangeInclusive<Duration>,
+    prepare: impl Fn(&mut BTreeSet<i32>),
+) -> BTreeSet<i32> {
+    let (deadline, mut pause) = (Instant::now() + patience, *pauses.start());
+    loop {
+        let mut left = list();
+        if left.is_empty() || Instant::now() > deadline {
+            return left;
+        }
+        prepare(&mut left);
+        let held: Vec<_> = left.iter().filter_map(|&pid| Some((pid, pidfd::open(pid).ok()?))).collect();
+        // Listed again after the pidfd is open: this excludes another process that has reused the pid.
+        let still = list();
+        for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
+            let _ = pidfd::signal(fd, libc::SIGKILL);
+            let _ = pidfd::release_memory(fd);
+        }
+        std::thread::sleep(pause);
+        pause = (pause * 2).min(*pauses.end());
     }
 }
 
@@ -329,10 +333,12 @@ impl CgroupProcs {
 
     /// Move the calling process to these cgroups.
     pub(crate) fn join(&self) -> Result<(), Error> {
-        self.0.iter().try_for_each(|(file, path)| {
-            (&*file).write_all(b"0").map_err(|source| Error::Io { op: "join", path: path.clone(), source })
-        })
+        self.0.iter().try_for_each(|(file, path)| (&*file).write_all(b"0").map_err(Error::io("join", path)))
     }
+}
+
+fn create(dir: &Path) -> Result<(), Error> {
+    fs::create_dir_all(dir).map_err(Error::io("make", dir))
 }
 
 fn join(dir: &Path) -> Result<(), Error> {
@@ -340,7 +346,7 @@ fn join(dir: &Path) -> Result<(), Error> {
     fs::write(&path, "0").map_err(|source| Error::Io { op: "join", path, source })
 }
 
-fn pids_in(dir: &Path) -> Vec<i32> {
+fn pids_in(dir: &Path) -> BTreeSet<i32> {
     let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
     // 0 stands for a process of another pid namespace, which has no pid here.
     text.lines().filter_map(|line| line.parse().ok()).filter(|&pid| pid > 0).collect()
@@ -348,11 +354,7 @@ fn pids_in(dir: &Path) -> Vec<i32> {
 
 /// Remove a cgroup and all below it, the deepest first.
 fn remove_tree(dir: &Path) -> Result<(), Error> {
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(source) => return Err(Error::Io { op: "read", path: dir.into(), source }),
-    };
+    let Some(entries) = if_found(fs::read_dir(dir)).map_err(Error::io("read", dir))? else { return Ok(()) };
     for entry in entries.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_tree(&entry.path())?;
@@ -361,21 +363,30 @@ fn remove_tree(dir: &Path) -> Result<(), Error> {
     // A dying process leaves its cgroup a moment after its parent has reaped it.
     let deadline = Instant::now() + Duration::from_secs(2);
     loop {
-        match fs::remove_dir(dir) {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        match if_found(fs::remove_dir(dir)) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Err(source) => return Err(Error::Io { op: "remove", path: dir.into(), source }),
+            removed => return removed.map(drop).map_err(Error::io("remove", dir)),
         }
     }
 }
 
 /// The number after `key` in a file of `key number` lines.
 pub(crate) fn read_keyed(path: &Path, key: &str) -> Option<u64> {
-    let text = read_record(path)?;
-    text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
+    field(&read_record(path)?, key)
+}
+
+/// The number after `key` at the start of a line.
+fn field(text: &str, key: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
+    value.trim().split(' ').next()?.parse().ok()
+}
+
+/// The total in the text of a PSI file, in microseconds.
+pub(crate) fn stalled(pressure: &str) -> Option<u64> {
+    let some = pressure.lines().find(|line| line.starts_with("some "))?;
+    some.rsplit_once("total=")?.1.trim().parse().ok()
 }
 
 /// The number in a file; `None` for `max` and for a missing file.
@@ -386,8 +397,13 @@ pub(crate) fn read_number(path: &Path) -> Option<u64> {
 /// The text of a file that the kernel generates in one piece, up to 8 KiB. It takes one `read`; `fs::read_to_string`
 /// takes up to seven and a `stat`, because such a file has no size.
 pub(crate) fn read_record(path: &Path) -> Option<String> {
+    reread(&File::open(path).ok()?)
+}
+
+/// The same for a file that stays open: each read generates it anew.
+fn reread(file: &File) -> Option<String> {
     let mut buffer = [0; 8 << 10];
-    let length = File::open(path).ok()?.read(&mut buffer).ok()?;
+    let length = file.read_at(&mut buffer, 0).ok()?;
     str::from_utf8(&buffer[..length]).ok().map(String::from)
 }
 

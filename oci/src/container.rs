@@ -11,13 +11,16 @@ mod shim_process;
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::path::Path;
 
 use nix::fcntl::{FcntlArg, fcntl};
+use nix::poll::{PollFd, PollFlags, poll};
 
 use crate::bundle::{self, Announcement, Bundle, ExitRecord, Process, State};
-use crate::{cgroup, delete_tree, pidfd};
+pub use crate::delete_tree::delete as delete_tree;
+use crate::os::if_found;
+use crate::{cgroup, pidfd};
 
 pub use accepts_signal::accepts_signal;
 pub use bundle_pool::BundlePool;
@@ -27,11 +30,11 @@ pub use shim_process::{BundleLocation, ShimProcess, identify_shim, under_root};
 /// A container could not be started, signalled or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The fork server could not be executed, or is not reachable.
-    #[error("cannot start a shim with {exe}: {source}")]
-    Spawn {
-        /// The covey binary.
-        exe: String,
+    /// An operation on a process or a directory failed.
+    #[error("cannot {step}: {source}")]
+    Io {
+        /// What was tried, as an infinitive.
+        step: String,
         /// The cause.
         source: io::Error,
     },
@@ -43,36 +46,12 @@ pub enum Error {
         /// What it sent, if anything.
         said: String,
     },
-    /// It could not be determined whether the shim is running.
-    #[error("cannot determine whether the shim of {bundle} is running: {source}")]
-    Check {
-        /// The bundle directory.
-        bundle: String,
-        /// The cause.
-        source: io::Error,
-    },
-    /// Signalling failed, for another reason than that the process has ended.
-    #[error("cannot signal process {pid}: {source}")]
-    Signal {
-        /// The process.
-        pid: i32,
-        /// The cause.
-        source: io::Error,
-    },
     /// An error of the bundle's documents.
     #[error(transparent)]
     Bundle(#[from] bundle::Error),
     /// An error of the run's cgroups.
     #[error(transparent)]
     Cgroup(#[from] cgroup::Error),
-    /// The directory could not be deleted.
-    #[error("cannot delete the bundle {bundle}: {source}")]
-    Delete {
-        /// The bundle directory.
-        bundle: String,
-        /// The cause.
-        source: io::Error,
-    },
 }
 
 /// Parse what a shim has written to its announcement pipe.
@@ -99,13 +78,11 @@ impl LiveRun {
     /// Find the live shim of a bundle: the process that holds its lock, even if pids were reused.
     pub fn find(bundle: &Bundle) -> Result<Option<LiveRun>, Error> {
         // A failed check is an error, never "not running": the caller would treat a running container as lost.
-        let failed = |source| Error::Check { bundle: bundle.dir().display().to_string(), source };
+        let shown = bundle.dir().display();
+        let failed =
+            |source| Error::Io { step: format!("determine whether the shim of {shown} is running"), source };
         let Some(shim) = lock_holder(bundle).map_err(failed)? else { return Ok(None) };
-        let shim_pidfd = match pidfd::open(shim) {
-            Ok(held) => held,
-            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Ok(None),
-            Err(error) => return Err(failed(error)),
-        };
+        let Some(shim_pidfd) = pidfd::if_alive(pidfd::open(shim)).map_err(failed)? else { return Ok(None) };
         // Checked again now that the pidfd is open: the pid may have been reused before.
         if lock_holder(bundle).map_err(failed)? != Some(shim) {
             return Ok(None);
@@ -117,11 +94,8 @@ impl LiveRun {
 
 /// The pid of the process that holds the bundle's lock.
 fn lock_holder(bundle: &Bundle) -> io::Result<Option<i32>> {
-    let file = match File::options().read(true).write(true).open(bundle.lock()) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let opened = File::options().read(true).write(true).open(bundle.lock());
+    let Some(file) = if_found(opened)? else { return Ok(None) };
     // SAFETY: all zeroes is a valid flock: the whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
@@ -129,20 +103,11 @@ fn lock_holder(bundle: &Bundle) -> io::Result<Option<i32>> {
     Ok((lock.l_type != libc::F_UNLCK as libc::c_short && lock.l_pid > 0).then_some(lock.l_pid))
 }
 
-/// Delete a directory that containers have written to, of any depth. A missing one is no error.
-pub fn delete_tree(dir: &Path) -> io::Result<()> {
-    delete_tree::delete(dir)
-}
-
 /// Signal a recorded process. False if it has ended; a later process with the same pid is never signalled.
 pub fn signal(process: &Process, signal: i32) -> Result<bool, Error> {
-    let failed = |source| Error::Signal { pid: process.pid, source };
+    let failed = |source| Error::Io { step: format!("signal process {}", process.pid), source };
     let Some(held) = process.open_pidfd().map_err(failed)? else { return Ok(false) };
-    match pidfd::signal(&held, signal) {
-        Ok(()) => Ok(true),
-        Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(false),
-        Err(error) => Err(failed(error)),
-    }
+    Ok(pidfd::if_alive(pidfd::signal(&held, signal)).map_err(failed)?.is_some())
 }
 
 /// How a run ended; `None` if it has not, or if its shim was killed. Must be called before the run is removed: its
@@ -160,37 +125,33 @@ pub fn exit_record(bundle: &Bundle) -> Result<Option<ExitRecord>, Error> {
 /// Remove a run: kill what is left of its processes and remove its cgroups and directory. Can be repeated.
 pub fn remove(bundle: &Bundle) -> Result<(), Error> {
     stop(bundle)?;
-    let failed = |source| Error::Delete { bundle: bundle.dir().display().to_string(), source };
-    delete_tree::delete(bundle.dir()).map_err(failed)
+    delete_tree(bundle.dir()).map_err(|source| cannot_delete(bundle, source))
+}
+
+fn cannot_delete(bundle: &Bundle, source: io::Error) -> Error {
+    Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source }
 }
 
 /// The same, but the pool may reuse the directory.
 pub fn recycle(bundle: &Bundle, pool: &BundlePool) -> Result<(), Error> {
     stop(bundle)?;
-    pool.recycle(bundle)
+    pool.recycle(bundle).map_err(|source| cannot_delete(bundle, source))
 }
 
 /// Kill the run's processes and remove its cgroups.
 fn stop(bundle: &Bundle) -> Result<(), Error> {
     if let Some(live) = LiveRun::find(bundle)? {
         let _ = pidfd::signal(&live.shim_pidfd, libc::SIGKILL);
-        let mut fds = [nix::poll::PollFd::new(
-            std::os::fd::AsFd::as_fd(&live.shim_pidfd),
-            nix::poll::PollFlags::POLLIN,
-        )];
-        let _ = nix::poll::poll(&mut fds, 5_000u16);
+        let _ = poll(&mut [PollFd::new(live.shim_pidfd.as_fd(), PollFlags::POLLIN)], 5_000u16);
     }
     // Without the config, an earlier removal was interrupted and only files are left. An unreadable one was lost in a
     // power failure, since it is not flushed to disk; then there are no cgroups either.
     let cgroup = match bundle.config() {
-        Ok(config) => Some(config.cgroup),
-        Err(bundle::Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => None,
-        Err(bundle::Error::Parse { .. }) => None,
-        Err(error) => return Err(error.into()),
+        Err(bundle::Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(bundle::Error::Parse { .. }) => return Ok(()),
+        config => config?.cgroup,
     };
-    if let Some(cgroup) = cgroup
-        && !cgroup.remove_if_empty()
-    {
+    if !cgroup.remove_if_empty() {
         cgroup.kill()?;
         cgroup.remove()?;
     }

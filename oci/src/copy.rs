@@ -20,7 +20,7 @@ pub use self::unpack::unpack;
 use crate::bundle::{Bundle, Failure};
 pub use crate::exec::message::Destination;
 use crate::exec::message::{ExecRequest, Operation};
-use crate::exec::{Error as ExecError, RunningCommand, spawn_request};
+use crate::exec::{Error as ExecError, Exec, RunningCommand, spawn_request};
 
 /// The result of a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,18 +104,8 @@ pub fn copy_in(exe: &Path, bundle: &Bundle, to: Destination) -> Result<RunningCo
 }
 
 fn request(bundle: &Bundle, operation: Operation) -> ExecRequest {
-    let bundle = bundle.dir().to_path_buf();
     // Relative paths are relative to `/`, not to the program's working directory.
-    ExecRequest {
-        bundle,
-        operation,
-        env: Vec::new(),
-        cwd: Some("/".into()),
-        user: None,
-        terminal: None,
-        ended: false,
-        kill_children_first: false,
-    }
+    ExecRequest::new(bundle, operation, Exec { cwd: Some("/".into()), ..Exec::default() })
 }
 
 #[cfg(test)]

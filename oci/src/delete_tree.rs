@@ -24,7 +24,7 @@ const MAX_DEPTH_IN_PLACE: usize = 4;
 /// A container can nest directories without limit: a recursive deletion would exhaust the stack or the file
 /// descriptors. So directories below the first few levels are moved up before they are emptied, which keeps the
 /// recursion short.
-pub(crate) fn delete(dir: &Path) -> io::Result<()> {
+pub fn delete(dir: &Path) -> io::Result<()> {
     match empty(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.exists() => Ok(()),
         other => other.and_then(|()| fs::remove_dir(dir)),

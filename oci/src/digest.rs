@@ -32,38 +32,18 @@ impl Digest {
 
     /// The 64 hex digits without a prefix, as used in file names.
     pub fn hex(&self) -> String {
-        use fmt::Write as _;
-        self.0.iter().fold(String::with_capacity(64), |mut text, byte| {
-            // Writing to a String cannot fail.
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        hex::encode(self.0)
     }
 
     /// Parse the output of [`Digest::hex`]; `None` for anything else.
     pub fn from_hex(hex: &str) -> Option<Self> {
-        let digit = |c: u8| match c {
-            b'0'..=b'9' => Some(c - b'0'),
-            b'a'..=b'f' => Some(c - b'a' + 10),
-            _ => None,
-        };
-        let hex = hex.as_bytes();
-        if hex.len() != 64 {
-            return None;
-        }
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(hex.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-        }
-        Some(Self(bytes))
+        let is_lower_case = !hex.bytes().any(|digit| digit.is_ascii_uppercase());
+        hex::FromHex::from_hex(hex).ok().filter(|_| is_lower_case).map(Self)
     }
 
     /// The ChainID of the OCI image specification: identifies `diff` applied on top of `parent`.
     pub(crate) fn chain(parent: Option<&Digest>, diff: &Digest) -> Digest {
-        match parent {
-            None => *diff,
-            Some(parent) => Digest::of(format!("{parent} {diff}").as_bytes()),
-        }
+        parent.map_or(*diff, |parent| Digest::of(format!("{parent} {diff}").as_bytes()))
     }
 }
 

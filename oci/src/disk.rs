@@ -82,13 +82,10 @@ const OPEN: OFlag =
     OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 
 fn below(root: &Path, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
-    let mut bytes = 0;
-    let Ok(root) = Dir::open(root, OPEN, Mode::empty()) else { return 0 };
+    let Ok(mut root) = Dir::open(root, OPEN, Mode::empty()) else { return 0 };
+    let (mut bytes, rest) = list(&mut root, seen);
     // The open directories from the root to here, each with its subdirectories that are still to be visited.
-    let mut way = vec![(root, Vec::<CString>::new())];
-    if let Some((dir, below)) = way.last_mut() {
-        bytes += list(dir, below, seen);
-    }
+    let mut way = vec![(root, rest)];
     while let Some((dir, rest)) = way.last_mut() {
         let Some(name) = rest.pop() else {
             way.pop();
@@ -97,8 +94,8 @@ fn below(root: &Path, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
         let Ok(mut next) = Dir::openat(Some(dir.as_raw_fd()), name.as_c_str(), OPEN, Mode::empty()) else {
             continue;
         };
-        let mut rest = Vec::new();
-        bytes += list(&mut next, &mut rest, seen);
+        let (more, rest) = list(&mut next, seen);
+        bytes += more;
         if way.len() < MAX_DEPTH {
             way.push((next, rest));
         }
@@ -106,28 +103,20 @@ fn below(root: &Path, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
     bytes
 }
 
-/// Disk usage of the entries of one directory. Adds subdirectories to `below`.
-fn list(dir: &mut Dir, below: &mut Vec<CString>, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
-    let entries: Vec<(CString, Option<Type>)> = dir
-        .iter()
-        .flatten()
-        .filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."))
-        .map(|entry| (entry.file_name().to_owned(), entry.file_type()))
-        .collect();
-    let mut bytes = 0;
-    for (name, kind) in entries {
-        let Ok(stat) = fstatat(Some(dir.as_raw_fd()), name.as_c_str(), AtFlags::AT_SYMLINK_NOFOLLOW) else {
-            continue;
-        };
+/// Disk usage of the entries of one directory, and its subdirectories.
+fn list(dir: &mut Dir, seen: &mut BTreeSet<(u64, u64)>) -> (u64, Vec<CString>) {
+    let (fd, mut bytes, mut below) = (dir.as_raw_fd(), 0, Vec::new());
+    for entry in dir.iter().flatten().filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
+        let Ok(stat) = fstatat(Some(fd), entry.file_name(), AtFlags::AT_SYMLINK_NOFOLLOW) else { continue };
         let directory = stat.st_mode & libc::S_IFMT == libc::S_IFDIR;
-        if directory && kind != Some(Type::File) {
-            below.push(name);
+        if directory && entry.file_type() != Some(Type::File) {
+            below.push(entry.file_name().to_owned());
         }
         if directory || stat.st_nlink == 1 || seen.insert((stat.st_dev, stat.st_ino)) {
             bytes += (u64::try_from(stat.st_blocks).unwrap_or(0) * 512).max(MIN_FILE_BYTES);
         }
     }
-    bytes
+    (bytes, below)
 }
 
 /// What the user can do about an I/O error, as a suffix of its message.

@@ -21,6 +21,7 @@ use crate::bundle::{Bundle, ExitRecord, Failure};
 use crate::container::{self, LiveRun};
 pub use crate::exit_status::ExitStatus;
 use crate::sealed::SealedBinary;
+use crate::{os, packet};
 use message::{AgentMessage, ExecRequest, HelperMessage, Operation};
 
 /// How long the helper may take to start the command. In a frozen container it would hang for ever.
@@ -114,17 +115,7 @@ pub enum CommandIo {
 /// # Errors
 /// The container does not run, or it has no such program, user or directory. No process is left then.
 pub fn spawn(exe: &Path, bundle: &Bundle, exec: &Exec) -> Result<RunningCommand, Error> {
-    let request = ExecRequest {
-        bundle: bundle.dir().to_path_buf(),
-        operation: Operation::Program(exec.args.clone()),
-        env: exec.env.clone(),
-        cwd: exec.cwd.clone(),
-        user: exec.user.clone(),
-        terminal: exec.terminal,
-        ended: false,
-        kill_children_first: exec.kill_children_first,
-    };
-    spawn_request(exe, bundle, &request)
+    spawn_request(exe, bundle, &ExecRequest::new(bundle, Operation::Program(exec.args.clone()), exec.clone()))
 }
 
 /// As [`spawn`], for any kind of request.
@@ -133,14 +124,14 @@ pub(crate) fn spawn_request(
     bundle: &Bundle,
     request: &ExecRequest,
 ) -> Result<RunningCommand, Error> {
-    if !request.ended && !matches!(LiveRun::find(bundle)?, Some(LiveRun { state: Some(_), .. })) {
-        return Err(not_running(bundle));
+    if !request.ended {
+        check_running(bundle)?;
     }
     let pipes = match request.terminal {
         Some(_) => None,
         None => Some([pipe()?, pipe()?, pipe()?]),
     };
-    let (ours, theirs) = message::socket_pair().map_err(Error::Helper)?;
+    let (ours, theirs) = packet::socket_pair().map_err(Error::Helper)?;
     let failed = |source| Error::Spawn { exe: exe.into(), source };
     let binary = SealedBinary::open(exe).map_err(failed)?;
     let mut command = binary.command();
@@ -149,12 +140,8 @@ pub(crate) fn spawn_request(
     let child = command.spawn().map_err(failed)?;
     drop(command);
     let mut end = CommandHandle { control: ours, child: Some(child) };
-    let fds: Vec<i32> = match &pipes {
-        Some([(stdin, _), (_, stdout), (_, stderr)]) => {
-            [stdin, stdout, stderr].iter().map(|fd| fd.as_raw_fd()).collect()
-        }
-        None => Vec::new(),
-    };
+    let ends = pipes.iter().flat_map(|[(stdin, _), (_, stdout), (_, stderr)]| [stdin, stdout, stderr]);
+    let fds: Vec<i32> = ends.map(|fd| fd.as_raw_fd()).collect();
     message::send(&end.control, request, &fds).map_err(|error| match error.raw_os_error() {
         Some(libc::E2BIG | libc::EMSGSIZE) => Error::TooLong,
         _ => Error::Helper(error),
@@ -168,8 +155,9 @@ fn pipe() -> Result<(OwnedFd, OwnedFd), Error> {
     nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|errno| Error::Helper(errno.into()))
 }
 
-fn not_running(bundle: &Bundle) -> Error {
-    Error::NotRunning(bundle.exit_record().ok().flatten())
+fn check_running(bundle: &Bundle) -> Result<(), Error> {
+    let state = LiveRun::find(bundle)?.and_then(|live| live.state);
+    state.map(drop).ok_or_else(|| Error::NotRunning(bundle.exit_record().ok().flatten()))
 }
 
 /// Waits for the end of a command. Dropping it earlier kills the command.
@@ -202,12 +190,10 @@ impl CommandHandle {
                 Some((HelperMessage::Failed(failure), _)) if ended => return Err(Error::Failed(failure)),
                 Some((HelperMessage::Failed(failure), _)) => {
                     // The container may have ended meanwhile.
-                    return Err(match LiveRun::find(bundle)? {
-                        Some(LiveRun { state: Some(_), .. }) => Error::Failed(failure),
-                        _ => not_running(bundle),
-                    });
+                    check_running(bundle)?;
+                    return Err(Error::Failed(failure));
                 }
-                Some((HelperMessage::Ended { .. }, _)) | None => {
+                Some((HelperMessage::Ended(_), _)) | None => {
                     return Err(Error::Helper(io::ErrorKind::UnexpectedEof.into()));
                 }
             }
@@ -227,7 +213,7 @@ impl CommandHandle {
             let _ = child.wait();
         }
         match said.map_err(Error::Helper)? {
-            Some((HelperMessage::Ended { code, signal }, _)) => Ok(ExitStatus { code, signal }),
+            Some((HelperMessage::Ended(status), _)) => Ok(status),
             _ => Err(Error::Helper(io::ErrorKind::UnexpectedEof.into())),
         }
     }
@@ -263,8 +249,7 @@ impl Signals {
 pub fn resize(terminal: &OwnedFd, size: WindowSize) -> io::Result<()> {
     let size = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the request reads one winsize.
-    let set = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
-    if set < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    os::done(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) })
 }
 
 /// The result of [`run`].
@@ -289,13 +274,8 @@ pub fn run(exe: &Path, bundle: &Bundle, exec: &Exec, patience: Duration, most: u
     let (out, err, status) = std::thread::scope(|scope| {
         let out = scope.spawn(|| read_limited(stdout, most));
         let err = scope.spawn(|| read_limited(stderr, most));
-        let late = scope.spawn(move || {
-            let late = told.recv_timeout(patience).is_err();
-            if late {
-                signals.hang_up();
-            }
-            late
-        });
+        let late =
+            scope.spawn(move || told.recv_timeout(patience).inspect_err(|_| signals.hang_up()).is_err());
         let status = end.wait();
         let _ = tell.send(());
         let late = late.join().unwrap_or(false);

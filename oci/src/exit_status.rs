@@ -4,10 +4,12 @@ use std::fmt;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process;
 
+use serde::{Deserialize, Serialize};
+
 use crate::bundle::ExitRecord;
 
 /// How a process ended: one of the two is set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitStatus {
     /// Its exit code.
     pub code: Option<i32>,

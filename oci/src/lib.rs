@@ -26,6 +26,8 @@ pub mod exec;
 mod exit_status;
 pub mod logs;
 pub mod network;
+mod os;
+mod packet;
 pub mod pidfd;
 pub mod processor;
 pub mod quota;

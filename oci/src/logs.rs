@@ -8,6 +8,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use crate::bundle::Stream;
+use crate::os::if_found;
 
 /// Where to begin reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +60,7 @@ pub fn read(dir: &Path, stream: Stream, from: Position, most: usize) -> Result<C
                 None => continue,
             },
         };
-        let wanted = match from {
-            Position::Offset(offset) => offset,
-            Position::Tail(_) => start,
-        };
-        if let Some(chunk) = read_at(dir, stream, &segments, start, wanted, most)? {
+        if let Some(chunk) = read_at(dir, stream, &segments, start, most)? {
             return Ok(chunk);
         }
     }
@@ -88,12 +85,7 @@ type Segment = (u64, u64);
 fn list<const N: usize>(dir: &Path, streams: [Stream; N]) -> Result<[Vec<Segment>; N], Error> {
     let mut lists = streams.map(|_| Vec::new());
     let failed = |source| Error { path: dir.into(), source };
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(lists),
-        Err(error) => return Err(failed(error)),
-    };
-    for entry in entries {
+    for entry in if_found(fs::read_dir(dir)).map_err(failed)?.into_iter().flatten() {
         let entry = entry.map_err(failed)?;
         let name = entry.file_name();
         for (stream, segments) in streams.iter().zip(&mut lists) {
@@ -115,7 +107,6 @@ fn read_at(
     stream: Stream,
     segments: &[Segment],
     start: u64,
-    wanted: u64,
     most: usize,
 ) -> Result<Option<Chunk>, Error> {
     let mut chunk = Chunk { offset: start, ..Chunk::default() };
@@ -134,27 +125,25 @@ fn read_at(
         }
         let at = chunk.offset + chunk.bytes.len() as u64;
         let room = (most - chunk.bytes.len()) as u64;
-        let Some(mut file) = open(dir, stream, offset)? else { return Ok(None) };
-        let path = || dir.join(stream.segment(offset));
-        let read = file
-            .seek(SeekFrom::Start(at - offset))
-            .and_then(|_| file.by_ref().take(room.min(end - at)).read_to_end(&mut chunk.bytes));
-        read.map_err(|source| Error { path: path(), source })?;
+        let Some(file) = open(dir, stream, offset)? else { return Ok(None) };
+        read_part(&file, at - offset, room.min(end - at), &mut chunk.bytes)
+            .map_err(|source| Error { path: dir.join(stream.segment(offset)), source })?;
         if chunk.bytes.len() >= most {
             break;
         }
     }
-    chunk.dropped = chunk.offset.saturating_sub(wanted);
+    chunk.dropped = chunk.offset.saturating_sub(start);
     Ok(Some(chunk))
 }
 
 fn open(dir: &Path, stream: Stream, offset: u64) -> Result<Option<File>, Error> {
     let path = dir.join(stream.segment(offset));
-    match File::open(&path) {
-        Ok(file) => Ok(Some(file)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(Error { path, source }),
-    }
+    if_found(File::open(&path)).map_err(|source| Error { path, source })
+}
+
+/// Append up to `most` bytes from the position `at` of a file.
+fn read_part(mut file: &File, at: u64, most: u64, bytes: &mut Vec<u8>) -> io::Result<usize> {
+    file.seek(SeekFrom::Start(at)).and_then(|_| file.take(most).read_to_end(bytes))
 }
 
 /// The offset of the last `lines` lines, searched backwards. `None`: a segment was deleted meanwhile, list them
@@ -168,15 +157,13 @@ fn tail(dir: &Path, stream: Stream, segments: &[Segment], lines: usize) -> Resul
     let mut left = lines;
     let mut first = end;
     for &(offset, length) in segments.iter().rev() {
-        let Some(mut file) = open(dir, stream, offset)? else { return Ok(None) };
+        let Some(file) = open(dir, stream, offset)? else { return Ok(None) };
         let mut stop = length;
         while stop > 0 {
             let start = stop.saturating_sub(BLOCK);
             let mut block = Vec::new();
-            let read = file
-                .seek(SeekFrom::Start(start))
-                .and_then(|_| file.by_ref().take(stop - start).read_to_end(&mut block));
-            read.map_err(|source| Error { path: dir.join(stream.segment(offset)), source })?;
+            read_part(&file, start, stop - start, &mut block)
+                .map_err(|source| Error { path: dir.join(stream.segment(offset)), source })?;
             for (i, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                 let after = offset + start + i as u64 + 1;
                 // The newline at the very end finishes the last line, and does not begin one.

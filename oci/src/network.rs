@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 pub use self::access::NodeAccess;
 pub use self::closed::{ClosedPorts, TrustedNetwork};
 use self::elements::{Change, Data, Key, Set, data, endpoint_key, key, target};
-pub use self::error::Error;
+pub use self::error::{Error, Feature};
 pub use self::monitor::Monitor;
 pub use self::namespace::{Namespace, NamespacePool};
 use self::netlink::Socket;
@@ -92,18 +92,11 @@ impl Attachment {
 
 /// The private networks of a node.
 pub struct Networks {
-    names: Names,
     node: u64,
     wanted: Option<Subnet>,
     access: NodeAccess,
     trusted: Vec<TrustedNetwork>,
     state: Mutex<State>,
-}
-
-struct Names {
-    table: String,
-    /// Prefix of the names of links to containers; the address's offset in the subnet follows.
-    links: String,
 }
 
 #[derive(Default)]
@@ -137,7 +130,7 @@ struct ActiveNetwork {
 
 impl ActiveNetwork {
     fn new(subnet: Subnet) -> Result<ActiveNetwork, Error> {
-        let mut host = socket(NETLINK_ROUTE)?;
+        let mut host = host_socket()?;
         let (_, mtu) = links::routes_and_mtu(&mut host)?;
         Ok(ActiveNetwork { subnet, mtu, host })
     }
@@ -147,14 +140,7 @@ impl Networks {
     /// The networks of the node with this id. Addresses are from `subnet`, or else from a subnet that overlaps no
     /// route. Changes nothing on the host yet.
     pub fn new(node: u64, subnet: Option<Subnet>) -> Networks {
-        let short = node as u32;
-        let names = Names {
-            table: format!("covey-{node:016x}"),
-            // With the four digits that follow: 15 bytes, the kernel's maximum.
-            links: format!("cv{short:08x}x"),
-        };
         Networks {
-            names,
             node,
             wanted: subnet,
             access: NodeAccess::default(),
@@ -184,21 +170,19 @@ impl Networks {
             }
             state.attached.insert(run, attachment);
         }
-        let mut host = socket(NETLINK_ROUTE)?;
+        let mut host = host_socket()?;
         for name in links::names(&mut host)? {
-            if name.starts_with(&self.names.links) && !needed.contains(&name) {
+            if name.starts_with(&link_prefix(self.node)) && !needed.contains(&name) {
                 links::remove(&mut host, &name)?;
             }
         }
         state.active = subnet.map(ActiveNetwork::new).transpose()?;
-        self.adopt_rules(state).or_else(|error| match state.attached.is_empty() {
+        match self.adopt_rules(state) {
             // An agent without permission for packet rules cannot have left any.
-            true => {
-                tracing::debug!("{error}");
-                Ok(())
-            }
-            false => Err(error),
-        })
+            Err(error) if state.attached.is_empty() => tracing::debug!("{error}"),
+            adopted => adopted?,
+        }
+        Ok(())
     }
 
     /// Attach the network namespace of a run. Equal values of `near` give the same address, if it is free. A port that
@@ -212,10 +196,10 @@ impl Networks {
     ) -> Result<Attachment, Error> {
         let mut state = self.lock();
         let state = &mut *state;
-        if state.active.is_none() {
-            state.active = Some(ActiveNetwork::new(self.choose()?)?);
-        }
-        let Some(active) = &mut state.active else { return Err(Error::NoSubnet) };
+        let active = match &mut state.active {
+            Some(active) => active,
+            none => none.insert(ActiveNetwork::new(self.choose()?)?),
+        };
         let subnet = active.subnet;
         let address = subnet
             .addresses_from(near)
@@ -259,12 +243,9 @@ impl Networks {
             link
         };
         // This takes the kernel tens of milliseconds, during which the address must stay reserved.
-        links::remove(&mut socket(NETLINK_ROUTE)?, &link)?;
+        links::remove(&mut host_socket()?, &link)?;
         let mut state = self.lock();
-        match state.attached.remove(run) {
-            Some(_) => self.release(&mut state),
-            None => Ok(()),
-        }
+        state.attached.remove(run).map_or(Ok(()), |_| self.release(&mut state))
     }
 
     /// The address of an attached run. The node's own programs reach all of its ports there.
@@ -283,12 +264,7 @@ impl Networks {
             self.write(&mut state, Change::default())?;
         }
         if let Some(services) = &state.services {
-            links::set_service_route(
-                &mut socket(NETLINK_ROUTE)?,
-                &services.range,
-                services.node,
-                self.metric(),
-            )?;
+            links::set_service_route(&mut host_socket()?, &services.range, services.node, self.metric())?;
         }
         Ok(restored)
     }
@@ -299,23 +275,20 @@ impl Networks {
 
     fn link(&self, attachment: &Attachment) -> String {
         let place = attachment.subnet().offset(attachment.address);
-        format!("{}{place:04x}", self.names.links)
+        format!("{}{place:04x}", link_prefix(self.node))
     }
 
     fn choose(&self) -> Result<Subnet, Error> {
-        let (taken, _) = links::routes_and_mtu(&mut socket(NETLINK_ROUTE)?)?;
-        match self.wanted {
-            None => Subnet::choose(self.node, &taken).ok_or(Error::NoSubnet),
-            Some(subnet) => match subnet.find_overlap(&taken) {
-                Some(route) => Err(Error::Overlap { subnet, route: *route }),
-                None => Ok(subnet),
-            },
-        }
+        let (taken, _) = links::routes_and_mtu(&mut host_socket()?)?;
+        let Some(subnet) = self.wanted else {
+            return Subnet::choose(self.node, &taken).ok_or(Error::NoSubnet);
+        };
+        subnet.find_overlap(&taken).map_or(Ok(subnet), |&route| Err(Error::Overlap { subnet, route }))
     }
 
     /// Read what an earlier agent has left, and replace it by the rules of this version.
     fn adopt_rules(&self, state: &mut State) -> Result<(), Error> {
-        let mut table: Table = Table::open(&self.names.table, &self.names.links)?;
+        let mut table: Table = Table::open(self.node)?;
         let left = table.adopt().map_err(Error::step("read the packet rules"))?;
         state.services = ServiceNetwork::read(left);
         state.redirects = left.ports(Set::Redirects).collect();
@@ -329,7 +302,7 @@ impl Networks {
     fn write(&self, state: &mut State, mut change: Change) -> Result<(), Error> {
         let table = match &mut state.table {
             Some(table) => table,
-            none => none.insert(Table::open(&self.names.table, &self.names.links)?),
+            none => none.insert(Table::open(self.node)?),
         };
         let published = state.attached.values().flat_map(Attachment::forwards);
         let redirects = state.redirects.iter().map(|(port, to)| (*port, *to));
@@ -358,7 +331,7 @@ impl Networks {
         let needed =
             subnet.is_some() || publishes || !state.redirects.is_empty() || forwarding::has_uplinks(table);
         let links = match needed && !state.is_forwarding {
-            true => forwarding::plan(table, &self.names.links, &mut change)?,
+            true => forwarding::plan(table, &link_prefix(self.node), &mut change)?,
             false => Vec::new(),
         };
         table.update(layout, &change)?;
@@ -382,8 +355,14 @@ fn by_port(entries: impl Iterator<Item = (u16, SocketAddrV4)>) -> BTreeMap<Key, 
     entries.map(|(port, to)| (key([&port.to_be_bytes()]), data(to))).collect()
 }
 
-fn socket(protocol: isize) -> Result<Socket, Error> {
-    Socket::open(protocol).map_err(Error::step("access the kernel's network interfaces"))
+/// Prefix of the names of a node's links to containers. The address's offset in the subnet follows, in four digits: that makes 15
+/// bytes, the kernel's maximum.
+fn link_prefix(node: u64) -> String {
+    format!("cv{:08x}x", node as u32)
+}
+
+fn host_socket() -> Result<Socket, Error> {
+    Socket::open(NETLINK_ROUTE).map_err(Error::step("access the kernel's network interfaces"))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const NODE: u64 = 0x1234_5678_9abc_def0;
 /// Move the calling thread to a simulated host.
 pub(super) fn host() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
-    links::loopback(&mut socket(NETLINK_ROUTE).unwrap()).unwrap();
+    links::loopback(&mut host_socket().unwrap()).unwrap();
 }
 
 pub(super) fn tables() -> usize {
@@ -33,7 +33,7 @@ pub(super) fn tables() -> usize {
 }
 
 pub(super) fn links() -> Vec<String> {
-    let mut names = links::names(&mut socket(NETLINK_ROUTE).unwrap()).unwrap();
+    let mut names = links::names(&mut host_socket().unwrap()).unwrap();
     // Some kernels create tunnels in every namespace.
     names.retain(|name| name.starts_with("cv"));
     names

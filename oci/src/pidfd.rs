@@ -3,17 +3,16 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use serde::{Deserialize, Serialize};
+
+use crate::os::{done, owned};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
 pub fn open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: a plain system call; the descriptor it returns is new and ours.
-    unsafe {
-        let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0);
-        if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(OwnedFd::from_raw_fd(fd as i32)) }
-    }
+    unsafe { owned(libc::syscall(libc::SYS_pidfd_open, pid, 0)) }
 }
 
 /// Free the memory of a killed process at once. The process would do so itself, but only when it gets the CPU, and a
@@ -21,18 +20,22 @@ pub fn open(pid: i32) -> io::Result<OwnedFd> {
 /// free.
 pub(crate) fn release_memory(process: &OwnedFd) -> io::Result<()> {
     // SAFETY: a plain system call.
-    let freed = unsafe { libc::syscall(libc::SYS_process_mrelease, process.as_raw_fd(), 0) };
-    if freed < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    done(unsafe { libc::syscall(libc::SYS_process_mrelease, process.as_raw_fd(), 0) })
 }
 
 /// Send `signal` to the process; `ESRCH` when it has ended.
 pub fn signal(process: &OwnedFd, signal: i32) -> io::Result<()> {
+    let none = std::ptr::null::<libc::siginfo_t>();
     // SAFETY: a plain system call without siginfo.
-    let sent = unsafe {
-        let none = std::ptr::null::<libc::siginfo_t>();
-        libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0)
-    };
-    if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    done(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0) })
+}
+
+/// `None` instead of the error for a process that has ended.
+pub(crate) fn if_alive<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 /// A process, identified by pid and start time: a later process with the same pid is another one.
@@ -47,12 +50,8 @@ pub struct Process {
 impl Process {
     /// Open a pidfd; `None` if the process has ended. Never refers to a later process with the same pid.
     pub fn open_pidfd(&self) -> io::Result<Option<OwnedFd>> {
-        match open(self.pid) {
-            // Checked again now that the pidfd is open: the pid may have been reused before.
-            Ok(held) => Ok(self.exists().then_some(held)),
-            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
-            Err(error) => Err(error),
-        }
+        // Checked again now that the pidfd is open: the pid may have been reused before.
+        Ok(if_alive(open(self.pid))?.filter(|_| self.exists()))
     }
 
     /// The process that has this pid now; `None` if there is none.

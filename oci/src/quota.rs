@@ -11,9 +11,9 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::bundle::Bundle;
+use crate::os::{done, now_ms};
 
 /// The quotas of one file system.
 #[derive(Debug)]
@@ -70,8 +70,7 @@ impl Quotas {
         quotactl(&on, GET_STATE, 0, (&raw mut state).cast()).ok()?;
         // Start at a number derived from the time, so that an earlier agent's projects, or what is left of them, are
         // not reused.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let next = AtomicU32::new((now * PROJECTS_PER_SECOND) as u32);
+        let next = AtomicU32::new((now_ms() / 1000 * PROJECTS_PER_SECOND) as u32);
         (state.flags & ENFORCED != 0).then_some(Quotas { fs: on, next })
     }
 
@@ -106,10 +105,10 @@ fn set_project(dir: &File, project: u32) -> io::Result<()> {
     let mut attributes = Attributes::default();
     // SAFETY: the structure matches the kernel's, and outlives both calls.
     unsafe {
-        check_errno(libc::ioctl(dir.as_raw_fd(), GET_ATTRIBUTES, &raw mut attributes).into())?;
+        done(libc::ioctl(dir.as_raw_fd(), GET_ATTRIBUTES, &raw mut attributes))?;
         attributes.project = project;
         attributes.flags |= INHERIT;
-        check_errno(libc::ioctl(dir.as_raw_fd(), SET_ATTRIBUTES, &raw const attributes).into())
+        done(libc::ioctl(dir.as_raw_fd(), SET_ATTRIBUTES, &raw const attributes))
     }
 }
 
@@ -117,11 +116,7 @@ fn set_project(dir: &File, project: u32) -> io::Result<()> {
 fn quotactl(on: &File, command: u32, id: u32, about: *mut libc::c_void) -> io::Result<()> {
     let command = command << 8 | PROJECTS;
     // SAFETY: `about` points at what the command takes.
-    check_errno(unsafe { libc::syscall(libc::SYS_quotactl_fd, on.as_raw_fd(), command, id, about) })
-}
-
-fn check_errno(returned: libc::c_long) -> io::Result<()> {
-    if returned < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    done(unsafe { libc::syscall(libc::SYS_quotactl_fd, on.as_raw_fd(), command, id, about) })
 }
 
 #[cfg(test)]

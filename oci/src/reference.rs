@@ -71,10 +71,7 @@ impl Reference {
 
     /// The name without the registry: `team/web`.
     pub fn repository(&self) -> &str {
-        match self.registry() {
-            Some(host) => self.name.get(host.len() + 1..).unwrap_or_default(),
-            None => &self.name,
-        }
+        self.name.split_once('/').filter(|(host, _)| is_registry(host)).map_or(&self.name, |(_, rest)| rest)
     }
 
     /// The same name with a digest.
@@ -106,32 +103,22 @@ impl FromStr for Reference {
         if text.is_empty() {
             return Err(ParseError::Empty);
         }
-        let (rest, digest) = match text.split_once('@') {
-            None => (text, None),
-            Some((rest, digest)) => {
-                let digest =
-                    digest.parse().map_err(|source| ParseError::Digest { text: text.into(), source })?;
-                (rest, Some(digest))
-            }
-        };
+        let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
+        let digest = digest.map(Digest::from_str).transpose();
+        let digest = digest.map_err(|source| ParseError::Digest { text: text.into(), source })?;
         // A colon before the last slash precedes a port.
         let (name, tag) = match rest.rsplit_once(':') {
             Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
             _ => (rest, None),
         };
         // Docker's default registry is omitted, so that both spellings are equal.
-        let name = ["docker.io/library/", "docker.io/"]
-            .iter()
-            .find_map(|hub| name.strip_prefix(hub))
-            .unwrap_or(name);
+        let name =
+            name.strip_prefix("docker.io/library/").or(name.strip_prefix("docker.io/")).unwrap_or(name);
         check_name(text, name)?;
         if let Some(tag) = tag.filter(|tag| !is_tag(tag)) {
             return Err(ParseError::Tag { text: text.into(), tag: tag.into() });
         }
-        let tag = match tag {
-            None if digest.is_none() => Some(DEFAULT_TAG.to_owned()),
-            tag => tag.map(str::to_owned),
-        };
+        let tag = tag.or(digest.is_none().then_some(DEFAULT_TAG)).map(str::to_owned);
         Ok(Self { name: name.into(), tag, digest })
     }
 }
@@ -162,35 +149,17 @@ fn is_registry(first: &str) -> bool {
 
 fn is_host(host: &str) -> bool {
     let (host, port) = host.split_once(':').map_or((host, None), |(host, port)| (host, Some(port)));
-    let label = |label: &str| {
-        let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        edge(label.chars().next())
-            && edge(label.chars().last())
-            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-    };
+    let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
+    let label = |text: &str| !text.is_empty() && text.trim_matches('-') == text && text.chars().all(allowed);
     host.split('.').all(label) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
 fn is_component(component: &str) -> bool {
     let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let mut rest = component;
-    loop {
-        let word = rest.find(|c| !alphanumeric(c)).unwrap_or(rest.len());
-        if word == 0 {
-            return false;
-        }
-        rest = &rest[word..];
-        if rest.is_empty() {
-            return true;
-        }
-        let separator = rest.find(alphanumeric).unwrap_or(rest.len());
-        let known =
-            matches!(&rest[..separator], "." | "_" | "__") || rest[..separator].chars().all(|c| c == '-');
-        if !known {
-            return false;
-        }
-        rest = &rest[separator..];
-    }
+    let is_separator = |text: &str| matches!(text, "." | "_" | "__") || text.chars().all(|c| c == '-');
+    component.starts_with(alphanumeric)
+        && component.ends_with(alphanumeric)
+        && component.split(alphanumeric).all(is_separator)
 }
 
 fn is_tag(tag: &str) -> bool {

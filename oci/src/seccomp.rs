@@ -115,20 +115,20 @@ fn profile_on(processor: &Processor, granted: &[Capability]) -> Result<LinuxSecc
     }
     if !opened.contains("clone") {
         let all_new: u64 = CLONE_NEW.iter().sum();
-        rules.push(allow_if("clone", masked(0, all_new, 0)?)?);
+        rules.push(only_if(allow("clone")?, masked(all_new, 0)?));
         for flag in CLONE_NEW {
-            rules.push(refuse_if("clone", masked(0, flag, flag)?)?);
+            rules.push(only_if(refuse("clone")?, masked(flag, flag)?));
         }
     }
     for domain in PERSONALITIES {
-        rules.push(allow_if("personality", compare(0, LinuxSeccompOperator::ScmpCmpEq, domain)?)?);
+        rules.push(only_if(allow("personality")?, compare(LinuxSeccompOperator::ScmpCmpEq, domain)?));
     }
     if !opened.contains("socket") {
         // Not "all but these": the filter compares 64 bits, of which the kernel ignores the upper half.
-        rules.push(allow_if("socket", compare(0, LinuxSeccompOperator::ScmpCmpLt, AF_ALG)?)?);
+        rules.push(only_if(allow("socket")?, compare(LinuxSeccompOperator::ScmpCmpLt, AF_ALG)?));
         for family in AF_ALG..AF_MAX {
-            let rule = if [AF_ALG, AF_VSOCK].contains(&family) { refuse_if } else { allow_if };
-            rules.push(rule("socket", compare(0, LinuxSeccompOperator::ScmpCmpEq, family)?)?);
+            let rule = if [AF_ALG, AF_VSOCK].contains(&family) { refuse } else { allow };
+            rules.push(only_if(rule("socket")?, compare(LinuxSeccompOperator::ScmpCmpEq, family)?));
         }
     }
     LinuxSeccompBuilder::default()
@@ -152,27 +152,21 @@ fn refuse(list: &str) -> Result<LinuxSyscall, OciSpecError> {
     rule.errno_ret(libc::EPERM as u32).build()
 }
 
-fn allow_if(name: &str, when: LinuxSeccompArg) -> Result<LinuxSyscall, OciSpecError> {
-    let mut rule = allow(name)?;
-    rule.set_args(Some(vec![when]));
-    Ok(rule)
+fn only_if(mut rule: LinuxSyscall, condition: LinuxSeccompArg) -> LinuxSyscall {
+    rule.set_args(Some(vec![condition]));
+    rule
 }
 
-fn refuse_if(name: &str, when: LinuxSeccompArg) -> Result<LinuxSyscall, OciSpecError> {
-    let mut rule = refuse(name)?;
-    rule.set_args(Some(vec![when]));
-    Ok(rule)
-}
-
-fn compare(index: usize, op: LinuxSeccompOperator, value: u64) -> Result<LinuxSeccompArg, OciSpecError> {
-    LinuxSeccompArgBuilder::default().index(index).op(op).value(value).build()
+/// A condition on the first argument.
+fn compare(op: LinuxSeccompOperator, value: u64) -> Result<LinuxSeccompArg, OciSpecError> {
+    LinuxSeccompArgBuilder::default().index(0_usize).op(op).value(value).build()
 }
 
 /// The condition `argument & mask == value`. libcontainer 0.7 expects the mask in `valueTwo`, where runc and Docker
 /// expect the value. Interpreted by those, this rule allows less, not more.
-fn masked(index: usize, mask: u64, value: u64) -> Result<LinuxSeccompArg, OciSpecError> {
+fn masked(mask: u64, value: u64) -> Result<LinuxSeccompArg, OciSpecError> {
     let op = LinuxSeccompOperator::ScmpCmpMaskedEq;
-    LinuxSeccompArgBuilder::default().index(index).op(op).value(value).value_two(mask).build()
+    LinuxSeccompArgBuilder::default().index(0_usize).op(op).value(value).value_two(mask).build()
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
-    Capability, LinuxBuilder, LinuxCapabilitiesBuilder, LinuxIdMappingBuilder, LinuxNamespaceBuilder,
-    LinuxNamespaceType, Mount, MountBuilder, PosixRlimit, PosixRlimitBuilder, PosixRlimitType,
-    ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
+    Capability, LinuxBuilder, LinuxCapabilitiesBuilder, LinuxIdMappingBuilder, LinuxNamespace,
+    LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, PosixRlimit, PosixRlimitBuilder,
+    PosixRlimitType, ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
 };
 
 use crate::bundle::{Bind, IdMap, bind_source};
@@ -123,16 +123,11 @@ pub struct HostFeatures {
 impl HostFeatures {
     /// Detect the features of this machine.
     pub fn detect() -> HostFeatures {
-        const CAP_SYS_RESOURCE: u32 = 24;
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let effective = status
-            .lines()
-            .find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
-        let here = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+        let sys_resource = caps::has_cap(None, caps::CapSet::Effective, caps::Capability::CAP_SYS_RESOURCE);
         let nofile = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
         HostFeatures {
-            sys_resource: effective.is_some_and(|caps| caps & (1 << CAP_SYS_RESOURCE) != 0),
-            cgroup2: here,
+            sys_resource: sys_resource.unwrap_or(false),
+            cgroup2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             nofile: nofile.map_or(1024, |(_, hard)| hard),
         }
     }
@@ -179,12 +174,9 @@ pub fn build_without_seccomp(input: &SpecInput, host: &HostFeatures) -> Result<S
         LinuxNamespaceType::Uts,
         LinuxNamespaceType::Cgroup,
     ];
-    if input.idmap.is_some() {
-        namespaces.push(LinuxNamespaceType::User);
-    }
-    let namespaces: Result<Vec<_>, _> =
-        namespaces.into_iter().map(|kind| LinuxNamespaceBuilder::default().typ(kind).build()).collect();
-    let mut namespaces = namespaces?;
+    namespaces.extend(input.idmap.map(|_| LinuxNamespaceType::User));
+    let namespaces = namespaces.into_iter().map(|kind| LinuxNamespaceBuilder::default().typ(kind).build());
+    let mut namespaces = namespaces.collect::<Result<Vec<_>, _>>()?;
     if let Some(path) = &input.network {
         let network = LinuxNamespaceBuilder::default().typ(LinuxNamespaceType::Network).path(path);
         namespaces.push(network.build()?);
@@ -213,6 +205,12 @@ pub fn build_without_seccomp(input: &SpecInput, host: &HostFeatures) -> Result<S
     Ok(spec)
 }
 
+/// Remove a namespace from a spec, so that libcontainer does not handle it.
+pub(crate) fn take_namespace(spec: &mut Spec, which: fn(&LinuxNamespace) -> bool) -> Option<LinuxNamespace> {
+    let namespaces = spec.linux_mut().as_mut()?.namespaces_mut().as_mut()?;
+    namespaces.iter().position(which).map(|at| namespaces.remove(at))
+}
+
 /// The last value of each name, in the order of first appearance.
 pub(crate) fn environment(given: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_string();
@@ -232,51 +230,40 @@ fn nofile(host: &HostFeatures) -> Result<PosixRlimit, OciSpecError> {
 }
 
 fn mounts(input: &SpecInput, host: &HostFeatures) -> Result<Vec<Mount>, OciSpecError> {
-    let mount = |kind: &str, source: &Path, target: &Path, options: &[&str]| {
+    let mount = |kind: &str, source: &Path, target: &Path, options: &str| {
         MountBuilder::default()
             .typ(kind)
             .source(source)
             .destination(target)
-            .options(options.iter().map(|o| o.to_string()).collect::<Vec<_>>())
+            .options(options.split(',').map(String::from).collect::<Vec<_>>())
             .build()
     };
     let fs =
-        |kind: &str, target: &str, options: &[&str]| mount(kind, Path::new(kind), Path::new(target), options);
-    let safe = ["nosuid", "noexec", "nodev"];
+        |kind: &str, target: &str, options: &str| mount(kind, Path::new(kind), Path::new(target), options);
     let mut mounts = vec![
-        fs("proc", "/proc", &safe)?,
-        fs("tmpfs", "/dev", &["nosuid", "strictatime", "mode=755", "size=65536k"])?,
-        fs(
-            "devpts",
-            "/dev/pts",
-            &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
-        )?,
-        fs("mqueue", "/dev/mqueue", &safe)?,
-        fs("tmpfs", "/dev/shm", &["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"])?,
+        fs("proc", "/proc", "nosuid,noexec,nodev")?,
+        fs("tmpfs", "/dev", "nosuid,strictatime,mode=755,size=65536k")?,
+        fs("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5")?,
+        fs("mqueue", "/dev/mqueue", "nosuid,noexec,nodev")?,
+        fs("tmpfs", "/dev/shm", "nosuid,noexec,nodev,mode=1777,size=65536k")?,
         // A bind mount, not a new sysfs: in a user namespace only the owner of the network namespace may mount one.
         // The shim has removed the mounts below the host's.
-        mount(
-            "bind",
-            Path::new("/sys"),
-            Path::new("/sys"),
-            &["rbind", "rro", "ro", "nosuid", "noexec", "nodev"],
-        )?,
+        mount("bind", Path::new("/sys"), Path::new("/sys"), "rbind,rro,ro,nosuid,noexec,nodev")?,
     ];
     if host.cgroup2 {
-        mounts.push(fs("cgroup2", "/sys/fs/cgroup", &["ro", "nosuid", "noexec", "nodev"])?);
+        mounts.push(fs("cgroup2", "/sys/fs/cgroup", "ro,nosuid,noexec,nodev")?);
     }
     for (source, target) in &input.etc {
-        mounts.push(mount("bind", source, target, &["bind", "ro", "nosuid", "noexec", "nodev"])?);
+        mounts.push(mount("bind", source, target, "bind,ro,nosuid,noexec,nodev")?);
     }
     let mut more = Vec::new();
     for Tmpfs { target, bytes } in &input.tmpfs {
-        let (options, source) = (format!("mode=1777,size={bytes}"), Path::new("tmpfs"));
-        let options: Vec<&str> = ["nosuid", "nodev"].into_iter().chain(options.split(',')).collect();
-        more.push(mount("tmpfs", source, target, &options)?);
+        let options = format!("nosuid,nodev,mode=1777,size={bytes}");
+        more.push(mount("tmpfs", Path::new("tmpfs"), target, &options)?);
     }
     for (n, bind) in input.binds.iter().enumerate() {
         // The shim has already applied the mount's restrictions.
-        more.push(mount("bind", &bind_source(n), &bind.target, &["rbind"])?);
+        more.push(mount("bind", &bind_source(n), &bind.target, "rbind")?);
     }
     // A mount below another one must come after it.
     more.sort_by_key(|mount| mount.destination().components().count());

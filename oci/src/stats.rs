@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::cgroup::{Band, Placement, Tree, UNIFIED, read_keyed, read_number, read_record};
+use crate::cgroup::{self, Band, Placement, Tree, UNIFIED, read_keyed, read_number, read_record};
 
 /// Totals since the start; `None` if the host does not provide them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,23 +22,19 @@ impl Counters {
     /// `dir` gives the directory in a hierarchy, if there is one.
     fn read(dir: impl Fn(&str) -> Option<PathBuf>) -> Counters {
         let v2 = dir(UNIFIED);
-        let throttled_us = match (dir("cpu"), &v2) {
-            (Some(dir), _) => read_keyed(&dir.join("cpu.stat"), "throttled_time").map(|ns| ns / 1000),
-            (None, Some(dir)) => read_keyed(&dir.join("cpu.stat"), "throttled_usec"),
-            (None, None) => None,
+        let v2_file = |name| v2.as_ref().map(|dir| dir.join(name));
+        let throttled_us = match dir("cpu") {
+            Some(dir) => read_keyed(&dir.join("cpu.stat"), "throttled_time").map(|ns| ns / 1000),
+            None => v2_file("cpu.stat").and_then(|file| read_keyed(&file, "throttled_usec")),
         };
-        let memory_peak = match (dir("memory"), &v2) {
-            (Some(dir), _) => read_number(&dir.join("memory.max_usage_in_bytes")),
-            (None, Some(dir)) => read_number(&dir.join("memory.peak")),
-            (None, None) => None,
+        let peak = dir("memory").map(|dir| dir.join("memory.max_usage_in_bytes"));
+        let memory_peak = peak.or_else(|| v2_file("memory.peak")).and_then(|file| read_number(&file));
+        let io_bytes = match dir("blkio") {
+            Some(dir) => totals(&dir.join("blkio.throttle.io_service_bytes"), "Total"),
+            None => v2_file("io.stat").and_then(|file| transferred(&file)),
         };
-        let io_bytes = match (dir("blkio"), &v2) {
-            (Some(dir), _) => totals(&dir.join("blkio.throttle.io_service_bytes"), "Total"),
-            (None, Some(dir)) => transferred(&dir.join("io.stat")),
-            (None, None) => None,
-        };
-        let waited_us = ["cpu", "memory", "io"].map(|what| stalled(v2.as_deref()?, what));
-        Counters { throttled_us, memory_peak, io_bytes, stalled_us: waited_us }
+        let stalled_us = ["cpu", "memory", "io"].map(|what| stalled(v2.as_deref()?, what));
+        Counters { throttled_us, memory_peak, io_bytes, stalled_us }
     }
 }
 
@@ -53,31 +49,27 @@ impl Tree {
 
 /// The total in a PSI file, in microseconds.
 fn stalled(dir: &Path, what: &str) -> Option<u64> {
-    let text = read_record(&dir.join(format!("{what}.pressure")))?;
-    let some = text.lines().find(|line| line.starts_with("some "))?;
-    some.rsplit_once("total=")?.1.trim().parse().ok()
+    cgroup::stalled(&read_record(&dir.join(format!("{what}.pressure")))?)
 }
 
 impl Placement {
     /// Total CPU time in microseconds. Reads a single file, so it is cheap enough for frequent sampling. `None` where
     /// the host does not provide it, and once the cgroups are removed.
     pub fn cpu_us(&self) -> Option<u64> {
-        match (self.trees.get("cpuacct"), self.trees.get(UNIFIED)) {
-            (Some(tree), _) => read_number(&self.in_tree(tree).join("cpuacct.usage")).map(|ns| ns / 1000),
+        match self.dir("cpuacct") {
+            Some(dir) => read_number(&dir.join("cpuacct.usage")).map(|ns| ns / 1000),
             // This file exists without the controller too.
-            (None, Some(tree)) => read_keyed(&self.in_tree(tree).join("cpu.stat"), "usage_usec"),
-            (None, None) => None,
+            None => read_keyed(&self.dir(UNIFIED)?.join("cpu.stat"), "usage_usec"),
         }
     }
 
     /// Memory usage without inactive page cache, in bytes, from two files; `memory.stat` is the more expensive one. Includes tmpfs.
     /// If only `memory.stat` cannot be read, page cache is included. `None` as for [`Placement::cpu_us`].
     pub fn memory_working_set(&self) -> Option<u64> {
-        let (tree, usage, inactive) = match (self.trees.get("memory"), self.trees.get(UNIFIED)) {
-            (Some(tree), _) => (tree, "memory.usage_in_bytes", "total_inactive_file"),
-            (None, tree) => (tree?, "memory.current", "inactive_file"),
+        let (dir, usage, inactive) = match self.dir("memory") {
+            Some(dir) => (dir, "memory.usage_in_bytes", "total_inactive_file"),
+            None => (self.dir(UNIFIED)?, "memory.current", "inactive_file"),
         };
-        let dir = self.in_tree(tree);
         let used = read_number(&dir.join(usage))?;
         let inactive = read_keyed(&dir.join("memory.stat"), inactive).unwrap_or(0);
         // The files are not read at the same time, so that the cache may be slightly larger than the usage; much
@@ -92,13 +84,13 @@ impl Placement {
 
     /// Totals besides CPU time and the present memory. Reads up to six files.
     pub fn counters(&self) -> Counters {
-        Counters::read(|hierarchy| self.trees.get(hierarchy).map(|tree| self.in_tree(tree)))
+        Counters::read(|hierarchy| self.dir(hierarchy))
     }
 
     /// Total time for which some process of the run waited for `what` ("cpu", "memory" or "io"), in microseconds;
     /// `None` without PSI.
     pub fn stalled_us(&self, what: &str) -> Option<u64> {
-        stalled(&self.in_tree(self.trees.get(UNIFIED)?), what)
+        stalled(&self.dir(UNIFIED)?, what)
     }
 }
 

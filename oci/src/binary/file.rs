@@ -1,13 +1,13 @@
 //! Builds an image from a user's static executable: `file:///path`.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::{Binary, build};
-use crate::content::{self, Record, Store, now_ms};
+use super::{Binary, Executable, build};
+use crate::content::{self, Record, Store};
 use crate::layout::LoadedImage;
 use crate::processor::{ARCHITECTURE, THIS, elf_machine_names};
 use crate::reference::Reference;
@@ -56,22 +56,14 @@ pub fn image_from_file(store: &Store, path: &Path) -> Result<LoadedImage, Error>
     let name = path.file_name().and_then(|name| name.to_str()).filter(|name| name.len() <= MAX_NAME_BYTES);
     let name = name.ok_or_else(|| Error::NotAFile { path: path.to_owned(), found: "of no usable name" })?;
     let mut lease = store.lease();
-    let made = build(store, &mut lease, &exe, meta.len(), &Binary { exe: path, name, cmd: &[] })?;
+    let exe = Executable { binary: &Binary { exe: path, name, cmd: &[] }, file: exe, len: meta.len() };
+    let made = build(store, &mut lease, &exe)?;
     let reference = reference(name, &made.digest.hex());
     let root = File::open(store.root()).map_err(failed)?;
-    // SAFETY: a plain system call on an open descriptor.
-    if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
-        return Err(failed(io::Error::last_os_error()));
-    }
+    nix::unistd::syncfs(root.as_raw_fd()).map_err(|errno| failed(errno.into()))?;
     // Keep the time of the first build: building it again changes nothing.
     if store.record(&reference).is_none_or(|record| record.digest != made.digest || record.made.is_some()) {
-        store.write_record(&Record {
-            reference: reference.clone(),
-            digest: made.digest,
-            variants: None,
-            set_ms: now_ms(),
-            made: None,
-        })?;
+        store.write_record(&Record::new(&reference, made.digest))?;
     }
     Ok(LoadedImage { reference, digest: made.digest, size: made.size })
 }
@@ -81,11 +73,7 @@ const MAX_NAME_BYTES: usize = 100;
 
 /// A name for the image: references allow fewer characters than file names.
 fn reference(name: &str, hex: &str) -> Reference {
-    let plain = |c: char| match c.to_ascii_lowercase() {
-        c if c.is_ascii_lowercase() || c.is_ascii_digit() => c,
-        _ => '-',
-    };
-    let name: String = name.chars().map(plain).collect();
+    let name = name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let name = name.trim_matches('-');
     let name = if name.is_empty() { "binary" } else { name };
     Reference::built_here(name, &hex[..12])
@@ -103,18 +91,12 @@ const MAX_PATH_BYTES: u64 = 4096;
 /// Check the ELF header (System V ABI, chapter 4) and the program headers.
 fn check(exe: &File, path: &Path) -> Result<(), Error> {
     let (io, path) = (|source| Error::Io { path: path.to_owned(), source }, path.to_owned());
-    let mut header = [0; 64];
-    let mut read = 0;
-    while read < header.len() {
-        match exe.read_at(&mut header[read..], read as u64).map_err(io)? {
-            0 => break,
-            n => read += n,
-        }
-    }
+    let mut header = Vec::new();
+    exe.take(64).read_to_end(&mut header).map_err(io)?;
     if header.starts_with(b"#!") {
         return Err(Error::Script { path });
     }
-    if read < header.len() || !header.starts_with(b"\x7fELF") {
+    if header.len() < 64 || !header.starts_with(b"\x7fELF") {
         return Err(Error::NotElf { path });
     }
     // Little-endian, as this machine. A big-endian file is for another machine anyway.

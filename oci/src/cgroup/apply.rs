@@ -1,8 +1,8 @@
 //! Writes limits and weights to the files of cgroup v1 and v2.
 
 use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::io::{self, Write as _};
+use std::path::Path;
 
 use super::{Error, Hierarchy, Limits, Placement, read_number};
 
@@ -88,18 +88,13 @@ pub(super) fn set_cpu_quota(hierarchy: &Hierarchy, milli: Option<u64>) -> Result
 /// Make v1 behave as v2: a cgroup below is not swapped out because of a limit above it. Its usage would be hidden
 /// otherwise, and it would wait for the disk where another cgroup should free memory.
 pub(super) fn disable_swap(dir: &Path) -> Result<(), Error> {
-    let swappiness = dir.join("memory.swappiness");
-    if swappiness.exists() { write(&swappiness, "0") } else { Ok(()) }
+    write_if_exists(&dir.join("memory.swappiness"), "0")
 }
 
 /// Protect the memory of `home` from reclaim as long as the bands below production have some. v2 only.
 pub(super) fn set_memory_low(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Error> {
-    match hierarchy {
-        Hierarchy::V2(dir) if dir.join("memory.low").exists() => {
-            write(&dir.join("memory.low"), &or_max(bytes))
-        }
-        Hierarchy::V1(_) | Hierarchy::V2(_) => Ok(()),
-    }
+    let Hierarchy::V2(dir) = hierarchy else { return Ok(()) };
+    write_if_exists(&dir.join("memory.low"), &or_max(bytes))
 }
 
 fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Error> {
@@ -113,10 +108,7 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
             }
             // The setting is inherited from the preemptible bands, where the OOM killer is disabled. With it, a task
             // at its own limit would hang for ever.
-            let oom = dir.join("memory.oom_control");
-            if oom.exists() {
-                write(&oom, "0")?;
-            }
+            write_if_exists(&dir.join("memory.oom_control"), "0")?;
             let text = bytes.map_or("-1".to_string(), |b| b.to_string());
             // Missing when the kernel does not account swap: then there is none to forbid.
             let swap_counts = with_swap.exists();
@@ -133,14 +125,8 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
         }
         Hierarchy::V2(dir) => {
             // Kill the whole container, not one of its processes. Since Linux 4.19.
-            let together = dir.join("memory.oom.group");
-            if together.exists() {
-                write(&together, "1")?;
-            }
-            let no_swap = dir.join("memory.swap.max");
-            if no_swap.exists() {
-                write(&no_swap, if bytes.is_some() { "0" } else { "max" })?;
-            }
+            write_if_exists(&dir.join("memory.oom.group"), "1")?;
+            write_if_exists(&dir.join("memory.swap.max"), if bytes.is_some() { "0" } else { "max" })?;
             if let Some(limit) = bytes {
                 reclaim_to(dir, limit)?;
             }
@@ -184,10 +170,12 @@ pub(super) fn or_max(value: Option<u64>) -> String {
 
 /// Exactly one write(2): the kernel takes each as one command.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), Error> {
-    let write = || -> io::Result<()> {
-        use std::io::Write as _;
-        // Never created: in a directory that is no cgroup this must fail.
-        fs::File::options().write(true).open(path)?.write_all(text.as_bytes())
-    };
-    write().map_err(|source| Error::Io { op: "write", path: PathBuf::from(path), source })
+    // Never created: in a directory that is no cgroup this must fail.
+    let file = fs::File::options().write(true).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(Error::io("write", path))
+}
+
+/// For a setting that not every kernel or cgroup has.
+pub(super) fn write_if_exists(path: &Path, text: &str) -> Result<(), Error> {
+    if path.exists() { write(path, text) } else { Ok(()) }
 }

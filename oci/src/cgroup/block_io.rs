@@ -83,8 +83,7 @@ impl Placement {
     /// Set the limits. Writes nothing for a run without a disk, which never had limits.
     pub(super) fn limit_io(&self, io: &IoLimits) -> Result<(), Error> {
         let Some(disk) = io.disk else { return Ok(()) };
-        if let Some(tree) = self.trees.get(BLKIO) {
-            let dir = self.in_tree(tree);
+        if let Some(dir) = self.dir(BLKIO) {
             for (file, most) in [("bps", io.bandwidth), ("iops", io.iops)] {
                 for way in ["read", "write"] {
                     // 0 is no limit.

@@ -15,17 +15,11 @@ impl Placement {
     pub fn change_limits(&self, from: &Limits, to: &Limits) -> Result<(), Error> {
         self.create()?;
         self.join_new_cgroups()?;
-        let changed = self.apply(to);
-        if changed.is_err() {
-            // These limits were in force until now, so they fit.
-            let _ = self.apply(from);
-        }
-        changed.map_err(|error| match error {
-            Error::MemoryTooSmall { limit, .. } => {
-                Error::MemoryInUse { limit, used: self.memory_in_use().unwrap_or(limit) }
-            }
-            other => other,
-        })
+        let Err(error) = self.apply(to) else { return Ok(()) };
+        // These limits were in force until now, so they fit.
+        let _ = self.apply(from);
+        let Error::MemoryTooSmall { limit, .. } = error else { return Err(error) };
+        Err(Error::MemoryInUse { limit, used: self.memory_in_use().unwrap_or(limit) })
     }
 
     /// Set a CPU quota below the run's limit, or restore the limit. The weight does not change.
@@ -43,14 +37,12 @@ impl Placement {
 
     /// Move all processes to the block IO cgroup, which may be newer than they are.
     fn join_new_cgroups(&self) -> Result<(), Error> {
-        let Some(tree) = self.trees.get(BLKIO) else { return Ok(()) };
-        let dir = self.in_tree(tree);
+        let Some(dir) = self.dir(BLKIO) else { return Ok(()) };
         let procs = dir.join("cgroup.procs");
         // Children start in the cgroup of their parent: each round finds those of processes that were not moved yet.
         for _ in 0..100 {
             let here = pids_in(&dir);
-            let mut outside = self.processes();
-            outside.retain(|pid| !here.contains(pid));
+            let outside = &self.processes() - &here;
             if outside.is_empty() {
                 break;
             }

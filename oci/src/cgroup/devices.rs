@@ -8,8 +8,8 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
-use super::Error;
 use super::apply::write;
+use super::{DEVICES, Error, UNIFIED};
 
 /// A device number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,19 @@ const ALLOWED: [Device; 9] = [
     char(136, None),
 ];
 
+type Restrict = fn(&Path, &[Device]) -> Result<(), Error>;
+
+/// Call `apply` with each hierarchy and its mechanism: the v1 controller, and a program in the unified hierarchy. One that works
+/// is enough. `apply` returns `None` for a hierarchy that is missing.
+pub(super) fn by_any_mechanism(
+    apply: impl Fn(&str, Restrict) -> Option<Result<(), Error>>,
+) -> Result<(), Error> {
+    let done: Vec<_> = apply(DEVICES, restrict_v1).into_iter().chain(apply(UNIFIED, restrict_v2)).collect();
+    if done.iter().any(Result::is_ok) { Ok(()) } else { done.into_iter().collect() }
+}
+
 /// Restrict a cgroup of the v1 `devices` hierarchy to the default devices and `more`.
-pub(super) fn restrict_v1(dir: &Path, more: &[Device]) -> Result<(), Error> {
+fn restrict_v1(dir: &Path, more: &[Device]) -> Result<(), Error> {
     // A cgroup with children cannot be reset (`a`). That is so after a restart of the agent, and the list is still
     // ours.
     let list = fs::read_to_string(dir.join("devices.list")).unwrap_or_default();
@@ -66,7 +77,7 @@ pub(super) fn restrict_v1(dir: &Path, more: &[Device]) -> Result<(), Error> {
 }
 
 /// Restrict a cgroup of the unified hierarchy, with or without controllers. Replaces an earlier program.
-pub(super) fn restrict_v2(dir: &Path, more: &[Device]) -> Result<(), Error> {
+fn restrict_v2(dir: &Path, more: &[Device]) -> Result<(), Error> {
     let attach = || attach(&File::open(dir)?, &load(&program(more))?);
     attach().map_err(|source| Error::Io { op: "attach a device filter to", path: dir.into(), source })
 }
@@ -128,9 +139,6 @@ struct Load {
     instructions: u32,
     program: u64,
     licence: u64,
-    log_level: u32,
-    log_size: u32,
-    log: u64,
 }
 
 /// The first fields for BPF_PROG_ATTACH.
@@ -156,9 +164,6 @@ fn load(program: &[Insn]) -> io::Result<OwnedFd> {
         instructions: program.len() as u32,
         program: program.as_ptr() as u64,
         licence: c"Apache-2.0".as_ptr() as u64,
-        log_level: 0,
-        log_size: 0,
-        log: 0,
     };
     let fd = bpf(PROG_LOAD, &attributes)?;
     // SAFETY: the descriptor is new and has no other owner.

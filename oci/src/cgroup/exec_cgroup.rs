@@ -3,11 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::time::Duration;
 
-use super::{CgroupProcs, Error, Placement, UNIFIED, pids_in, remove_tree};
-use crate::pidfd;
+use super::{CgroupProcs, Error, KILL_TIMEOUT, Placement, UNIFIED, kill_in_rounds, pids_in, remove_tree};
 
 /// v1 hierarchies in which a new cgroup can be joined without further settings (a cpuset needs some).
 const V1_CONTROLLERS: [&str; 4] = ["pids", "freezer", "memory", "cpu"];
@@ -21,69 +20,39 @@ pub(crate) struct ExecCgroup(PathBuf);
 impl Placement {
     /// Create a cgroup `name` below the run's. The returned files lead to it, and in the other hierarchies to the
     /// run's own cgroups.
-    pub(crate) fn create_exec_cgroup(&self, name: &str) -> Result<(ExecCgroup, CgroupProcs), Error> {
-        let tree = [UNIFIED].iter().chain(&V1_CONTROLLERS).find_map(|key| self.trees.get(*key));
-        let mut dirs: BTreeSet<PathBuf> = self.dirs();
-        let cgroup = match tree {
-            Some(tree) => {
-                let run = self.in_tree(tree);
-                let dir = run.join(name);
-                // Not `create_dir_all`: if the container has just ended, its cgroup must not be created again.
-                fs::create_dir(&dir).map_err(|source| Error::Io { op: "make", path: dir.clone(), source })?;
-                dirs.remove(&run);
-                dirs.insert(dir.clone());
-                ExecCgroup(dir)
-            }
-            None => ExecCgroup(PathBuf::new()),
-        };
-        match CgroupProcs::open(&dirs, "cgroup.procs") {
-            Ok(procs) => Ok((cgroup, procs)),
-            Err(error) => {
-                let _ = cgroup.remove();
-                Err(error)
-            }
+    pub(crate) fn create_exec_cgroup(&self, name: &str) -> Result<(Option<ExecCgroup>, CgroupProcs), Error> {
+        let (mut dirs, mut cgroup) = (self.dirs(), None);
+        if let Some(run) = [UNIFIED].iter().chain(&V1_CONTROLLERS).find_map(|key| self.dir(key)) {
+            let dir = run.join(name);
+            // Not `create_dir_all`: if the container has just ended, its cgroup must not be created again.
+            fs::create_dir(&dir).map_err(Error::io("make", &dir))?;
+            dirs.remove(&run);
+            dirs.insert(dir.clone());
+            cgroup = Some(ExecCgroup(dir));
         }
+        let procs = CgroupProcs::open(&dirs, "cgroup.procs")
+            .inspect_err(|_| cgroup.iter().for_each(ExecCgroup::remove))?;
+        Ok((cgroup, procs))
     }
 }
 
 impl ExecCgroup {
-    /// Kill all processes in it, until none is left or `patience` is over.
-    pub(crate) fn kill(&self, patience: Duration) {
-        self.kill_in_rounds(patience, Duration::from_millis(1), |_| {
-            drop(fs::write(self.0.join("cgroup.kill"), "1"))
-        });
+    /// Kill all processes in it, until none is left or [`KILL_TIMEOUT`] is over.
+    pub(crate) fn kill(&self) {
+        let at_once = |_: &mut _| _ = fs::write(self.0.join("cgroup.kill"), "1");
+        let pause = Duration::from_millis(1);
+        kill_in_rounds(|| pids_in(&self.0), KILL_TIMEOUT, pause..=pause, at_once);
     }
 
     /// The same, but a process is killed only after it has reaped its children.
     pub(crate) fn kill_children_first(&self, patience: Duration) {
-        self.kill_in_rounds(patience, REAP_TIME, |pids| pids.retain(|pid| !has_children(*pid)));
-    }
-
-    /// `prepare` begins each round, and may leave processes for a later one.
-    fn kill_in_rounds(&self, patience: Duration, pause: Duration, prepare: impl Fn(&mut Vec<i32>)) {
-        if self.0 == Path::new("") {
-            return;
-        }
-        let deadline = Instant::now() + patience;
-        loop {
-            let mut left = pids_in(&self.0);
-            if left.is_empty() || Instant::now() > deadline {
-                return;
-            }
-            prepare(&mut left);
-            let held: Vec<_> = left.iter().filter_map(|&pid| Some((pid, pidfd::open(pid).ok()?))).collect();
-            // Listed again after the pidfd is open: this excludes another process that has reused the pid.
-            let still = pids_in(&self.0);
-            for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
-                let _ = pidfd::signal(fd, libc::SIGKILL);
-            }
-            std::thread::sleep(pause);
-        }
+        let without_parents = |pids: &mut BTreeSet<i32>| pids.retain(|pid| !has_children(*pid));
+        kill_in_rounds(|| pids_in(&self.0), patience, REAP_TIME..=REAP_TIME, without_parents);
     }
 
     /// Remove it; it must be empty. If that fails, it is removed together with the run.
-    pub(crate) fn remove(&self) -> Result<(), Error> {
-        if self.0 == Path::new("") { Ok(()) } else { remove_tree(&self.0) }
+    pub(crate) fn remove(&self) {
+        let _ = remove_tree(&self.0);
     }
 }
 

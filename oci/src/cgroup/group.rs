@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{MutexGuard, PoisonError};
 
-use super::{Band, Error, Placement, Tree, apply, tree::enable_controllers};
+use super::{Band, Error, Placement, Tree, UNIFIED, apply, tree::enable_controllers};
 
 const PREFIX: &str = "group-";
 
@@ -66,12 +66,8 @@ impl Tree {
         if !group.dirs().iter().any(|dir| dir.exists()) {
             return Ok(());
         }
-        if let Some(path) = group.unified() {
-            enable_controllers(&path).map_err(|source| Error::Io {
-                op: "enable controllers in",
-                path,
-                source,
-            })?;
+        if let Some(path) = group.dir(UNIFIED) {
+            enable_controllers(&path).map_err(Error::io("enable controllers in", &path))?;
         }
         // The protection of a run is limited by that of its parent.
         if let Some(memory) = group.controller_dir("memory").filter(|_| band.is_prod()) {

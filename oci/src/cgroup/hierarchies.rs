@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::UNIFIED;
+use crate::os::unescaped;
 
 /// The v1 controllers in use here. Others (cpuset, freezer …) are ignored: their cgroups would have to be created,
 /// joined and removed for nothing.
@@ -41,7 +42,7 @@ pub(super) fn hierarchies(mountinfo: &str, proc_cgroup: &str) -> BTreeMap<String
             let Some(cgroup) = own_cgroup(proc_cgroup, key) else { continue };
             // Inside a container only a part of the hierarchy may be mounted, and this process may be outside of it.
             let Ok(below) = Path::new(cgroup).strip_prefix(root) else { continue };
-            let mount = PathBuf::from(unescape(mount));
+            let mount = unescaped(mount);
             let own = if below.as_os_str().is_empty() { mount.clone() } else { mount.join(below) };
             found.entry(key.to_string()).or_insert(HierarchyMount { mount, own });
         }
@@ -57,9 +58,4 @@ fn own_cgroup<'a>(proc_cgroup: &'a str, key: &str) -> Option<&'a str> {
         let ours = if key == UNIFIED { id == "0" } else { controllers.split(',').any(|c| c == key) };
         ours.then_some(path)
     })
-}
-
-/// mountinfo writes space, tab, newline and backslash in octal.
-fn unescape(text: &str) -> String {
-    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }

@@ -2,11 +2,10 @@
 //! (`memory.stat`) are read only when it matters.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{Band, PREEMPTIBLE, Tree, UNIFIED, read_number};
+use super::{Band, PREEMPTIBLE, Tree, UNIFIED, field, read_number, reread, stalled};
 
 /// One sample, in bytes. Page cache that can be dropped at once counts as available, not as used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,9 +99,9 @@ impl UsageFiles {
 
     /// `None` when the file is gone or holds no number.
     fn get(&mut self, fresh: bool) -> Option<u64> {
-        let used = first_number(&read(self.usage.as_ref()?)?)?;
+        let used: u64 = reread(self.usage.as_ref()?)?.trim().parse().ok()?;
         if fresh {
-            let inactive = self.stat.as_ref().and_then(read).and_then(|text| field(&text, self.inactive));
+            let inactive = self.stat.as_ref().and_then(reread).and_then(|text| field(&text, self.inactive));
             self.dropped = inactive.unwrap_or(0);
         }
         Some(used.saturating_sub(self.dropped))
@@ -122,7 +121,7 @@ impl LimitEvents {
     }
 
     fn is_waiting(&mut self, unified: bool) -> bool {
-        let Some(text) = self.file.as_ref().and_then(read) else { return false };
+        let Some(text) = self.file.as_ref().and_then(reread) else { return false };
         if !unified {
             return field(&text, "under_oom") == Some(1);
         }
@@ -158,12 +157,9 @@ impl Tree {
     }
 
     fn memory_tree(&self) -> Option<(&'static FileNames, PathBuf)> {
-        match self.hierarchy_tree("memory") {
-            Some(tree) => Some((&V1, tree)),
-            None => {
-                Some((&V2, self.hierarchy_tree(UNIFIED).filter(|tree| tree.join("memory.stat").exists())?))
-            }
-        }
+        let v2 =
+            || Some((&V2, self.hierarchy_tree(UNIFIED).filter(|tree| tree.join("memory.stat").exists())?));
+        self.hierarchy_tree("memory").map(|tree| (&V1, tree)).or_else(v2)
     }
 }
 
@@ -190,7 +186,7 @@ impl MemoryMonitor {
         if fresh {
             self.fresh = Some(Instant::now());
         }
-        let machine = field(&read(self.machine.as_ref()?)?, "MemAvailable:")? * 1024;
+        let machine = field(&reread(self.machine.as_ref()?)?, "MemAvailable:")? * 1024;
         let mut free = machine.min(capacity.saturating_sub(self.tree.get(fresh)?));
         for (limit, used) in &mut self.limits_above {
             free = free.min(limit.saturating_sub(used.get(fresh)?));
@@ -198,40 +194,11 @@ impl MemoryMonitor {
         let prod = self.prod.iter_mut().map(|used| used.get(fresh)).sum::<Option<u64>>()?;
         let (preemptible, free_band) = (self.preemptible.get(fresh)?, self.free_band.get(fresh)?);
         self.tight = free < capacity / LOW_MEMORY_DIVISOR;
-        let waiting =
+        let limit_reached =
             self.waiting.iter_mut().map(|w| w.is_waiting(self.names.unified)).fold(false, |a, b| a | b);
-        let stalled_us = self.pressure.as_ref().and_then(read).and_then(|text| stalled(&text)).unwrap_or(0);
-        Some(MemorySample {
-            available: free,
-            prod,
-            preemptible,
-            free_band,
-            limit_reached: waiting,
-            stalled_us,
-        })
+        let stalled_us = self.pressure.as_ref().and_then(reread).and_then(|text| stalled(&text)).unwrap_or(0);
+        Some(MemorySample { available: free, prod, preemptible, free_band, limit_reached, stalled_us })
     }
-}
-
-/// The content of a kernel file, generated anew by each read.
-fn read(file: &File) -> Option<String> {
-    let mut text = [0; 8192];
-    let length = file.read_at(&mut text, 0).ok()?;
-    Some(String::from_utf8_lossy(&text[..length]).into_owned())
-}
-
-fn first_number(text: &str) -> Option<u64> {
-    text.trim().parse().ok()
-}
-
-/// The number after `key` at the start of a line.
-fn field(text: &str, key: &str) -> Option<u64> {
-    let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
-    value.trim().split(' ').next()?.parse().ok()
-}
-
-fn stalled(pressure: &str) -> Option<u64> {
-    let some = pressure.lines().find(|line| line.starts_with("some "))?;
-    some.rsplit_once("total=")?.1.trim().parse().ok()
 }
 
 #[cfg(test)]

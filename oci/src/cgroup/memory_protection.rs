@@ -37,16 +37,10 @@ pub(super) fn protect_tree(tree: &Path) -> Result<(), Error> {
     for dir in [tree.into(), Band::Monitoring.dir(tree), Band::Production.dir(tree)] {
         apply::set_memory_low(&Hierarchy::V2(dir), None)?;
     }
-    for (dir, bytes) in [
-        (tree.into(), 2 * AGENT_PROTECTED_BYTES),
-        (tree.join("shims"), AGENT_PROTECTED_BYTES),
-        (tree.join("agent"), AGENT_PROTECTED_BYTES),
-    ] {
-        if dir.exists() {
-            write(&dir.join("memory.min"), &bytes.to_string())?;
-        }
-    }
-    Ok(())
+    let protect =
+        |dir: &Path, bytes: u64| apply::write_if_exists(&dir.join("memory.min"), &bytes.to_string());
+    protect(tree, 2 * AGENT_PROTECTED_BYTES)?;
+    ["shims", "agent"].iter().try_for_each(|name| protect(&tree.join(name), AGENT_PROTECTED_BYTES))
 }
 
 impl Tree {

@@ -78,10 +78,7 @@ fn is_killed_for_own_limit(log: &str, dir: &Path) -> Option<bool> {
     let own = if dir.iter().rev().nth(2).is_some_and(|name| name == PREEMPTIBLE) { 4 } else { 3 };
     let names: Vec<_> = dir.iter().rev().take(own).collect();
     let own: std::path::PathBuf = names.into_iter().rev().collect();
-    let within = |cgroup: &str| {
-        let mut above = Path::new(cgroup).ancestors();
-        above.any(|path| path.ends_with(&own))
-    };
+    let within = |cgroup: &str| Path::new(cgroup).ancestors().any(|path| path.ends_with(&own));
     let field = |line: &str, name: &str| {
         line.split(',').find_map(|part| Some(part.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     };

@@ -6,8 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::group::subdirectories;
 use super::hierarchies::own_hierarchies;
-use super::{Error, Tree, pids_in, remove_tree};
+use super::{Error, KILL_TIMEOUT, Tree, kill_in_rounds, pids_in, remove_tree};
 use crate::pidfd::{self, Process};
 
 /// Prefix of the name of each node's tree; the node's id follows, in 16 hex digits.
@@ -16,8 +17,6 @@ const TREE_PREFIX: &str = "covey-";
 const MAX_DEPTH: usize = 16;
 /// How often to check whether processes have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long killed processes may take to end.
-const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cgroups of another node, in all hierarchies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,28 +33,19 @@ impl Tree {
         let mounts: BTreeSet<&PathBuf> = self.roots.values().map(|root| &root.mount).collect();
         let mut found = BTreeMap::new();
         mounts.into_iter().for_each(|mount| find(mount, MAX_DEPTH, &mut found));
-        let mut others = Vec::new();
-        for (node, mut dirs) in found {
-            dirs.retain(|dir| !own.contains(dir));
-            if !dirs.is_empty() {
-                others.push(OtherNode { node, dirs });
-            }
-        }
-        others
+        found.values_mut().for_each(|dirs| dirs.retain(|dir| !own.contains(dir)));
+        found.retain(|_, dirs| !dirs.is_empty());
+        found.into_iter().map(|(node, dirs)| OtherNode { node, dirs }).collect()
     }
 }
 
 fn find(dir: &Path, depth: usize, found: &mut BTreeMap<String, BTreeSet<PathBuf>>) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            continue;
-        }
-        let name = entry.file_name().to_string_lossy().into_owned();
+    for (name, path) in subdirectories(dir) {
         match name.strip_prefix(TREE_PREFIX) {
             Some(node) if node.len() == 16 && node.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-                found.entry(node.to_string()).or_default().insert(entry.path());
+                found.entry(node.to_string()).or_default().insert(path);
             }
-            _ if depth > 0 => find(&entry.path(), depth - 1, found),
+            _ if depth > 0 => find(&path, depth - 1, found),
             _ => {}
         }
     }
@@ -76,16 +66,9 @@ impl OtherNode {
 
     /// All processes of the node's containers.
     fn processes(&self) -> BTreeSet<i32> {
-        let mut pids = BTreeSet::new();
-        let bands = |dir: &PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-        for entry in self.dirs.iter().flat_map(bands) {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir())
-                && !["shims", "agent"].iter().any(|other| entry.file_name() == *other)
-            {
-                pids_below(&entry.path(), &mut pids);
-            }
-        }
-        pids
+        let dirs = self.dirs.iter().flat_map(|dir| subdirectories(dir));
+        let bands = dirs.filter(|(name, _)| name != "shims" && name != "agent");
+        bands.flat_map(|(_, dir)| pids_below(&dir)).collect()
     }
 
     /// End the node's containers (SIGTERM, after `grace` SIGKILL) and remove its cgroups. Only for a node whose agent
@@ -107,32 +90,14 @@ impl OtherNode {
 
     /// Kill the processes of this list until it is empty.
     fn kill(&self, list: fn(&OtherNode) -> BTreeSet<i32>) -> Result<(), Error> {
-        let until = Instant::now() + KILL_TIMEOUT;
-        loop {
-            let left = list(self);
-            let Some(first) = left.first() else { return Ok(()) };
-            if Instant::now() > until {
-                let path = self.dirs.first().cloned().unwrap_or_default();
-                return Err(Error::Unkillable { path, pids: vec![*first] });
-            }
-            let held: Vec<_> = left.iter().filter_map(|&pid| Some((pid, pidfd::open(pid).ok()?))).collect();
-            // Listed again after the pidfd is open: this excludes another process that has reused the pid.
-            let still = list(self);
-            for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
-                let _ = pidfd::signal(fd, libc::SIGKILL);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let left = kill_in_rounds(|| list(self), KILL_TIMEOUT, POLL_INTERVAL..=POLL_INTERVAL, |_| {});
+        let Some(&first) = left.first() else { return Ok(()) };
+        Err(Error::Unkillable { path: self.dirs.first().cloned().unwrap_or_default(), pids: vec![first] })
     }
 }
 
-fn pids_below(dir: &Path, pids: &mut BTreeSet<i32>) {
-    pids.extend(pids_in(dir));
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            pids_below(&entry.path(), pids);
-        }
-    }
+fn pids_below(dir: &Path) -> BTreeSet<i32> {
+    pids_in(dir).into_iter().chain(subdirectories(dir).flat_map(|(_, dir)| pids_below(&dir))).collect()
 }
 
 /// Empty if the kernel does not list children: then they are killed after the grace period.

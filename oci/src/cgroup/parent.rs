@@ -58,6 +58,6 @@ mod tests {
         fs::write(at("unified/tasks/cgroup.procs"), "7\n").unwrap();
         assert_eq!(enter(&mut roots, Path::new("/tasks")), None);
         assert_eq!((&roots[UNIFIED].own, &roots["cpu"].own), (&at("unified/tasks"), &at("cpu/agent")));
-        assert_eq!(pids_in(&at("unified/tasks/main")), [7]);
+        assert_eq!(pids_in(&at("unified/tasks/main")), [7].into());
     }
 }

@@ -36,11 +36,8 @@ impl Tree {
         let limits =
             ["pid_max", "threads-max"].map(|name| read_number(&Path::new("/proc/sys/kernel").join(name)));
         let tree = self.hierarchy_tree("pids").or_else(|| self.hierarchy_tree(UNIFIED));
-        let (Some(all), Some(tree)) =
-            (limits.into_iter().flatten().min(), tree.filter(|_| self.enforces("pids")))
-        else {
-            return Ok(());
-        };
+        let Some(tree) = tree.filter(|_| self.enforces("pids")) else { return Ok(()) };
+        let Some(all) = limits.into_iter().flatten().min() else { return Ok(()) };
         write(&tree.join(PREEMPTIBLE).join("pids.max"), &(all / 2).to_string())?;
         write(&Band::Free.dir(&tree).join("pids.max"), &(all / 4).to_string())
     }

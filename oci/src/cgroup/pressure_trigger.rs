@@ -36,8 +36,7 @@ impl Tree {
     /// A trigger on the node's cgroups, or else on the whole machine. `None` if the kernel refuses both.
     pub fn pressure_trigger(&self) -> Option<PressureTrigger> {
         let own = self.hierarchy_tree(UNIFIED).map(|tree| tree.join("memory.pressure"));
-        let files = own.iter().map(AsRef::as_ref).chain([Path::new("/proc/pressure/memory")]);
-        files.into_iter().find_map(open_trigger)
+        own.and_then(|path| open_trigger(&path)).or_else(|| open_trigger(Path::new("/proc/pressure/memory")))
     }
 }
 
@@ -53,9 +52,7 @@ impl PressureTrigger {
         let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLPRI)];
         match poll(&mut fds, PollTimeout::try_from(most).unwrap_or(PollTimeout::MAX)) {
             Ok(0) | Err(Errno::EINTR) => TriggerEvent::Timeout,
-            Ok(_) if fds[0].revents().is_some_and(|seen| seen == PollFlags::POLLPRI) => {
-                TriggerEvent::Pressure
-            }
+            Ok(_) if fds[0].revents() == Some(PollFlags::POLLPRI) => TriggerEvent::Pressure,
             Ok(_) | Err(_) => TriggerEvent::Closed,
         }
     }

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use super::block_io::BLKIO;
 use super::hierarchies::{HierarchyMount, own_hierarchies};
 use super::{
-    Band, DEVICES, Device, Error, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, devices, group, join,
-    memory_protection, parent, read_number, remove_tree, weights,
+    Band, DEVICES, Error, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, create, devices, group, join,
+    memory_protection, parent, read_keyed, read_number, remove_tree, weights,
 };
 
 /// The controllers that limits need, and the name of that limit for messages.
@@ -84,7 +84,7 @@ impl Tree {
                 // systemd starts the agent in a leaf (`DelegateSubgroup=`), since a cgroup whose children have
                 // controllers cannot have processes. The delegated cgroup is the parent.
                 let leaf = above.join(&name).join("agent");
-                let _ = fs::create_dir_all(&leaf).map_err(drop).and_then(|()| join(&leaf).map_err(drop));
+                let _ = create(&leaf).and_then(|()| join(&leaf));
                 root.own = above;
             }
             let made = if key == UNIFIED {
@@ -105,19 +105,12 @@ impl Tree {
             }
         }
         let blkio = trees.remove(BLKIO);
-        let old = trees
+        let has_legacy_bands = trees
             .values()
             .chain(&blkio)
             .any(|tree| [Band::Batch, Band::Free].iter().any(|b| has_legacy_band(tree, *b)));
-        let weighs_all = blkio.is_some() && weights::any_disk_has_weights();
-        let tree = Tree {
-            trees,
-            blkio,
-            weighs_all_runs: weighs_all,
-            roots,
-            has_legacy_bands: old,
-            groups: Arc::default(),
-        };
+        let weighs_all_runs = blkio.is_some() && weights::any_disk_has_weights();
+        let tree = Tree { trees, blkio, weighs_all_runs, roots, has_legacy_bands, groups: Arc::default() };
         tree.find_groups();
         if let Err(error) = tree.restrict_devices() {
             warnings.push(Warning {
@@ -144,15 +137,11 @@ impl Tree {
         (tree, warnings)
     }
 
-    /// By the v1 controller, by a program in the unified hierarchy, or by both: one that works is enough.
     fn restrict_devices(&self) -> Result<(), Error> {
-        let in_bands = |key: &str, restrict: fn(&Path, &[Device]) -> Result<(), Error>| {
-            let tree = self.trees.get(key)?;
+        devices::by_any_mechanism(|hierarchy, restrict| {
+            let tree = self.trees.get(hierarchy)?;
             Some(Band::ALL.iter().try_for_each(|band| restrict(&band.dir(tree), &[])))
-        };
-        let done = [in_bands("devices", devices::restrict_v1), in_bands(UNIFIED, devices::restrict_v2)];
-        let done: Vec<_> = done.into_iter().flatten().collect();
-        if done.iter().any(Result::is_ok) { Ok(()) } else { done.into_iter().collect() }
+        })
     }
 
     /// Whether limits of `controller` ("cpu", "memory", "pids", "io") are enforced on this host.
@@ -206,11 +195,9 @@ impl Tree {
         self.blkio.is_some()
     }
 
-    /// All places where a run may have cgroups.
-    fn placements<'a>(&'a self, run: &'a str) -> impl Iterator<Item = Placement> + 'a {
-        let both =
-            |&band| [self.with_blkio(self.placement(band, run)), self.placement_with_devices(band, run)];
-        Band::ALL.iter().flat_map(both)
+    /// The places where a run of this band may have cgroups.
+    fn placements(&self, band: Band, run: &str) -> [Placement; 2] {
+        [self.with_blkio(self.placement(band, run)), self.placement_with_devices(band, run)]
     }
 
     /// The cgroups of the node's shims, one in each hierarchy.
@@ -223,25 +210,12 @@ impl Tree {
     pub fn capacity(&self) -> Capacity {
         // SAFETY: sysconf has no preconditions.
         let cpus = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) }.max(1) as u64;
-        let total = fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-            text.lines()
-                .find_map(|l| l.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse().ok())
-        });
-        let mut capacity =
-            Capacity { cpu_milli: cpus * 1000, memory_bytes: total.map_or(0, |kib: u64| kib * 1024) };
-        for (key, root) in &self.roots {
-            for dir in root.own.ancestors().take_while(|dir| dir.starts_with(&root.mount)) {
-                if key == UNIFIED || key == "cpu" {
-                    capacity.cpu_milli = capacity.cpu_milli.min(cpu_limit(dir).unwrap_or(u64::MAX));
-                }
-                if key == UNIFIED || key == "memory" {
-                    let file = if key == UNIFIED { "memory.max" } else { "memory.limit_in_bytes" };
-                    capacity.memory_bytes =
-                        capacity.memory_bytes.min(read_number(&dir.join(file)).unwrap_or(u64::MAX));
-                }
-            }
+        let memory = read_keyed(Path::new("/proc/meminfo"), "MemTotal:").unwrap_or(0) * 1024;
+        let above = |controller| [self.cgroups_above(controller), self.cgroups_above(UNIFIED)].concat();
+        Capacity {
+            cpu_milli: above("cpu").iter().filter_map(|dir| cpu_limit(dir)).fold(cpus * 1000, u64::min),
+            memory_bytes: above("memory").iter().filter_map(|dir| memory_limit(dir)).fold(memory, u64::min),
         }
-        capacity
     }
 
     pub(crate) fn hierarchy_tree(&self, hierarchy: &str) -> Option<PathBuf> {
@@ -277,20 +251,25 @@ impl Tree {
 
     /// Kill all processes of a run, in whatever band. An unknown run is no error.
     pub fn kill(&self, run: &str) -> Result<(), Error> {
-        self.placements(run).try_for_each(|placement| placement.kill())
+        Band::ALL
+            .iter()
+            .flat_map(|band| self.placements(*band, run))
+            .try_for_each(|placement| placement.kill())
     }
 
     /// Remove a run's cgroups, in whatever band; they must be empty. An unknown run is no error.
     pub fn remove(&self, run: &str) -> Result<(), Error> {
-        self.placements(run).try_for_each(|placement| placement.remove())
+        Band::ALL
+            .iter()
+            .flat_map(|band| self.placements(*band, run))
+            .try_for_each(|placement| placement.remove())
     }
 
     /// Kill all runs and remove the whole tree. The calling agent moves to the cgroup above it. For a node that
     /// leaves the cell.
     pub fn clear(&self) -> Result<(), Error> {
         for (band, run) in self.list() {
-            let own = self.with_blkio(self.placement(band, &run));
-            for placement in [own, self.placement_with_devices(band, &run)] {
+            for placement in self.placements(band, &run) {
                 placement.kill()?;
                 placement.remove()?;
             }
@@ -318,6 +297,10 @@ fn delegated(dir: &Path) -> bool {
             unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
         length == 1 && value[0] == b'1'
     })
+}
+
+fn memory_limit(dir: &Path) -> Option<u64> {
+    read_number(&dir.join("memory.max")).or_else(|| read_number(&dir.join("memory.limit_in_bytes")))
 }
 
 fn cpu_limit(dir: &Path) -> Option<u64> {
@@ -350,10 +333,7 @@ fn has_legacy_band(tree: &Path, band: Band) -> bool {
 }
 
 fn create_bands(tree: &Path) -> Result<(), Error> {
-    let dirs = Band::ALL.iter().map(|band| band.dir(tree)).chain([tree.join("shims")]);
-    dirs.into_iter().try_for_each(|dir| {
-        fs::create_dir_all(&dir).map_err(|source| Error::Io { op: "make", path: dir.clone(), source })
-    })
+    Band::ALL.iter().map(|band| band.dir(tree)).chain([tree.join("shims")]).try_for_each(|dir| create(&dir))
 }
 
 /// On v2 a cgroup can enable controllers for its children only if it has no processes itself. So the agent moves to a

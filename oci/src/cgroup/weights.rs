@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::apply::{self, write};
 use super::block_io::BLKIO;
-use super::{Band, Disk, Error, Hierarchy, PREEMPTIBLE, Placement, Tree, UNIFIED, read_number};
+use super::{Band, Disk, Error, Hierarchy, PREEMPTIBLE, Placement, Tree, UNIFIED, apply, read_number};
 
 /// Shims copy the logs of all containers.
 const SHIMS_CPU_WEIGHT: u64 = 40;
@@ -54,31 +53,23 @@ pub(super) fn set_io_weights(tree: &Path) {
     for band in Band::ALL {
         set_io_weight(&band.dir(tree), band.io_weight());
     }
-    for (name, weight) in
-        [(PREEMPTIBLE, PREEMPTIBLE_IO_WEIGHT), ("shims", SHIMS_IO_WEIGHT), ("agent", AGENT_IO_WEIGHT)]
-    {
-        set_io_weight(&tree.join(name), weight);
-    }
+    set_io_weight(&tree.join(PREEMPTIBLE), PREEMPTIBLE_IO_WEIGHT);
+    set_io_weight(&tree.join("shims"), SHIMS_IO_WEIGHT);
+    set_io_weight(&tree.join("agent"), AGENT_IO_WEIGHT);
 }
 
 /// Best effort: a refused write is ignored like a missing file.
 fn set_io_weight(dir: &Path, weight: u64) {
-    for file in IO_FILES.map(|name| dir.join(name)) {
-        if file.exists() {
-            let _ = write(&file, &weight.to_string());
-        }
+    for name in IO_FILES {
+        let _ = apply::write_if_exists(&dir.join(name), &weight.to_string());
     }
 }
 
 impl Placement {
     /// Set the run's weight among the runs of its band.
     pub(super) fn set_run_io_weight(&self, yields: bool) {
-        let v1 = self.trees.get(BLKIO).map(|tree| self.in_tree(tree));
-        let v2 = || match self.controller_dir("io") {
-            Some(Hierarchy::V2(dir)) => Some(dir),
-            Some(Hierarchy::V1(_)) | None => None,
-        };
-        if let Some(dir) = v1.or_else(v2) {
+        let hierarchy = self.dir(BLKIO).map(Hierarchy::V1).or_else(|| self.controller_dir("io"));
+        if let Some(Hierarchy::V1(dir) | Hierarchy::V2(dir)) = hierarchy {
             set_io_weight(&dir, if yields { YIELDING_IO_WEIGHT } else { RUN_IO_WEIGHT });
         }
     }

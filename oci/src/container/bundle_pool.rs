@@ -16,7 +16,6 @@ use std::sync::{Mutex, PoisonError};
 
 use oci_spec::runtime::Spec;
 
-use super::Error;
 use crate::bundle::{self, Bundle, BundleConfig};
 use crate::delete_tree;
 
@@ -63,24 +62,21 @@ impl BundlePool {
     }
 
     /// Take over the directory of a run that was stopped, or delete it if the pool is full.
-    pub(super) fn recycle(&self, bundle: &Bundle) -> Result<(), Error> {
-        let failed = |source| Error::Delete { bundle: bundle.dir().display().to_string(), source };
+    pub(super) fn recycle(&self, bundle: &Bundle) -> io::Result<()> {
         let place = {
             let mut shelf = self.state();
             shelf.next += 1;
             (shelf.ready.len() < MAX_POOLED).then(|| self.root.join(shelf.next.to_string()))
         };
-        match place.map(|place| (fs::rename(bundle.dir(), &place), place)) {
-            Some((Ok(()), place)) => {
-                match reset(&place) {
-                    Ok(()) => self.state().ready.push(place),
-                    Err(_) => delete_tree::delete(&place).map_err(failed)?,
-                }
-                Ok(())
-            }
+        match place {
+            Some(place) if fs::rename(bundle.dir(), &place).is_ok() => match reset(&place) {
+                Ok(()) => self.state().ready.push(place),
+                Err(_) => delete_tree::delete(&place)?,
+            },
             // The directory may have been removed before.
-            Some((Err(_), _)) | None => delete_tree::delete(bundle.dir()).map_err(failed),
+            _ => delete_tree::delete(bundle.dir())?,
         }
+        Ok(())
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, PoolState> {

@@ -1,6 +1,6 @@
 //! The agent's side of the fork server, which starts the shims (see [`crate::shim`]).
 
-use std::io::{self, IoSlice, PipeReader};
+use std::io::{self, PipeReader};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
-use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair};
 
 use super::Error;
 use crate::cgroup::{Placement, Tree};
+use crate::packet;
 use crate::sealed::SealedBinary;
 
 /// Starts shims through a process that was executed in advance. Dropping this ends that process; shims keep running.
@@ -35,12 +35,8 @@ impl ForkServer {
     /// Execute `exe`, a covey binary, so that it is ready for the first container. Its shims run in the cgroups that
     /// `tree` has for them.
     pub fn start(exe: &Path, tree: &Tree) -> Result<ForkServer, Error> {
-        let server = ForkServer {
-            exe: exe.into(),
-            cgroups: tree.shim_cgroups(),
-            running: Mutex::default(),
-            is_stopped: false.into(),
-        };
+        let (exe, cgroups) = (exe.into(), tree.shim_cgroups());
+        let server = ForkServer { exe, cgroups, running: Mutex::default(), is_stopped: false.into() };
         server.ensure_running()?;
         Ok(server)
     }
@@ -54,7 +50,7 @@ impl ForkServer {
         }
         // Reap the dead server first.
         *running = None;
-        *running = Some(self.execute()?);
+        *running = Some(self.execute().map_err(|source| self.failed(source))?);
         Ok(())
     }
 
@@ -70,7 +66,7 @@ impl ForkServer {
     pub fn spawn(&self, dir: &Path, cgroup: &Placement) -> Result<PipeReader, Error> {
         // The builder starts in the run's cgroup.
         cgroup.create()?;
-        let failed = |source| Error::Spawn { exe: self.exe.display().to_string(), source };
+        let failed = |source| self.failed(source);
         let (announcement, channel) = io::pipe().map_err(failed)?;
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         // Try the running server first, then a new one.
@@ -78,7 +74,7 @@ impl ForkServer {
         if !asked {
             // Dropping the old server waits for its end.
             *running = None;
-            let server = running.insert(self.execute()?);
+            let server = running.insert(self.execute().map_err(failed)?);
             server.request(dir, channel.as_raw_fd()).map_err(failed)?;
         }
         Ok(announcement)
@@ -86,28 +82,24 @@ impl ForkServer {
 
     /// The server gets an empty environment and `/dev/null` as stdout and stderr. It leaves the agent's session,
     /// working directory and cgroups by itself.
-    fn execute(&self) -> Result<Running, Error> {
-        let failed = |source| Error::Spawn { exe: self.exe.display().to_string(), source };
-        let (family, flags) = (AddressFamily::Unix, SockFlag::SOCK_CLOEXEC);
-        let (ours, theirs) =
-            socketpair(family, SockType::SeqPacket, None, flags).map_err(|e| failed(e.into()))?;
-        let binary = SealedBinary::open(&self.exe).map_err(failed)?;
+    fn execute(&self) -> io::Result<Running> {
+        let (ours, theirs) = packet::socket_pair()?;
+        let binary = SealedBinary::open(&self.exe)?;
         let mut command = binary.command();
         command.args(["shim", "--serve"]).args(&self.cgroups).env_clear();
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().map_err(failed)?;
-        Ok(Running { child, socket: Some(ours) })
+        Ok(Running { child: command.spawn()?, socket: Some(ours) })
+    }
+
+    fn failed(&self, source: io::Error) -> Error {
+        Error::Io { step: format!("start a shim with {}", self.exe.display()), source }
     }
 }
 
 impl Running {
     fn request(&self, bundle: &Path, channel: i32) -> io::Result<()> {
         let Some(socket) = &self.socket else { return Err(Errno::EPIPE.into()) };
-        let path = [IoSlice::new(bundle.as_os_str().as_bytes())];
-        let fds = [channel];
-        let control = [ControlMessage::ScmRights(&fds)];
-        sendmsg::<()>(socket.as_raw_fd(), &path, &control, MsgFlags::MSG_NOSIGNAL, None)?;
-        Ok(())
+        packet::send(socket, bundle.as_os_str().as_bytes(), &[channel])
     }
 }
 

@@ -54,15 +54,9 @@ fn locate_bundle(pid: i32) -> Option<BundleLocation> {
         let deleted = open.nlink() == 0;
         // If the path leads to another file, something is mounted over it, or it was unmounted: nothing is known
         // then.
-        let there = || {
-            fs::metadata(under_root(&root, lock))
-                .is_ok_and(|m| (m.dev(), m.ino()) == (open.dev(), open.ino()))
-        };
-        (deleted || there()).then(|| BundleLocation {
-            root: root.clone(),
-            bundle: bundle.to_path_buf(),
-            deleted,
-        })
+        let is_open = |file: fs::Metadata| (file.dev(), file.ino()) == (open.dev(), open.ino());
+        let is_known = deleted || fs::metadata(under_root(&root, lock)).is_ok_and(is_open);
+        is_known.then(|| BundleLocation { root: root.clone(), bundle: bundle.into(), deleted })
     })
 }
 

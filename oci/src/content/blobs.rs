@@ -1,7 +1,7 @@
 //! Blobs: files that are named by the digest of their content.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::PathBuf;
 
 use super::documents::MAX_DOCUMENT_BYTES;
@@ -49,33 +49,16 @@ impl Store {
     }
 
     /// Whether the blob exists and is intact. Reads all of it, so that loading an image again repairs damaged blobs.
-    fn has_whole_blob(
-        &self,
-        digest: &Digest,
-        size: u64,
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<bool, Error> {
+    fn has_whole_blob(&self, digest: &Digest, size: u64) -> Result<bool, Error> {
+        if self.blob_size(digest) != Some(size) {
+            return Ok(false);
+        }
         let path = self.blob_path(digest);
-        match fs::metadata(&path) {
-            Ok(meta) if meta.len() == size => {}
-            _ => return Ok(false),
-        }
+        let file = File::open(&path).map_err(Error::io("open the blob", &path))?;
         let mut hasher = Hasher::default();
-        let mut file = File::open(&path).map_err(Error::io("open the blob", &path))?;
-        let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            // An unreadable block counts as a missing one.
-            let Ok(n) = file.read(&mut buffer) else { return Ok(false) };
-            if n == 0 {
-                break;
-            }
-            hasher.write_all(&buffer[..n]).map_err(Error::io("hash the blob", &path))?;
-        }
-        let whole = hasher.finish().0 == *digest;
-        if whole {
-            progress(size);
-        }
-        Ok(whole)
+        // An unreadable block counts as a missing one.
+        let read = io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, file), &mut hasher);
+        Ok(read.is_ok() && hasher.finish().0 == *digest)
     }
 
     /// Store the content of `source` as the blob `digest` of `size` bytes. Stores nothing if digest or size do not
@@ -89,7 +72,8 @@ impl Store {
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
         lease.pin(digest);
-        if self.has_whole_blob(digest, size, progress)? {
+        if self.has_whole_blob(digest, size)? {
+            progress(size);
             return Ok(());
         }
         let mut temp = self.temp();
@@ -133,7 +117,7 @@ impl Store {
         }
         fs::rename(temp.path(), &path).map_err(Error::io("name the blob", &path))?;
         // The path may be used again by others.
-        temp.leave();
+        temp.stays = true;
         if flush == Flush::Now {
             sync_dir(&self.blobs())?;
         }

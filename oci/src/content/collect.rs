@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::documents::{ImageConfig, MAX_DOCUMENT_BYTES, Manifest};
-use super::{Error, NamedImage, State, Store, image};
+use super::{Error, NamedImage, State, Store, image, list_dir};
 use crate::digest::Digest;
 use crate::reference::Reference;
 
@@ -74,8 +74,7 @@ impl Store {
             (went, kept)
         };
         let kept: Vec<Digest> = kept.iter().map(|held| held.digest).chain(in_use.iter().copied()).collect();
-        let collected = self.collect(&kept)?;
-        Ok((went, collected))
+        Ok((went, self.collect(&kept)?))
     }
 
     /// All stored images, complete or not.
@@ -213,16 +212,7 @@ fn taken(path: &Path) -> u64 {
 }
 
 /// The entries of `dir` that are named by a digest.
-fn entries(dir: &Path) -> Result<Vec<(Digest, std::path::PathBuf)>, Error> {
-    let list = || -> io::Result<Vec<_>> {
-        let mut entries = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if let Some(digest) = entry.file_name().to_str().and_then(Digest::from_hex) {
-                entries.push((digest, entry.path()));
-            }
-        }
-        Ok(entries)
-    };
-    list().map_err(Error::io("list", dir))
+fn entries(dir: &Path) -> Result<Vec<(Digest, PathBuf)>, Error> {
+    let with_digest = |path: PathBuf| Some((Digest::from_hex(path.file_name()?.to_str()?)?, path));
+    Ok(list_dir(dir)?.into_iter().filter_map(with_digest).collect())
 }

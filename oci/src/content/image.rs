@@ -1,12 +1,11 @@
 //! The properties of a stored image.
 
-use std::collections::BTreeMap;
-
 use serde::de::DeserializeOwned;
 
 use super::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_layer};
 use super::{Error, Store};
 use crate::digest::Digest;
+use crate::layers::ExpectedLayer;
 use crate::platform::{self, Platform};
 use crate::processor::ARCHITECTURE;
 
@@ -28,7 +27,6 @@ pub struct Image {
     /// `port/protocol`.
     pub exposed_ports: Vec<String>,
     pub volumes: Vec<String>,
-    pub labels: BTreeMap<String, String>,
     pub stop_signal: Option<String>,
     /// Diff ids, base layer first.
     pub layers: Vec<Digest>,
@@ -52,7 +50,6 @@ impl Store {
             user: run.user,
             exposed_ports: run.exposed_ports.into_keys().collect(),
             volumes: run.volumes.into_keys().collect(),
-            labels: run.labels,
             stop_signal: run.stop_signal,
             layers: config.rootfs.diff_ids,
             size,
@@ -107,8 +104,7 @@ fn parse<T: DeserializeOwned>(what: &'static str, digest: &Digest, bytes: &[u8])
 
 /// A layer: its blob, and the ids of its content.
 pub(super) struct Layer {
-    pub(super) blob: Descriptor,
-    pub(super) diff_id: Digest,
+    pub(super) expected: ExpectedLayer,
     pub(super) chain_id: Digest,
 }
 
@@ -122,7 +118,8 @@ pub(super) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
 
 pub(super) fn layers(manifest: Manifest, config: &ImageConfig) -> Vec<Layer> {
     let diff_ids = &config.rootfs.diff_ids;
-    let pairs = diff_ids.iter().copied().zip(chain_ids(diff_ids));
-    let layers = manifest.layers.into_iter().zip(pairs);
-    layers.map(|(blob, (diff_id, chain_id))| Layer { blob, diff_id, chain_id }).collect()
+    let blobs = manifest.layers.into_iter().zip(diff_ids);
+    let expected =
+        blobs.map(|(blob, &diff_id)| ExpectedLayer { blob: blob.digest, size: blob.size, diff_id });
+    expected.zip(chain_ids(diff_ids)).map(|(expected, chain_id)| Layer { expected, chain_id }).collect()
 }

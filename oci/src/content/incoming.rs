@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt as _;
 
 use super::documents::{MAX_DOCUMENT_BYTES, Manifest};
 use super::unpacked::too_little;
@@ -48,7 +49,7 @@ pub struct IncomingBlob {
 impl Drop for IncomingBlob {
     fn drop(&mut self) {
         if self.lasts && self.received >= MIN_RESUMABLE_BYTES {
-            self.temp.leave();
+            self.temp.stays = true;
         }
     }
 }
@@ -166,11 +167,7 @@ impl Store {
             Err(TryLockError::Error(error)) => return Err(Error::io("lock the partial blob", &path)(error)),
         }
         // The previous holder of the lock may have renamed or deleted the file; then it is not at this path any more.
-        let same = |a: io::Result<std::fs::Metadata>, b: io::Result<std::fs::Metadata>| {
-            use std::os::unix::fs::MetadataExt;
-            matches!((a, b), (Ok(a), Ok(b)) if a.ino() == b.ino())
-        };
-        if !same(file.metadata(), std::fs::metadata(&path)) {
+        if !matches!((file.metadata(), path.metadata()), (Ok(open), Ok(named)) if open.ino() == named.ino()) {
             return Ok(None);
         }
         let temp = TempPath::at(path);

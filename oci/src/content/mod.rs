@@ -32,11 +32,12 @@ pub use error::Error;
 pub use image::Image;
 pub use incoming::{ImageBlob, IncomingBlob};
 pub use names::{Listing, NamedImage};
-pub(crate) use names::{LocalBuild, Record, boot_id, now_ms};
+pub(crate) use names::{LocalBuild, Record, boot_id};
 pub(crate) use unpacked::ExistingLayer;
 
 use crate::digest::Digest;
 use crate::layers::Limits;
+use crate::os::{if_found, remove_all};
 
 /// An image store in a directory; its layout is described above.
 #[derive(Debug)]
@@ -79,10 +80,8 @@ impl Store {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
             made.map_err(Error::io("make the directory", &dir))?;
         }
-        let tmp = store.tmp();
-        for entry in fs::read_dir(&tmp).map_err(Error::io("list", &tmp))? {
-            let path = entry.map_err(Error::io("list", &tmp))?.path();
-            remove_all(&path).map_err(Error::io("remove the leftover", &path))?;
+        for path in list_dir(&store.tmp())? {
+            if_found(remove_all(&path)).map_err(Error::io("remove the leftover", &path))?;
         }
         store.drop_unflushed()?;
         Ok(store)
@@ -138,17 +137,13 @@ fn locked(state: &Mutex<State>) -> MutexGuard<'_, State> {
 #[derive(Debug)]
 pub(crate) struct TempPath {
     path: PathBuf,
+    /// It is not deleted.
     stays: bool,
 }
 
 impl TempPath {
     fn at(path: PathBuf) -> TempPath {
         TempPath { path, stays: false }
-    }
-
-    /// Do not delete it.
-    fn leave(&mut self) {
-        self.stays = true;
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -208,17 +203,9 @@ impl Drop for Lease {
     }
 }
 
-/// Delete a file or a tree, without following links. A missing one is no error.
-fn remove_all(path: &Path) -> std::io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
-    match removed {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    paths.map_err(Error::io("list", dir))
 }
 
 /// Flush a rename in `dir` to disk.

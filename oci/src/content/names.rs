@@ -1,15 +1,15 @@
 //! Image names: one small file each, replaced atomically.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Store, remove_all, sync_dir};
+use super::{Error, Store, list_dir, sync_dir};
 use crate::digest::Digest;
 use crate::manifest::Variants;
+use crate::os::{if_found, now_ms, remove_all};
 use crate::reference::Reference;
 
 /// An image name with the manifest it refers to.
@@ -61,6 +61,13 @@ pub(crate) struct Record {
     pub(crate) made: Option<LocalBuild>,
 }
 
+impl Record {
+    /// A name that is set now.
+    pub(crate) fn new(reference: &Reference, digest: Digest) -> Record {
+        Record { reference: reference.tagged(), digest, variants: None, set_ms: now_ms(), made: None }
+    }
+}
+
 /// Of an image that was built on this node from a file. It can be built again, so it is not flushed to disk.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LocalBuild {
@@ -81,10 +88,8 @@ impl Store {
 
     /// All names, sorted. An unreadable one does not hide the others.
     pub fn list(&self) -> Result<Listing, Error> {
-        let dir = self.names_dir();
         let mut listing = Listing { names: Vec::new(), unreadable: Vec::new() };
-        for entry in fs::read_dir(&dir).map_err(Error::io("list", &dir))? {
-            let path = entry.map_err(Error::io("list", &dir))?.path();
+        for path in list_dir(&self.names_dir())? {
             match read_record(&path) {
                 Ok(Some(record)) => listing.names.push(named(record)),
                 Ok(None) => {}
@@ -133,13 +138,8 @@ impl Store {
         Ok(read_record(&self.name_path(reference))?.map(named))
     }
 
-    /// Set a name to the image with the manifest `digest`. An existing name is replaced.
-    pub fn set_name(&self, reference: &Reference, digest: &Digest) -> Result<(), Error> {
-        self.set_name_at(reference, digest, None, now_ms()).map(drop)
-    }
-
-    /// As [`Store::set_name`], with the index of the manifest and the time `set_ms`. Returns false and changes nothing if the name was set later
-    /// than that.
+    /// Set a name to the image with the manifest `digest`, with the index of the manifest and the time `set_ms`. An existing name is
+    /// replaced. Returns false and changes nothing if the name was set later than that.
     pub fn set_name_at(
         &self,
         reference: &Reference,
@@ -151,13 +151,7 @@ impl Store {
         if self.record(reference).is_some_and(|record| record.set_ms > set_ms) {
             return Ok(false);
         }
-        self.write_record(&Record {
-            reference: reference.tagged(),
-            digest: *digest,
-            variants,
-            set_ms,
-            made: None,
-        })?;
+        self.write_record(&Record { variants, set_ms, ..Record::new(reference, *digest) })?;
         Ok(true)
     }
 
@@ -185,20 +179,16 @@ impl Store {
 
     /// Delete images that were built during an earlier boot and never flushed.
     pub(super) fn drop_unflushed(&self) -> Result<(), Error> {
-        let dir = self.names_dir();
         let boot = boot_id()?;
-        for entry in fs::read_dir(&dir).map_err(Error::io("list", &dir))? {
-            let path = entry.map_err(Error::io("list", &dir))?.path();
+        for path in list_dir(&self.names_dir())? {
             // Unreadable records stay, so that `list` reports them.
             let Ok(Some(Record { made: Some(made), .. })) = read_record(&path) else { continue };
             if made.boot == boot {
                 continue;
             }
-            for content in made.content {
-                let content = self.root.join(content);
-                remove_all(&content).map_err(Error::io("remove what an earlier boot left", &content))?;
+            for left in made.content.iter().map(|content| self.root.join(content)).chain([path]) {
+                if_found(remove_all(&left)).map_err(Error::io("remove what an earlier boot left", &left))?;
             }
-            remove_all(&path).map_err(Error::io("remove what an earlier boot left", &path))?;
         }
         Ok(())
     }
@@ -214,24 +204,13 @@ fn named(record: Record) -> NamedImage {
     NamedImage { reference, digest, variants, set_ms, built_here: made.is_some() }
 }
 
-/// Milliseconds since 1970.
-pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
 pub(crate) fn boot_id() -> Result<String, Error> {
     let path = "/proc/sys/kernel/random/boot_id";
     Ok(fs::read_to_string(path).map_err(Error::io("read", path))?.trim().to_owned())
 }
 
 fn read_record(path: &Path) -> Result<Option<Record>, Error> {
-    let text = match fs::read(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Error::io("read the name", path)(error)),
-    };
-    serde_json::from_slice(&text)
-        .map(Some)
-        .map_err(|error| Error::NameRecord { path: path.to_owned(), why: error.to_string() })
+    let text = if_found(fs::read(path)).map_err(Error::io("read the name", path))?;
+    let record = text.map(|text| serde_json::from_slice(&text)).transpose();
+    record.map_err(|error| Error::NameRecord { path: path.to_owned(), why: error.to_string() })
 }

@@ -10,11 +10,13 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
+use nix::unistd::syncfs;
+
 use super::image::{self, Layer};
 use super::{Error, Lease, Store, sync_dir};
 use crate::digest::Digest;
 use crate::disk;
-use crate::layers::{self, ExpectedLayer, LayerSize, Limits};
+use crate::layers::{self, LayerSize, Limits};
 
 /// How to treat a layer that is unpacked already.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,7 +54,7 @@ impl Store {
         image::runs_here(digest, &manifest, &config)?;
         let layers = image::layers(manifest, &config);
         for layer in &layers {
-            lease.pin(&layer.blob.digest);
+            lease.pin(&layer.expected.blob);
             lease.pin(&layer.chain_id);
         }
         let mut paths: Vec<PathBuf> = Vec::with_capacity(layers.len());
@@ -67,25 +69,24 @@ impl Store {
                 let found: Vec<&Path> = paths.iter().rev().skip(counted).map(PathBuf::as_path).collect();
                 left.bytes = left.bytes.saturating_sub(disk::used(&found));
                 counted = paths.len() + 1;
-                let size =
-                    self.unpack_layer(layer, &paths, &left, progress).map_err(|error| match error {
-                        Error::Layer(error)
-                            if error.fault.is_over_limit() && left.bytes < self.limits.bytes =>
-                        {
-                            Error::LargeImage { image: *digest, limit: self.limits.bytes }
-                        }
-                        error => error,
-                    })?;
+                let size = match self.unpack_layer(layer, &paths, &left, progress) {
+                    Err(Error::Layer(error))
+                        if error.fault.is_over_limit() && left.bytes < self.limits.bytes =>
+                    {
+                        return Err(Error::LargeImage { image: *digest, limit: self.limits.bytes });
+                    }
+                    size => size?,
+                };
                 left.bytes -= size.bytes;
                 left.entries -= size.entries;
                 lease.created(&layer.chain_id);
                 drop(claim);
             } else if unpacked == ExistingLayer::Compare {
                 // The layer exists: verify that the blob has the same content.
-                let blob = self.open_blob("layer", &layer.blob.digest)?;
-                layers::verify(blob, &source(layer), &self.limits, progress)?;
+                let blob = self.open_blob("layer", &layer.expected.blob)?;
+                layers::verify(blob, &layer.expected, &self.limits, progress)?;
             } else {
-                progress(layer.blob.size);
+                progress(layer.expected.size);
             }
             paths.insert(0, path);
         }
@@ -117,11 +118,11 @@ impl Store {
         left: &Limits,
         progress: &mut dyn FnMut(u64),
     ) -> Result<LayerSize, Error> {
-        let blob = self.open_blob("layer", &layer.blob.digest)?;
+        let blob = self.open_blob("layer", &layer.expected.blob)?;
         let temp = self.temp();
         let room = disk::room(&self.layers()).unwrap_or(u64::MAX);
         let limits = Limits { bytes: left.bytes.min(room), ..left.clone() };
-        let unpacked = layers::unpack(blob, &source(layer), temp.path(), below, &limits, progress);
+        let unpacked = layers::unpack(blob, &layer.expected, temp.path(), below, &limits, progress);
         let is_full = || room < left.bytes || disk::room(&self.layers()) == Some(0);
         let size = unpacked.map_err(|error| match error.fault.is_over_limit() && is_full() {
             true => Error::io("unpack a layer in", self.layers())(too_little(room)),
@@ -129,19 +130,12 @@ impl Store {
         })?;
         // One flush of the file system for all files of the layer, before it gets its final name.
         let dir = File::open(temp.path()).map_err(Error::io("open", temp.path()))?;
-        // SAFETY: a plain system call on a descriptor that `dir` keeps open.
-        if unsafe { libc::syncfs(dir.as_raw_fd()) } != 0 {
-            return Err(Error::io("flush the layer", temp.path())(io::Error::last_os_error()));
-        }
+        syncfs(dir.as_raw_fd()).map_err(|errno| Error::io("flush the layer", temp.path())(errno.into()))?;
         let path = self.layer_path(&layer.chain_id);
         fs::rename(temp.path(), &path).map_err(Error::io("name the layer", &path))?;
         sync_dir(&self.layers())?;
         Ok(size)
     }
-}
-
-fn source(layer: &Layer) -> ExpectedLayer {
-    ExpectedLayer { blob: layer.blob.digest, size: layer.blob.size, diff_id: layer.diff_id }
 }
 
 /// Releases the claim to unpack a layer when dropped, after success or failure.

@@ -13,14 +13,14 @@ pub fn chunk_header(length: u32) -> [u8; 4] {
 
 /// Reads the content of all chunks. If `from` ends before the last one, that is an error.
 pub(crate) struct ChunkReader<R> {
-    from: R,
-    left: u32,
+    /// Limited to the rest of the present chunk.
+    from: io::Take<R>,
     over: bool,
 }
 
 impl<R: Read> ChunkReader<R> {
     pub(crate) fn new(from: R) -> ChunkReader<R> {
-        ChunkReader { from, left: 0, over: false }
+        ChunkReader { from: from.take(0), over: false }
     }
 }
 
@@ -29,21 +29,15 @@ impl<R: Read> Read for ChunkReader<R> {
         if buffer.is_empty() || self.over {
             return Ok(0);
         }
-        if self.left == 0 {
+        if self.from.limit() == 0 {
             let mut header = END_CHUNK;
-            self.from.read_exact(&mut header)?;
-            self.left = u32::from_be_bytes(header);
-            if self.left == 0 {
-                self.over = true;
-                return Ok(0);
-            }
+            self.from.get_mut().read_exact(&mut header)?;
+            self.from.set_limit(u32::from_be_bytes(header).into());
+            self.over = header == END_CHUNK;
         }
-        let most = buffer.len().min(self.left as usize);
-        let read = self.from.read(&mut buffer[..most])?;
-        if read == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        match self.from.read(buffer)? {
+            0 if !self.over => Err(io::ErrorKind::UnexpectedEof.into()),
+            read => Ok(read),
         }
-        self.left -= read as u32;
-        Ok(read)
     }
 }

@@ -8,6 +8,12 @@ use std::path::{Path, PathBuf};
 use tar::{Builder, EntryType, Header};
 
 use super::{CopyStats, Error};
+use crate::os::if_found;
+
+/// Files of /proc have the size 0, those of /sys one page, whatever they contain. In bytes.
+const MAX_UNRELIABLE: u64 = 64 << 10;
+/// Most bytes that are read of a file with the size 0.
+const MAX_UNSIZED: u64 = 64 << 20;
 
 /// Write `path` with everything below it, under its last component. If `path` itself is a symbolic link, it is
 /// followed; links below it are copied as links. `progress` is called with the number of bytes of each piece.
@@ -17,17 +23,12 @@ pub fn pack(path: &Path, to: impl Write, progress: &mut dyn FnMut(u64)) -> Resul
     let mut packing = Packing { to: Builder::new(to), copied: CopyStats::default(), progress };
     let mut todo = vec![(path.to_path_buf(), PathBuf::from(name), Some(meta))];
     while let Some((from, name, meta)) = todo.pop() {
-        let meta = match meta {
-            Some(meta) => meta,
-            None => match fs::symlink_metadata(&from) {
-                // Deleted since it was listed.
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-                meta => meta.map_err(Error::io("read", &from))?,
-            },
-        };
+        let meta = if_found(meta.map_or_else(|| fs::symlink_metadata(&from), Ok));
+        // None: deleted since it was listed.
+        let Some(meta) = meta.map_err(Error::io("read", &from))? else { continue };
         if meta.is_dir() {
             packing.directory(&name, &meta)?;
-            let mut entries = list(&from)?;
+            let mut entries = list(&from).map_err(Error::io("list", &from))?;
             // Sorted in reverse, since the last one is taken first.
             entries.sort_unstable_by(|a, b| b.cmp(a));
             todo.extend(entries.into_iter().map(|entry| (from.join(&entry), name.join(&entry), None)));
@@ -44,12 +45,8 @@ pub fn pack(path: &Path, to: impl Write, progress: &mut dyn FnMut(u64)) -> Resul
     Ok(copied)
 }
 
-fn list(dir: &Path) -> Result<Vec<OsString>, Error> {
-    let entries = fs::read_dir(dir).map_err(Error::io("list", dir))?;
-    entries
-        .map(|entry| entry.map(|entry| entry.file_name()))
-        .collect::<Result<_, _>>()
-        .map_err(Error::io("list", dir))
+fn list(dir: &Path) -> std::io::Result<Vec<OsString>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
 }
 
 struct Packing<'a, W: Write> {
@@ -79,23 +76,16 @@ impl<W: Write> Packing<'_, W> {
         }
         let mut header = header(&meta, EntryType::Regular, meta.len());
         // Bytes that are appended meanwhile are not copied.
-        let mut counted = Counted { from: file.take(meta.len()), seen: 0, progress: self.progress };
+        let mut counted = Counted { from: file.take(meta.len()), progress: self.progress };
         self.to.append_data(&mut header, name, &mut counted).map_err(Error::io("read", from))?;
-        if counted.seen < meta.len() {
+        if counted.from.limit() > 0 {
             return Err(Error::Shrank(from.into()));
         }
         self.copied.files += 1;
         self.copied.bytes += meta.len();
         Ok(())
     }
-}
 
-/// Files of /proc have the size 0, those of /sys one page, whatever they contain. In bytes.
-const MAX_UNRELIABLE: u64 = 64 << 10;
-/// Most bytes that are read of a file with the size 0.
-const MAX_UNSIZED: u64 = 64 << 20;
-
-impl<W: Write> Packing<'_, W> {
     /// Copies a file whose size is only known once it was read.
     fn read_first(&mut self, file: File, meta: &fs::Metadata, from: &Path, name: &Path) -> Result<(), Error> {
         let most = if meta.len() == 0 { MAX_UNSIZED } else { meta.len() };
@@ -121,14 +111,12 @@ fn header(meta: &fs::Metadata, kind: EntryType, size: u64) -> Header {
 
 struct Counted<'a, R> {
     from: R,
-    seen: u64,
     progress: &'a mut dyn FnMut(u64),
 }
 
 impl<R: Read> Read for Counted<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let read = self.from.read(buffer)?;
-        self.seen += read as u64;
         (self.progress)(read as u64);
         Ok(read)
     }

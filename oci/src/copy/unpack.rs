@@ -82,17 +82,13 @@ impl Unpacking<'_> {
     /// Choose the destination by the first entry.
     fn choose(&self, top: Option<&OsString>, is_directory: bool) -> Result<Place, Error> {
         let path = match self.to {
-            Destination::Directory(path) => {
-                return match path.is_dir() {
-                    true => Ok(Place { top: None, at: path.clone(), finally: None }),
-                    false => Err(Error::NotADirectory(path.clone())),
-                };
-            }
+            Destination::Directory(path) if !path.is_dir() => return Err(Error::NotADirectory(path.clone())),
+            Destination::Directory(path) => return Ok(Place { top: None, at: path.clone(), finally: None }),
             Destination::Place(path) => path,
         };
         let top = top.ok_or(Error::Empty)?;
         let below = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
-        let wanted = if below { path.join(top) } else { path.clone() };
+        let mut wanted = if below { path.join(top) } else { path.clone() };
         let place = |at: PathBuf, finally| Place { top: Some(top.clone()), at, finally };
         match (fs::symlink_metadata(&wanted), is_directory) {
             (Ok(there), true) if there.is_dir() => return Ok(place(wanted, None)),
@@ -105,16 +101,10 @@ impl Unpacking<'_> {
         }
         // As with cp, a link that was named is followed. In a local directory, whose file it is was said by the archive.
         let follow = !below || self.owner.is_some();
-        let wanted = match fs::symlink_metadata(&wanted) {
-            Ok(there) if there.is_symlink() && follow => {
-                fs::canonicalize(&wanted).map_err(Error::io("follow the link", &wanted))?
-            }
-            _ => wanted,
-        };
-        let parent = match wanted.parent() {
-            Some(parent) if parent != Path::new("") => parent,
-            _ => Path::new("."),
-        };
+        if follow && wanted.is_symlink() {
+            wanted = fs::canonicalize(&wanted).map_err(Error::io("follow the link", &wanted))?;
+        }
+        let parent = wanted.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         if !parent.is_dir() {
             let missing = io::Error::from_raw_os_error(libc::ENOENT);
             return Err(Error::io("write to the directory", parent)(missing));
@@ -147,8 +137,7 @@ impl Unpacking<'_> {
         match header.entry_type() {
             EntryType::Directory => {
                 match fs::symlink_metadata(path) {
-                    Ok(there) if there.is_dir() => return Ok(()),
-                    Ok(_) if fs::metadata(path).is_ok_and(|there| there.is_dir()) => return Ok(()),
+                    Ok(there) if there.is_dir() || path.is_dir() => return Ok(()),
                     Ok(_) => return Err(Error::NotADirectory(path.into())),
                     Err(_) => fs::create_dir(path).map_err(Error::io("make", path))?,
                 }
@@ -184,45 +173,23 @@ impl Unpacking<'_> {
         }
     }
 
-    fn file(
-        &mut self,
-        entry: &mut Entry<'_, impl Read>,
-        path: &Path,
-        mode: u32,
-        mtime: u64,
-    ) -> Result<(), Error> {
+    fn file(&mut self, entry: &mut impl Read, path: &Path, mode: u32, mtime: u64) -> Result<(), Error> {
         if fs::symlink_metadata(path).is_ok_and(|there| there.is_dir()) {
             return Err(Error::IsDirectory(path.into()));
         }
         let aside = aside(path.parent().unwrap_or(Path::new(".")));
-        let written = self.write(entry, &aside, mode, mtime).and_then(|bytes| {
-            fs::rename(&aside, path).map_err(Error::io("write", path))?;
-            Ok(bytes)
-        });
-        match written {
-            Ok(bytes) => {
-                self.copied.files += 1;
-                self.copied.bytes += bytes;
-                Ok(())
-            }
-            Err(error) => {
-                let _ = fs::remove_file(&aside);
-                Err(error)
-            }
-        }
+        let written = self.write(entry, &aside, mode, mtime);
+        let named = written.and_then(|()| fs::rename(&aside, path).map_err(Error::io("write", path)));
+        self.copied.files += 1;
+        named.inspect_err(|_| drop(fs::remove_file(&aside)))
     }
 
-    fn write(&mut self, entry: &mut impl Read, path: &Path, mode: u32, mtime: u64) -> Result<u64, Error> {
+    fn write(&mut self, entry: &mut impl Read, path: &Path, mode: u32, mtime: u64) -> Result<(), Error> {
         let mut file = File::create_new(path).map_err(Error::io("make", path))?;
         let mut buffer = vec![0; 128 << 10];
-        let mut bytes = 0;
-        loop {
-            let read = entry.read(&mut buffer).map_err(Error::Archive)?;
-            if read == 0 {
-                break;
-            }
+        while let read @ 1.. = entry.read(&mut buffer).map_err(Error::Archive)? {
             io::Write::write_all(&mut file, &buffer[..read]).map_err(Error::io("write", path))?;
-            bytes += read as u64;
+            self.copied.bytes += read as u64;
             (self.progress)(read as u64);
         }
         self.own(path)?;
@@ -230,16 +197,12 @@ impl Unpacking<'_> {
         let permissions = Permissions::from_mode(mode & 0o777);
         file.set_permissions(permissions).map_err(Error::io("change the mode of", path))?;
         let _ = file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(mtime));
-        Ok(bytes)
+        Ok(())
     }
 
     fn own(&self, path: &Path) -> Result<(), Error> {
-        match self.owner {
-            Some((uid, gid)) => {
-                lchown(path, Some(uid), Some(gid)).map_err(Error::io("change the owner of", path))
-            }
-            None => Ok(()),
-        }
+        let Some((uid, gid)) = self.owner else { return Ok(()) };
+        lchown(path, Some(uid), Some(gid)).map_err(Error::io("change the owner of", path))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
@@ -260,10 +223,7 @@ impl Unpacking<'_> {
     /// Remove everything new after an error.
     fn undo(&self) {
         if let Some(Place { at, finally: Some(_), .. }) = &self.place {
-            match fs::symlink_metadata(at) {
-                Ok(there) if there.is_dir() => drop(fs::remove_dir_all(at)),
-                _ => drop(fs::remove_file(at)),
-            }
+            let _ = crate::os::remove_all(at);
         }
     }
 }

@@ -1,21 +1,16 @@
 //! Messages between the agent and the helper process that executes a command: one JSON document per packet of a Unix
 //! socket, with file descriptors attached.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::io;
+use std::os::fd::{OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
-use nix::cmsg_space;
-use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg, sendmsg,
-    socketpair,
-};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::WindowSize;
-use crate::bundle::Failure;
+use super::{Exec, ExitStatus, WindowSize};
+use crate::bundle::{Bundle, Failure};
+use crate::packet;
 
 /// The maximum size of a message; it must fit into a socket's buffer.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 128 << 10;
@@ -38,6 +33,15 @@ pub(crate) struct ExecRequest {
     pub(crate) ended: bool,
     #[serde(default)]
     pub(crate) kill_children_first: bool,
+}
+
+impl ExecRequest {
+    /// For a running container. `operation` replaces the program of `exec`.
+    pub(crate) fn new(bundle: &Bundle, operation: Operation, exec: Exec) -> ExecRequest {
+        let Exec { args: _, env, cwd, user, terminal, kill_children_first } = exec;
+        let bundle = bundle.dir().into();
+        ExecRequest { bundle, operation, env, cwd, user, terminal, ended: false, kill_children_first }
+    }
 }
 
 /// What the helper does in the container.
@@ -83,7 +87,7 @@ pub(crate) enum HelperMessage {
     /// It was not. No process is left.
     Failed(Failure),
     /// The command and everything it has started have ended.
-    Ended { code: Option<i32>, signal: Option<i32> },
+    Ended(ExitStatus),
 }
 
 /// Agent → helper. Closing the socket kills the command.
@@ -94,50 +98,17 @@ pub(crate) enum AgentMessage {
     Signal(i32),
 }
 
-pub(crate) fn socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
-    Ok(socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?)
-}
-
 pub(crate) fn send(socket: &OwnedFd, message: &impl Serialize, fds: &[RawFd]) -> io::Result<()> {
     let text = serde_json::to_vec(message)?;
     if text.len() > MAX_MESSAGE_BYTES {
         return Err(io::Error::from_raw_os_error(libc::E2BIG));
     }
-    let rights = [ControlMessage::ScmRights(fds)];
-    let control: &[ControlMessage<'_>] = if fds.is_empty() { &[] } else { &rights };
-    let packet = [IoSlice::new(&text)];
-    loop {
-        match sendmsg::<()>(socket.as_raw_fd(), &packet, control, MsgFlags::MSG_NOSIGNAL, None) {
-            Err(Errno::EINTR) => {}
-            sent => return Ok(sent.map(drop)?),
-        }
-    }
+    packet::send(socket, &text, fds)
 }
 
 /// The next message; `None` when the other side has closed the socket.
 pub(crate) fn receive<T: DeserializeOwned>(socket: &OwnedFd) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     let mut text = vec![0; MAX_MESSAGE_BYTES];
-    let mut space = cmsg_space!([RawFd; 3]);
-    let (length, fds) = {
-        let mut packet = [IoSliceMut::new(&mut text)];
-        let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-        let received = loop {
-            match recvmsg::<()>(socket.as_raw_fd(), &mut packet, Some(&mut space), flags) {
-                Err(Errno::EINTR) => {}
-                received => break received?,
-            }
-        };
-        let mut fds = Vec::new();
-        for message in received.cmsgs()? {
-            if let ControlMessageOwned::ScmRights(numbers) = message {
-                // SAFETY: the kernel has just created these descriptors for this process.
-                fds.extend(numbers.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
-            }
-        }
-        (received.bytes, fds)
-    };
-    if length == 0 {
-        return Ok(None);
-    }
+    let Some((length, fds)) = packet::receive(socket, &mut text)? else { return Ok(None) };
     Ok(Some((serde_json::from_slice(&text[..length])?, fds)))
 }

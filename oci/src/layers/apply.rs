@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
-use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmod, fchmodat, mknodat};
-use nix::unistd::{Gid, LinkatFlags, Uid, fchown, fchownat, linkat, symlinkat};
+use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mknodat};
+use nix::unistd::{Gid, LinkatFlags, Uid, fchownat, linkat, symlinkat};
 
-use super::Limits;
 use super::archive::{Archive, Entry, Kind};
 use super::fault::{Fault, shown};
-use super::path;
 use super::tree::{self, Tree};
+use super::{Limits, path};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
@@ -39,11 +38,7 @@ impl<'l> Applier<'l> {
         Ok(Self { tree, limits, buffer: vec![0; 1 << 17], directory_times: Vec::new(), directory_paths: 0 })
     }
 
-    pub(super) fn apply<R: Read>(
-        &mut self,
-        entry: &Entry,
-        archive: &mut Archive<'_, R>,
-    ) -> Result<(), Fault> {
+    pub(super) fn apply(&mut self, entry: &Entry, archive: &mut Archive<'_, impl Read>) -> Result<(), Fault> {
         let names = path::components(&entry.path, self.limits)?;
         if let Kind::Device { kind, major, minor } = entry.kind {
             // Some base images have null, zero, full, random, urandom and terminals. They are left out: containers get their own /dev.
@@ -109,7 +104,7 @@ impl<'l> Applier<'l> {
             let names = path::components(&path, self.limits)?;
             // A later entry may have replaced the directory by something else, which has its own time.
             if let Ok(dir) = self.tree.find(&names) {
-                tree::set_time(dir.as_raw_fd(), OsStr::new(""), mtime)?;
+                tree::set_time(dir.as_raw_fd(), OsStr::new("."), mtime)?;
             }
         }
         Ok(())
@@ -135,13 +130,13 @@ impl<'l> Applier<'l> {
     /// Create or open the directory `name`. A whiteout there makes it opaque; anything else is replaced.
     fn make_directory(&mut self, parent: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Fault> {
         let present = tree::stat(parent.as_raw_fd(), name).ok().map(|stat| tree::kind(&stat));
-        if present != Some(SFlag::S_IFDIR) {
-            if present.is_some() {
-                self.tree.remove(parent, name)?;
-            }
-            tree::make_directory(parent.as_raw_fd(), name)?;
+        if present == Some(SFlag::S_IFDIR) {
+            return tree::open_directory(parent.as_raw_fd(), name).map_err(Fault::io("open the directory"));
         }
-        let dir = tree::open_directory(parent.as_raw_fd(), name).map_err(Fault::io("open the directory"))?;
+        if present.is_some() {
+            self.tree.remove(parent, name)?;
+        }
+        let dir = tree::make_directory(parent.as_raw_fd(), name)?;
         if present == Some(SFlag::S_IFCHR) {
             tree::set_opaque(&dir)?;
         }
@@ -169,11 +164,7 @@ impl<'l> Applier<'l> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
         let fd = tree::open(parent.as_raw_fd(), name, flags, Mode::from_bits_truncate(0o600));
         let mut file = std::fs::File::from(fd.map_err(Fault::io("make the file"))?);
-        loop {
-            let n = archive.read_content(&mut self.buffer)?;
-            if n == 0 {
-                break;
-            }
+        while let n @ 1.. = archive.read_content(&mut self.buffer)? {
             file.write_all(&self.buffer[..n]).map_err(Fault::io("write the file"))?;
         }
         set_attributes(&OwnedFd::from(file), entry)?;
@@ -212,10 +203,7 @@ impl<'l> Applier<'l> {
 
 /// The owner first: changing it clears setuid bits and capabilities.
 fn set_attributes(file: &OwnedFd, entry: &Entry) -> Result<(), Fault> {
-    let owned = fchown(file.as_raw_fd(), Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)));
-    owned.map_err(Fault::io("set the owner"))?;
-    let mode = Mode::from_bits_truncate(entry.mode);
-    fchmod(file.as_raw_fd(), mode).map_err(Fault::io("set the mode"))?;
+    tree::set_owner_and_mode(file, entry.uid, entry.gid, entry.mode)?;
     for (name, value) in &entry.xattrs {
         let shown_name = OsString::from_vec(name.clone()).to_string_lossy().into_owned();
         if name.starts_with(b"trusted.overlay.") || name.starts_with(b"user.overlay.") {

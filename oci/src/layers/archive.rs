@@ -189,7 +189,7 @@ impl<'l, R: Read> Archive<'l, R> {
         // A wrong size is harmless: the archive ends before, or the limit is reached.
         let left = self.content.checked_add(self.padding).ok_or(Fault::Malformed("the size is too large"))?;
         (self.content, self.padding) = (0, 0);
-        let skipped = (self.skip)(&mut self.reader, left).map_err(|error| self.read_fault(error))?;
+        let skipped = (self.skip)(&mut self.reader, left).map_err(|error| Fault::read(error, self.limits))?;
         if skipped < left { Err(Fault::Truncated) } else { Ok(()) }
     }
 
@@ -219,12 +219,10 @@ impl<'l, R: Read> Archive<'l, R> {
         let mut block = [0; BLOCK];
         let mut filled = 0;
         while filled < BLOCK {
-            match self.reader.read(&mut block[filled..]) {
-                Ok(0) if filled == 0 => return Ok(None),
-                Ok(0) => return Err(Fault::Truncated),
-                Ok(n) => filled += n,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.read_fault(error)),
+            match self.read(&mut block[filled..])? {
+                0 if filled == 0 => return Ok(None),
+                0 => return Err(Fault::Truncated),
+                n => filled += n,
             }
         }
         Ok(Some(block))
@@ -286,8 +284,13 @@ impl<'l, R: Read> Archive<'l, R> {
         }
     }
 
-    fn read_fault(&self, error: io::Error) -> Fault {
-        Fault::read(error, self.limits)
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, Fault> {
+        loop {
+            match self.reader.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                read => return read.map_err(|error| Fault::read(error, self.limits)),
+            }
+        }
     }
 
     /// Read from the current entry's content; 0 at its end.
@@ -296,17 +299,9 @@ impl<'l, R: Read> Archive<'l, R> {
         if wanted == 0 {
             return Ok(0);
         }
-        loop {
-            match self.reader.read(&mut buffer[..wanted]) {
-                Ok(0) => return Err(Fault::Truncated),
-                Ok(n) => {
-                    self.content -= n as u64;
-                    return Ok(n);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.read_fault(error)),
-            }
-        }
+        let n = self.read(&mut buffer[..wanted])?;
+        self.content -= n as u64;
+        if n == 0 { Err(Fault::Truncated) } else { Ok(n) }
     }
 }
 

@@ -85,9 +85,9 @@ pub fn unpack(
     }
     applier.finish().map_err(whole)?;
     let entries = archive.entries();
-    let found = archive.into_reader().finish().map_err(|error| whole(Fault::read(error, limits)))?;
+    let (found, bytes) = archive.into_reader().finish().map_err(|error| whole(Fault::read(error, limits)))?;
     compare(source, &found)?;
-    Ok(LayerSize { bytes: found.bytes, entries })
+    Ok(LayerSize { bytes, entries })
 }
 
 /// Verify the layer in `blob` without unpacking it.
@@ -99,10 +99,10 @@ pub(crate) fn verify(
 ) -> Result<(), Error> {
     let whole = |error| Error { layer: source.blob, entry: None, fault: Fault::read(error, limits) };
     let stream = Decompressed::new(blob, limits.bytes, progress).map_err(whole)?;
-    compare(source, &stream.finish().map_err(whole)?)
+    compare(source, &stream.finish().map_err(whole)?.0)
 }
 
-fn compare(source: &ExpectedLayer, found: &stream::Found) -> Result<(), Error> {
+fn compare(source: &ExpectedLayer, found: &ExpectedLayer) -> Result<(), Error> {
     let fault = if (found.blob, found.size) != (source.blob, source.size) {
         Fault::Blob { size: source.size, found: found.blob, found_size: found.size }
     } else if found.diff_id != source.diff_id {

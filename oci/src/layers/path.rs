@@ -25,17 +25,12 @@ pub(super) fn components<'a>(path: &'a [u8], limits: &Limits) -> Result<Vec<&'a 
     if path[0] == b'/' && names().next().is_some() {
         return Err(Fault::Absolute);
     }
-    let mut components = Vec::new();
-    for name in names() {
-        if name == b".." {
-            return Err(Fault::Climbs);
-        }
-        if name.len() > NAME_MAX {
-            return Err(Fault::LongName);
-        }
-        components.push(OsStr::from_bytes(name));
-    }
-    Ok(components)
+    let checked = |name: &'a [u8]| match name {
+        b".." => Err(Fault::Climbs),
+        _ if name.len() > NAME_MAX => Err(Fault::LongName),
+        _ => Ok(OsStr::from_bytes(name)),
+    };
+    names().map(checked).collect()
 }
 
 /// Join components without a leading slash; `.` if there are none.

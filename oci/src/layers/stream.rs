@@ -1,13 +1,13 @@
 //! Reads a layer's blob: hashes it, decompresses it, hashes the result, and enforces the size limit.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
 use flate2::bufread::MultiGzDecoder;
 
-use crate::digest::{Digest, Hasher};
+use super::ExpectedLayer;
+use crate::digest::Hasher;
 use crate::disk;
 
 const BUFFER_BYTES: usize = 1 << 17;
@@ -46,15 +46,6 @@ enum Decoder<'a> {
     Zstd(zstd::Decoder<'static, Blob<'a>>),
 }
 
-/// The actual digests and size of a layer.
-pub(super) struct Found {
-    pub(super) blob: Digest,
-    pub(super) size: u64,
-    pub(super) diff_id: Digest,
-    /// Size of the decompressed archive.
-    pub(super) bytes: u64,
-}
-
 impl<'a> Decompressed<'a> {
     pub(crate) fn new(blob: File, limit: u64, progress: &'a mut dyn FnMut(u64)) -> io::Result<Self> {
         let hashed = Hashed { file: blob, hasher: Hasher::default(), progress };
@@ -73,8 +64,8 @@ impl<'a> Decompressed<'a> {
         Self { target: Some(target), ..self }
     }
 
-    /// Read the rest, and return the digests.
-    pub(super) fn finish(mut self) -> io::Result<Found> {
+    /// Read the rest. Returns the actual digests and size of the layer, and the size of the decompressed archive.
+    pub(super) fn finish(mut self) -> io::Result<(ExpectedLayer, u64)> {
         let mut buffer = vec![0; BUFFER_BYTES];
         while self.read(&mut buffer)? > 0 {}
         let bytes = self.limit - self.left;
@@ -86,7 +77,7 @@ impl<'a> Decompressed<'a> {
         while blob.read(&mut buffer)? > 0 {}
         let (blob, size) = blob.into_inner().hasher.finish();
         let diff_id = decompressed.map_or(blob, |hasher| hasher.finish().0);
-        Ok(Found { blob, size, diff_id, bytes })
+        Ok((ExpectedLayer { blob, size, diff_id }, bytes))
     }
 }
 
@@ -127,13 +118,6 @@ impl Read for Hashed<'_> {
 }
 
 /// The error of a read beyond the limit.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("more bytes than the limit allows")]
 pub(super) struct OverLimit;
-
-impl fmt::Display for OverLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("more bytes than the limit allows")
-    }
-}
-
-impl std::error::Error for OverLimit {}

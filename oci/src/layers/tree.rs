@@ -6,8 +6,7 @@
 use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsRawFd, FromRawFd as _, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -15,10 +14,10 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstatat, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, fchown};
 
 use super::fault::{Fault, shown};
 use super::path;
+use crate::os::{done, fd_path, remove_all};
 
 /// The attribute that hides a directory's content in the lower layers.
 const OPAQUE: &[u8] = b"trusted.overlay.opaque";
@@ -50,7 +49,13 @@ impl Tree {
 
     /// Open the directory `names`, without creating or changing anything.
     pub(super) fn find(&self, names: &[&OsStr]) -> Result<OwnedFd, Errno> {
-        beneath(self.root.as_raw_fd(), &path::join(names), OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
+        let resolve =
+            ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
+        let how = OpenHow::new().flags(flags).resolve(resolve);
+        let fd = openat2(self.root.as_raw_fd(), path::join(names).as_slice(), how)?;
+        // SAFETY: the call has just returned this descriptor; it has no other owner.
+        Ok(unsafe { OwnedFd::from_raw_fd(fd) })
     }
 
     /// The reason why [`Tree::find`] fails, if a file or link is in the place of a directory.
@@ -112,26 +117,18 @@ impl Tree {
     /// Create a directory without an entry (so far), with the attributes it has in the lower layers.
     fn imply(&self, parent: &OwnedFd, names: &[&OsStr]) -> Result<OwnedFd, Fault> {
         let like = self.directory_below(names)?;
-        let name = names[names.len() - 1];
-        make_directory(parent.as_raw_fd(), name)?;
-        let fd = open_directory(parent.as_raw_fd(), name).map_err(Fault::io("open the directory"))?;
+        let fd = make_directory(parent.as_raw_fd(), names[names.len() - 1])?;
         if let Some(like) = like {
-            let (uid, gid) = (Uid::from_raw(like.st_uid), Gid::from_raw(like.st_gid));
-            fchown(fd.as_raw_fd(), Some(uid), Some(gid)).map_err(Fault::io("set the owner"))?;
-            let mode = Mode::from_bits_truncate(like.st_mode & 0o7777);
-            fchmod(fd.as_raw_fd(), mode).map_err(Fault::io("set the mode"))?;
+            set_owner_and_mode(&fd, like.st_uid, like.st_gid, like.st_mode & 0o7777)?;
         }
         Ok(fd)
     }
 
     /// The directory `names` as the lower layers show it.
     fn directory_below(&self, names: &[&OsStr]) -> Result<Option<FileStat>, Fault> {
-        let (name, parents) = match names.split_last() {
-            Some(split) => split,
-            None => return Ok(None),
-        };
+        let Some((name, parents)) = names.split_last() else { return Ok(None) };
         'layers: for layer in &self.below {
-            let mut dir = openat_dup(layer)?;
+            let mut dir = layer.try_clone().map_err(Fault::io("open the layer below"))?;
             let mut hides = is_opaque(&dir);
             for parent in parents {
                 match open_directory(dir.as_raw_fd(), parent) {
@@ -159,13 +156,8 @@ impl Tree {
     pub(super) fn remove(&mut self, parent: &OwnedFd, name: &OsStr) -> Result<(), Fault> {
         // It may be a descriptor of the deleted directory.
         self.last = None;
-        let path = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
-        let removed = match fs::symlink_metadata(&path) {
-            Ok(meta) if meta.is_dir() => fs::remove_dir_all(&path),
-            Ok(_) => fs::remove_file(&path),
-            Err(error) => Err(error),
-        };
-        removed.map_err(Fault::io("remove what an earlier entry put there"))
+        let path = Path::new(&fd_path(parent)).join(name);
+        remove_all(&path).map_err(Fault::io("remove what an earlier entry put there"))
     }
 }
 
@@ -183,37 +175,28 @@ fn is_whiteout(parent: &OwnedFd, name: &OsStr) -> bool {
     stat(parent.as_raw_fd(), name).is_ok_and(|stat| kind(&stat) == SFlag::S_IFCHR)
 }
 
-/// Open `path` below `dir`, through directories only.
-fn beneath(dir: RawFd, path: &[u8], flags: OFlag) -> Result<OwnedFd, Errno> {
-    use std::os::fd::FromRawFd;
-    let resolve =
-        ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
-    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW).resolve(resolve);
-    let fd = openat2(dir, path, how)?;
-    // SAFETY: the call has just returned this descriptor; it has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
 pub(super) fn open_directory(dir: RawFd, name: &OsStr) -> Result<OwnedFd, Errno> {
     open(dir, name, OFlag::O_RDONLY | OFlag::O_DIRECTORY, Mode::empty())
 }
 
 /// Open one name in `dir`, without following links.
 pub(super) fn open(dir: RawFd, name: &OsStr, flags: OFlag, mode: Mode) -> Result<OwnedFd, Errno> {
-    use std::os::fd::FromRawFd;
     let fd = openat(Some(dir), name, flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, mode)?;
     // SAFETY: the call has just returned this descriptor; it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-fn openat_dup(dir: &OwnedFd) -> Result<OwnedFd, Fault> {
-    dir.try_clone().map_err(Fault::io("open the layer below"))
+/// The owner first: changing it clears setuid bits and capabilities.
+pub(super) fn set_owner_and_mode(file: &OwnedFd, uid: u32, gid: u32, mode: u32) -> Result<(), Fault> {
+    std::os::unix::fs::fchown(file, Some(uid), Some(gid)).map_err(Fault::io("set the owner"))?;
+    fchmod(file.as_raw_fd(), Mode::from_bits_truncate(mode)).map_err(Fault::io("set the mode"))
 }
 
-pub(super) fn make_directory(parent: RawFd, name: &OsStr) -> Result<(), Fault> {
+pub(super) fn make_directory(parent: RawFd, name: &OsStr) -> Result<OwnedFd, Fault> {
     mkdirat(Some(parent), name, Mode::from_bits_truncate(0o700)).map_err(Fault::io("make the directory"))?;
     let fd = open_directory(parent, name).map_err(Fault::io("open the directory"))?;
-    fchmod(fd.as_raw_fd(), Mode::from_bits_truncate(0o755)).map_err(Fault::io("set the mode"))
+    fchmod(fd.as_raw_fd(), Mode::from_bits_truncate(0o755)).map_err(Fault::io("set the mode"))?;
+    Ok(fd)
 }
 
 /// The attributes of `name` in `parent`, without following links.
@@ -247,15 +230,12 @@ fn is_opaque(dir: &OwnedFd) -> bool {
 pub(super) fn set_xattr(file: &OwnedFd, name: &[u8], value: &[u8]) -> io::Result<()> {
     let name = CString::new(name)?;
     // SAFETY: a NUL-terminated string, and `value.len()` bytes.
-    let set =
-        unsafe { libc::fsetxattr(file.as_raw_fd(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
-    if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    done(unsafe { libc::fsetxattr(file.as_raw_fd(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) })
 }
 
 /// Set both times to `mtime`, as other tools do; access times are not useful here.
 pub(super) fn set_time(parent: RawFd, name: &OsStr, mtime: (i64, u32)) -> Result<(), Fault> {
     let time = TimeSpec::new(mtime.0, i64::from(mtime.1));
-    let name = if name.is_empty() { OsStr::from_bytes(b".") } else { name };
     let set = utimensat(Some(parent), name, &time, &time, UtimensatFlags::NoFollowSymlink);
     set.map_err(Fault::io("set the modification time"))
 }

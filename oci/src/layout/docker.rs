@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::files::Files;
 use super::{Error, Found, check};
-use crate::content::documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MANIFEST, MAX_LAYERS, Manifest};
+use crate::content::documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MAX_LAYERS, Manifest};
 use crate::digest::{Digest, Hasher};
 use crate::processor::ARCHITECTURE;
 use crate::reference::Reference;
@@ -52,29 +52,12 @@ fn image(files: &Files, entry: Entry, name: Option<&Reference>) -> Result<Found,
     }
     let layers = entry.layers.iter().map(|layer| describe(files, layer)).collect::<Result<Vec<_>, _>>()?;
     // The archive has no manifest with a digest, so an equivalent one is built.
-    let manifest = Manifest {
-        schema_version: 2,
-        media_type: Some(MANIFEST.into()),
-        config: descriptor(CONFIG, Digest::of(&config_bytes), config_bytes.len() as u64),
-        layers,
-    };
-    let manifest_bytes = serde_json::to_vec(&manifest).map_err(|source| Error::Document {
-        path: path(),
-        file: "manifest.json".into(),
-        source,
-    })?;
-    let digest = Digest::of(&manifest_bytes);
-    check(files, &digest, &manifest, &config, ARCHITECTURE)?;
-    Ok(Found {
-        names,
-        digest,
-        manifest_bytes,
-        config_bytes,
-        manifest,
-        layer_files: entry.layers,
-        variants: None,
-        others: Vec::new(),
-    })
+    let config_blob = Descriptor::new(CONFIG, Digest::of(&config_bytes), config_bytes.len() as u64);
+    let manifest = Manifest::new(config_blob, layers);
+    let manifest_bytes = serde_json::to_vec(&manifest).map_err(files.invalid("manifest.json"))?;
+    let image = Found::new(manifest, manifest_bytes, config_bytes, entry.layers);
+    check(files, &image.digest, &image.manifest, &config, ARCHITECTURE)?;
+    Ok(Found { names, ..image })
 }
 
 /// Layers have no digest in such an archive. They are verified by the config's diff ids while they are unpacked.
@@ -87,10 +70,5 @@ fn describe(files: &Files, layer: &str) -> Result<Descriptor, Error> {
     if found < size {
         return Err(Error::Truncated { path: files.path.clone(), file: layer.into() });
     }
-    Ok(descriptor(LAYER_TAR, digest, size))
-}
-
-fn descriptor(media_type: &str, digest: Digest, size: u64) -> Descriptor {
-    let media_type = media_type.to_owned();
-    Descriptor { media_type, digest, size, platform: None, annotations: Default::default() }
+    Ok(Descriptor::new(LAYER_TAR, digest, size))
 }

@@ -10,10 +10,11 @@ use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
 
 use super::Error;
-use crate::content::documents::MAX_DOCUMENT_BYTES;
+use crate::content::documents::{Descriptor, MAX_DOCUMENT_BYTES};
 use crate::content::{Store, TempPath};
 use crate::digest::Digest;
 use crate::layers::{Archive, Decompressed, Kind, Limits, is_compressed};
+use crate::os::if_found;
 
 /// Maximum number of files in an archive. An image has a few per layer.
 const MAX_MEMBERS: u64 = 100_000;
@@ -65,11 +66,10 @@ impl Files {
             return Err(Error::NotAFile { path: path.to_owned() });
         }
         let mut temp = None;
-        let mut magic = [0; 4];
-        let magic = read_up_to(&mut file, &mut magic).map_err(at("read"))?;
-        let compressed = is_compressed(magic);
+        let mut magic = Vec::new();
+        (&file).take(4).read_to_end(&mut magic).map_err(at("read"))?;
         file.rewind().map_err(at("read"))?;
-        if compressed {
+        if is_compressed(&magic) {
             let plain = store.temp();
             file = decompress(path, file, plain.path())?;
             temp = Some(plain);
@@ -90,17 +90,12 @@ impl Files {
     pub(super) fn find(&self, name: &str) -> Result<Option<(File, u64)>, Error> {
         let at = |doing| move |source| Error::Io { doing, path: self.path.join(name), source };
         match &self.kind {
-            Kinds::Directory => match open(&self.path.join(name)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(at("open")(error)),
-                Ok(file) => {
-                    let found = file.metadata().map_err(at("look at"))?;
-                    if !found.is_file() {
-                        return Err(Error::NotAFile { path: self.path.join(name) });
-                    }
-                    Ok(Some((file, found.len())))
-                }
-            },
+            Kinds::Directory => {
+                let path = self.path.join(name);
+                let Some(file) = if_found(open(&path)).map_err(at("open"))? else { return Ok(None) };
+                let found = file.metadata().map_err(at("look at"))?;
+                if found.is_file() { Ok(Some((file, found.len()))) } else { Err(Error::NotAFile { path }) }
+            }
             Kinds::Archive { file, members, .. } => {
                 let mut name = name.to_owned();
                 for _ in 0..MAX_LINKS {
@@ -145,43 +140,35 @@ impl Files {
         Ok(bytes)
     }
 
-    /// Read a small blob and verify it.
-    pub(super) fn read_blob(&self, digest: &Digest, size: u64, needed_by: &str) -> Result<Vec<u8>, Error> {
-        let name = blob_name(digest);
+    /// Read a small blob, verify it and parse it. Also returns its bytes.
+    pub(super) fn read_document<T: DeserializeOwned>(
+        &self,
+        blob: &Descriptor,
+        needed_by: &str,
+    ) -> Result<(T, Vec<u8>), Error> {
+        let (name, size) = (blob_name(&blob.digest), blob.size);
         let bytes = self.read(&name, needed_by)?;
         let (path, found_size) = (self.path.clone(), bytes.len() as u64);
         if found_size != size {
             return Err(Error::Size { path, file: name, announced: size, found: found_size });
         }
         match Digest::of(&bytes) {
-            found if found != *digest => Err(Error::WrongDigest { path, file: name, found }),
-            _ => Ok(bytes),
+            found if found != blob.digest => Err(Error::WrongDigest { path, file: name, found }),
+            _ => Ok((self.parse(&name, &bytes)?, bytes)),
         }
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self, name: &str, bytes: &[u8]) -> Result<T, Error> {
-        serde_json::from_slice(bytes).map_err(|source| Error::Document {
-            path: self.path.clone(),
-            file: name.to_owned(),
-            source,
-        })
+        serde_json::from_slice(bytes).map_err(self.invalid(name))
+    }
+
+    pub(super) fn invalid(&self, name: &str) -> impl FnOnce(serde_json::Error) -> Error {
+        move |source| Error::Document { path: self.path.clone(), file: name.into(), source }
     }
 }
 
 pub(super) fn blob_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
-}
-
-/// Read until `buffer` is full or the file ends.
-fn read_up_to<'b>(file: &mut File, buffer: &'b mut [u8]) -> io::Result<&'b [u8]> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read(&mut buffer[filled..])? {
-            0 => break,
-            n => filled += n,
-        }
-    }
-    Ok(&buffer[..filled])
 }
 
 fn decompress(path: &Path, file: File, to: &Path) -> Result<File, Error> {
@@ -207,12 +194,9 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
     let mut archive = Archive::seeking(reader, &limits, Seeking::skip);
     let mut members = BTreeMap::new();
     loop {
-        let entry = archive.next_entry().map_err(|(fault, entry)| {
-            let path = path.to_owned();
-            match entry {
-                Some(entry) => Error::ArchiveEntry { path, entry, fault },
-                None => Error::Archive { path, fault },
-            }
+        let entry = archive.next_entry().map_err(|(fault, entry)| match entry {
+            Some(entry) => Error::ArchiveEntry { path: path.into(), entry, fault },
+            None => Error::Archive { path: path.into(), fault },
         })?;
         let Some(entry) = entry else { return Ok(members) };
         let name = normal(&String::from_utf8_lossy(&entry.path));

@@ -16,9 +16,10 @@ pub use pack::pack;
 pub use upload::Upload;
 
 use crate::content::documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer};
-use crate::content::{ExistingLayer, Lease, Store, now_ms};
+use crate::content::{ExistingLayer, Lease, Store};
 use crate::digest::Digest;
 use crate::manifest::Variants;
+use crate::os::now_ms;
 use crate::platform::{self, Platform};
 use crate::reference::Reference;
 use files::Files;
@@ -49,6 +50,17 @@ struct Found {
 }
 
 impl Found {
+    /// Without names and variants.
+    fn new(
+        manifest: Manifest,
+        manifest_bytes: Vec<u8>,
+        config_bytes: Vec<u8>,
+        layer_files: Vec<String>,
+    ) -> Self {
+        let (digest, names, variants, others) = (Digest::of(&manifest_bytes), Vec::new(), None, Vec::new());
+        Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others }
+    }
+
     /// The number of bytes to process, for the progress: all is copied, then the layers for this machine are unpacked.
     fn work(&self) -> u64 {
         let documents = |image: &Found| (image.manifest_bytes.len() + image.config_bytes.len()) as u64;
@@ -116,35 +128,23 @@ fn store_image(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Error> {
     for variant in image.others.iter().chain([image]) {
-        store_blobs(store, lease, files, variant, progress)?;
+        for (layer, name) in variant.manifest.layers.iter().zip(&variant.layer_files) {
+            let (file, size) = files.open_file(name, &format!("the manifest {}", variant.digest))?;
+            if size != layer.size {
+                let (path, file) = (files.path.clone(), name.clone());
+                return Err(Error::Size { path, file, announced: layer.size, found: size });
+            }
+            store.insert_blob(lease, "layer", (&layer.digest, layer.size), &mut file.take(size), progress)?;
+        }
+        let documents = [
+            ("image config", variant.manifest.config.digest, &variant.config_bytes),
+            ("manifest", variant.digest, &variant.manifest_bytes),
+        ];
+        for (what, digest, bytes) in documents {
+            store.insert_blob(lease, what, (&digest, bytes.len() as u64), &mut bytes.as_slice(), progress)?;
+        }
     }
     store.unpack(lease, &image.digest, ExistingLayer::Compare, progress)?;
-    Ok(())
-}
-
-fn store_blobs(
-    store: &Store,
-    lease: &mut Lease,
-    files: &Files,
-    image: &Found,
-    progress: &mut dyn FnMut(u64),
-) -> Result<(), Error> {
-    for (layer, name) in image.manifest.layers.iter().zip(&image.layer_files) {
-        let (file, size) = files.open_file(name, &format!("the manifest {}", image.digest))?;
-        if size != layer.size {
-            let (path, file) = (files.path.clone(), name.clone());
-            return Err(Error::Size { path, file, announced: layer.size, found: size });
-        }
-        store.insert_blob(lease, "layer", (&layer.digest, layer.size), &mut file.take(size), progress)?;
-    }
-    let config = &image.manifest.config;
-    let documents = [
-        ("image config", config.digest, &image.config_bytes),
-        ("manifest", image.digest, &image.manifest_bytes),
-    ];
-    for (what, digest, bytes) in documents {
-        store.insert_blob(lease, what, (&digest, bytes.len() as u64), &mut bytes.as_slice(), progress)?;
-    }
     Ok(())
 }
 

@@ -49,17 +49,12 @@ pub(super) fn images(files: &Files, name: Option<&Reference>) -> Result<Vec<Foun
     }
     if name.is_some() && groups.len() > 1 {
         let shown = |(name, _): (Option<String>, _)| name.unwrap_or_else(|| "one without name".into());
-        return Err(Error::ManyImages {
-            path: files.path.clone(),
-            names: groups.into_iter().map(shown).collect(),
-        });
+        let names = groups.into_iter().map(shown).collect();
+        return Err(Error::ManyImages { path: files.path.clone(), names });
     }
     let mut images = Vec::new();
     for (own_name, descriptors) in groups {
-        let reference = match name {
-            Some(name) => name.clone(),
-            None => reference(files, own_name.as_deref())?,
-        };
+        let reference = name.cloned().map_or_else(|| reference(files, own_name.as_deref()), Ok)?;
         let index = match descriptors.as_slice() {
             [only] => only.digest,
             _ => Digest::of(&index_bytes),
@@ -138,9 +133,8 @@ fn gather(
         return Err(Error::ManyManifests { path: path(), limit: MAX_DOCUMENT_BYTES });
     }
     if is_index(&descriptor.media_type) {
-        let bytes = files.read_blob(&digest, descriptor.size, "the index")?;
+        let (index, _) = files.read_document::<Index>(descriptor, "the index")?;
         gathered.read_bytes += descriptor.size;
-        let index: Index = files.parse(&blob_name(&digest), &bytes)?;
         return index.manifests.iter().try_for_each(|inner| gather(files, inner, depth + 1, gathered));
     }
     if !is_manifest(&descriptor.media_type) {
@@ -150,8 +144,8 @@ fn gather(
     let platform = match &descriptor.platform {
         Some(platform) => platform.clone(),
         None => {
-            let (manifest, _) = read_manifest(files, descriptor)?;
-            let (config, _) = read_config(files, &manifest)?;
+            let (manifest, _) = files.read_document::<Manifest>(descriptor, "the index")?;
+            let (config, _) = files.read_document::<ImageConfig>(&manifest.config, "the manifest")?;
             gathered.read_bytes += descriptor.size + manifest.config.size;
             Platform { architecture: config.architecture, os: config.os, variant: None }
         }
@@ -161,21 +155,9 @@ fn gather(
 }
 
 fn read_image(files: &Files, descriptor: &Descriptor, architecture: &str) -> Result<Found, Error> {
-    let (manifest, manifest_bytes) = read_manifest(files, descriptor)?;
-    let (config, config_bytes) = read_config(files, &manifest)?;
+    let (manifest, manifest_bytes) = files.read_document::<Manifest>(descriptor, "the index")?;
+    let (config, config_bytes) = files.read_document::<ImageConfig>(&manifest.config, "the manifest")?;
     check(files, &descriptor.digest, &manifest, &config, architecture)?;
     let layer_files = manifest.layers.iter().map(|layer| blob_name(&layer.digest)).collect();
-    let (digest, names, variants, others) = (descriptor.digest, Vec::new(), None, Vec::new());
-    Ok(Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others })
-}
-
-fn read_manifest(files: &Files, descriptor: &Descriptor) -> Result<(Manifest, Vec<u8>), Error> {
-    let bytes = files.read_blob(&descriptor.digest, descriptor.size, "the index")?;
-    Ok((files.parse(&blob_name(&descriptor.digest), &bytes)?, bytes))
-}
-
-fn read_config(files: &Files, manifest: &Manifest) -> Result<(ImageConfig, Vec<u8>), Error> {
-    let config = &manifest.config;
-    let bytes = files.read_blob(&config.digest, config.size, "the manifest")?;
-    Ok((files.parse(&blob_name(&config.digest), &bytes)?, bytes))
+    Ok(Found::new(manifest, manifest_bytes, config_bytes, layer_files))
 }

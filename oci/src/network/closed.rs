@@ -13,7 +13,6 @@
 //! A published port is judged by its own number, before it is led to a task.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{IpAddr, SocketAddrV4};
 use std::str::FromStr;
 
@@ -22,10 +21,10 @@ use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator};
 
 use super::Networks;
 use super::elements::{Change, Data, Key, Set, key};
-use super::error::Error;
+use super::error::{Error, Feature};
 use super::expressions::{
     DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_V6, accept, field_in, has_bits, ip_version, joined,
-    jump, linked, network, not_forwarded, protocol, reset, unanswered, unreachable_in_any_version,
+    jump, linked, not_forwarded, protocol, reset, unanswered, unreachable_in_any_version, within,
 };
 use super::rules::{ADDRESS, ALL_LINKS, Chain, PORT, Schema, SetType, TCP_AND_UDP};
 use super::subnet::Subnet;
@@ -123,8 +122,7 @@ impl Schema for Layout {
         let (v4, v6) = (|| ip_version(libc::NFPROTO_IPV4), || ip_version(libc::NFPROTO_IPV6));
         let to_port = TCP_AND_UDP
             .map(|number| joined([protocol(number), field_in(DESTINATION_PORT, "closed"), not_forwarded()]));
-        let to_service =
-            self.services.map(|range| joined([v4(), network(DESTINATION, &range, Operator::Equal)]));
+        let to_service = self.services.map(|range| joined([v4(), within(DESTINATION, &range)]));
         let judged = to_port.into_iter().chain(to_service);
         let mut rules: Vec<_> = judged.map(|to| (ARRIVAL, joined([unanswered(), to, jump(ADMIT)]))).collect();
 
@@ -142,8 +140,8 @@ impl Schema for Layout {
         rules
     }
 
-    fn error(&self, step: String, source: io::Error) -> Error {
-        Error::closed(step, source)
+    fn feature(&self) -> Feature {
+        Feature::CLOSED_PORTS
     }
 }
 
@@ -203,8 +201,8 @@ impl Networks {
     }
 
     fn adopt_closed(&self) -> Result<Table<Layout>, Error> {
-        let mut table = Table::<Layout>::open(&self.names.table, &self.names.links)?;
-        table.adopt().map_err(|source| Error::closed("read the closed ports".into(), source))?;
+        let mut table = Table::<Layout>::open(self.node)?;
+        table.adopt().map_err(Error::feature("read the closed ports", Feature::CLOSED_PORTS))?;
         Ok(table)
     }
 

@@ -93,19 +93,15 @@ fn abort(connections: &[Connection]) -> io::Result<()> {
     if elsewhere.is_empty() {
         return Ok(());
     }
-    for namespace in namespace::others()? {
-        let aborted = namespace::within(&namespace, || {
-            let here = elsewhere.iter().filter(|(address, _)| UdpSocket::bind((**address, 0)).is_ok());
-            let mut here = here.flat_map(|(_, connections)| connections).peekable();
-            if here.peek().is_none() {
-                return Ok(());
-            }
-            let mut socket = Socket::open(NETLINK_SOCK_DIAG)?;
-            here.try_for_each(|open| sockets::abort(&mut socket, open.client, open.server).map(drop))
-        });
-        aborted.and_then(|done| done)?;
-    }
-    Ok(())
+    namespace::within_others(|| {
+        let here = elsewhere.iter().filter(|(address, _)| UdpSocket::bind((**address, 0)).is_ok());
+        let mut here = here.flat_map(|(_, connections)| connections).peekable();
+        if here.peek().is_none() {
+            return Ok(());
+        }
+        let mut socket = Socket::open(NETLINK_SOCK_DIAG)?;
+        here.try_for_each(|open| sockets::abort(&mut socket, open.client, open.server).map(drop))
+    })
 }
 
 fn abort_clients(nodes: &[Ipv4Addr], ports: &RangeInclusive<u16>, containers: &[Ipv4Addr]) -> io::Result<()> {
@@ -115,15 +111,11 @@ fn abort_clients(nodes: &[Ipv4Addr], ports: &RangeInclusive<u16>, containers: &[
     if containers.is_empty() {
         return Ok(());
     }
-    for namespace in namespace::others()? {
-        let aborted = namespace::within(&namespace, || {
-            // Other programs have network namespaces, too.
-            if !containers.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
-                return Ok(());
-            }
-            sockets::abort_from(&mut Socket::open(NETLINK_SOCK_DIAG)?, nodes, &(0..=u16::MAX))
-        });
-        aborted.and_then(|done| done)?;
-    }
-    Ok(())
+    namespace::within_others(|| {
+        // Other programs have network namespaces, too.
+        if !containers.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
+            return Ok(());
+        }
+        sockets::abort_from(&mut Socket::open(NETLINK_SOCK_DIAG)?, nodes, &(0..=u16::MAX))
+    })
 }

@@ -30,14 +30,8 @@ pub(super) type Data = [u8; 8];
 /// Join the fields of a key.
 pub(super) fn key<const N: usize>(fields: [&[u8]; N]) -> Key {
     let mut key = [0; 16];
-    for (place, byte) in fields
-        .iter()
-        .enumerate()
-        .flat_map(|(n, field)| field.iter().enumerate().map(move |(at, byte)| (4 * n + at, byte)))
-    {
-        if let Some(place) = key.get_mut(place) {
-            *place = *byte;
-        }
+    for (n, field) in fields.into_iter().enumerate() {
+        key.iter_mut().skip(4 * n).zip(field).for_each(|(place, byte)| *place = *byte);
     }
     key
 }

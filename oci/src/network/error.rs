@@ -9,17 +9,14 @@ use super::subnet::Subnet;
 pub enum Error {
     /// The kernel lacks a feature.
     #[error(
-        "cannot {step}: this kernel lacks {feature} ({source}). Load its module (`modprobe -a {module}`; list it in /etc/modules-load.d to have it at every boot){otherwise}"
+        "cannot {step}: this kernel lacks {} ({source}). Load its module (`modprobe -a {}`; list it in /etc/modules-load.d to have it at every boot){}",
+        feature.name, feature.module, feature.otherwise
     )]
     Missing {
         /// What was tried, as an infinitive.
         step: String,
-        /// The missing feature, for messages.
-        feature: &'static str,
-        /// The kernel modules that provide it.
-        module: &'static str,
-        /// What works without it, for messages.
-        otherwise: &'static str,
+        /// What is missing.
+        feature: Feature,
         /// The kernel's error.
         source: io::Error,
     },
@@ -66,86 +63,64 @@ pub enum Error {
     NoSubnet,
 }
 
+/// An optional part of the kernel, for messages.
+#[derive(Clone, Copy, Debug)]
+pub struct Feature {
+    name: &'static str,
+    /// The kernel modules that provide it.
+    module: &'static str,
+    /// What works without it.
+    otherwise: &'static str,
+}
+
+impl Feature {
+    pub(super) const NAMESPACES: Feature = Feature::private("network namespaces", "none: CONFIG_NET_NS");
+    pub(super) const LINKS: Feature = Feature::private("virtual Ethernet links", "veth");
+    pub(super) const NFTABLES: Feature = Feature::private("nftables", "nf_tables");
+    pub(super) const NAT: Feature =
+        Feature::private("nftables with NAT", "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4");
+    pub(super) const SERVICES: Feature = Feature {
+        name: "nftables with NAT, hashes and rejections",
+        module: "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash nft_redir nft_reject_ipv4",
+        otherwise: ". Without it, tasks reach each other by the addresses and ports of their nodes, not by names",
+    };
+    pub(super) const CLOSED_PORTS: Feature = Feature {
+        name: "nftables for IPv4 and IPv6",
+        module: "nf_tables nft_ct nft_fib_inet nft_reject_inet",
+        otherwise: ". If another firewall protects this machine, `trusted = [\"0.0.0.0/0\", \"::/0\"]` in the agent's configuration file leaves all ports open",
+    };
+
+    /// One that private networks need.
+    const fn private(name: &'static str, module: &'static str) -> Feature {
+        Feature { name, module, otherwise: ", or run the task with the node's network" }
+    }
+}
+
 impl Error {
     /// Whether a later retry may succeed without any change of the configuration.
     pub fn is_transient(&self) -> bool {
-        match self {
-            Error::Missing { .. }
-            | Error::Overlap { .. }
-            | Error::ServiceOverlap { .. }
-            | Error::NoSubnet => false,
-            Error::Step { .. } | Error::Full { .. } => true,
-        }
+        matches!(self, Error::Step { .. } | Error::Full { .. })
     }
 
     /// Converts an error of an optional kernel feature: by its number, the feature is missing or the operation
     /// failed.
-    pub(super) fn feature(
-        step: impl Into<String>,
-        feature: &'static str,
-        module: &'static str,
-    ) -> impl FnOnce(io::Error) -> Error {
-        let otherwise = ", or run the task with the node's network";
-        let step = step.into();
-        move |source| Error::missing(step, feature, module, otherwise, source)
-    }
-
-    /// The kernel did not accept the rules for private networks, or (`services`) for service addresses.
-    pub(super) fn rules(step: String, services: bool, source: io::Error) -> Error {
-        match services {
-            true => Error::missing(
-                step,
-                "nftables with NAT, hashes and rejections",
-                "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash nft_redir nft_reject_ipv4",
-                ". Without it, tasks reach each other by the addresses and ports of their nodes, not by names",
-                source,
-            ),
-            false => Error::feature(
-                step,
-                "nftables with NAT",
-                "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4",
-            )(source),
-        }
-    }
-
-    /// The kernel did not accept the rules for closed ports.
-    pub(super) fn closed(step: String, source: io::Error) -> Error {
-        Error::missing(
-            step,
-            "nftables for IPv4 and IPv6",
-            "nf_tables nft_ct nft_fib_inet nft_reject_inet",
-            ". If another firewall protects this machine, `trusted = [\"0.0.0.0/0\", \"::/0\"]` in the agent's configuration file leaves all ports open",
-            source,
-        )
-    }
-
-    /// The kernel cannot tell about connections, or failed to.
-    pub(super) fn diagnosis(step: &'static str, module: &'static str) -> impl FnOnce(io::Error) -> Error {
+    pub(super) fn feature(step: impl Into<String>, feature: Feature) -> impl FnOnce(io::Error) -> Error {
         move |source| match source.raw_os_error() {
-            // Its answer for an unknown part of netfilter.
-            Some(libc::EINVAL | libc::ENOENT) => Error::Missing {
-                step: step.into(),
-                feature: "a way to end connections",
-                module,
-                otherwise: ". Without it, connections to a lost node end only by their own timeouts",
-                source,
-            },
+            Some(
+                libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ENOENT | libc::ENOSYS,
+            ) => Error::Missing { step: step.into(), feature, source },
             _ => Error::Step { step: step.into(), source },
         }
     }
 
-    fn missing(
-        step: String,
-        feature: &'static str,
-        module: &'static str,
-        otherwise: &'static str,
-        source: io::Error,
-    ) -> Error {
-        match source.raw_os_error() {
-            Some(
-                libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ENOENT | libc::ENOSYS,
-            ) => Error::Missing { step, feature, module, otherwise, source },
-            _ => Error::Step { step, source },
+    /// The kernel cannot tell about connections, or failed to.
+    pub(super) fn diagnosis(step: &'static str, module: &'static str) -> impl FnOnce(io::Error) -> Error {
+        let otherwise = ". Without it, connections to a lost node end only by their own timeouts";
+        let feature = Feature { name: "a way to end connections", module, otherwise };
+        move |source| match source.raw_os_error() {
+            // Its answer for an unknown part of netfilter.
+            Some(libc::EINVAL | libc::ENOENT) => Error::Missing { step: step.into(), feature, source },
+            _ => Error::Step { step: step.into(), source },
         }
     }
 

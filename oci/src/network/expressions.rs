@@ -66,8 +66,16 @@ pub(super) fn joined<const N: usize>(parts: [Rule; N]) -> Rule {
     parts.into_iter().flatten().collect()
 }
 
-/// An address (`SOURCE` or `DESTINATION`) is in the subnet, or (`NotEqual`) is not.
-pub(super) fn network(field: Field, subnet: &Subnet, operator: Operator) -> Rule {
+/// An address (`SOURCE` or `DESTINATION`) is in the subnet.
+pub(super) fn within(field: Field, subnet: &Subnet) -> Rule {
+    network(field, subnet, Operator::Equal)
+}
+
+pub(super) fn outside(field: Field, subnet: &Subnet) -> Rule {
+    network(field, subnet, Operator::NotEqual)
+}
+
+fn network(field: Field, subnet: &Subnet, operator: Operator) -> Rule {
     let mut rule = vec![load(field, Register::Reg1)];
     rule.extend((subnet.prefix() < 32).then(|| masked(subnet.mask().octets())));
     rule.push(compare(operator, subnet.base().octets()));
@@ -224,12 +232,10 @@ pub(super) fn choose_by_port(map: &str, slots: u32) -> Rule {
 
 /// The packet's protocol, this port of it, and this address of it if one is given, are in the set.
 pub(super) fn port_in(set: &str, port: Field, address: Option<Field>) -> Rule {
-    let address = address.map(|field| load(field, Register::Reg32_02));
-    [meta(MetaKey::L4Proto), load(port, Register::Reg32_01)]
-        .into_iter()
-        .chain(address)
-        .chain([contained(set)])
-        .collect()
+    let mut rule = vec![meta(MetaKey::L4Proto), load(port, Register::Reg32_01)];
+    rule.extend(address.map(|field| load(field, Register::Reg32_02)));
+    rule.push(contained(set));
+    rule
 }
 
 /// Overwrite an address of this one packet, and correct its checksums. Connection tracking is not told.

@@ -69,12 +69,6 @@ impl EtcFiles {
 
 /// In the host's network, the host's own entries are included.
 fn hosts(of_host: &str, hostname: &str, whose: NetworkMode) -> String {
-    let known = |text: &str| {
-        text.lines().any(|line| {
-            let line = line.split('#').next().unwrap_or_default();
-            line.split_whitespace().skip(1).any(|name| name == hostname)
-        })
-    };
     let mut text = match whose {
         NetworkMode::Host => of_host.to_string(),
         _ => "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n".to_string(),
@@ -82,7 +76,8 @@ fn hosts(of_host: &str, hostname: &str, whose: NetworkMode) -> String {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
-    if !known(&text) {
+    let entries = text.lines().filter_map(|line| line.split('#').next());
+    if !entries.flat_map(|entry| entry.split_whitespace().skip(1)).any(|name| name == hostname) {
         let address = match whose {
             // As Debian does for a host without a fixed address.
             NetworkMode::Host => Ipv4Addr::new(127, 0, 1, 1),

@@ -20,8 +20,7 @@ fn is_set(node: &Node, setting: &str) -> bool {
 fn behind(node: &Node, link: &str, at: Ipv4Addr) -> Namespace {
     let mut machine = Namespace::create().unwrap();
     let gateway = Ipv4Addr::from_bits(at.to_bits() + 1);
-    node.agent(|_| links::connect(&mut socket(NETLINK_ROUTE)?, link, &mut machine, gateway, at, 1500))
-        .unwrap();
+    node.agent(|_| links::connect(&mut host_socket()?, link, &mut machine, gateway, at, 1500)).unwrap();
     command("ip", &format!("route add {at} via {}", node.address));
     serve(&machine.path(), 80, 'm');
     machine

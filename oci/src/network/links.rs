@@ -10,8 +10,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd as _;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
-use netlink_packet_route::AddressFamily;
-use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
@@ -20,8 +18,9 @@ use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
     RouteType,
 };
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 
-use super::error::Error;
+use super::error::{Error, Feature};
 use super::namespace::Namespace;
 use super::netlink::Socket;
 use super::subnet::Subnet;
@@ -72,33 +71,16 @@ pub(super) fn connect(
     own: Ipv4Addr,
     mtu: u32,
 ) -> Result<(), Error> {
-    let mac = |first: u8| {
-        let [a, b, c, d] = own.octets();
+    let end = |name: &str, first: u8, more| {
         // A locally administered address that depends only on the IP address, so that cached ARP entries stay valid.
-        LinkAttribute::Address(vec![first, 0xc0, a, b, c, d])
+        let mac = LinkAttribute::Address([first, 0xc0].into_iter().chain(own.octets()).collect());
+        link(0, vec![LinkAttribute::IfName(name.into()), LinkAttribute::Mtu(mtu), mac, more])
     };
-    let peer = link(
-        0,
-        vec![
-            LinkAttribute::IfName(CONTAINER_LINK.into()),
-            LinkAttribute::NetNsFd(namespace.fd().as_raw_fd()),
-            LinkAttribute::Mtu(mtu),
-            mac(0x02),
-        ],
-    );
+    let peer = end(CONTAINER_LINK, 0x02, LinkAttribute::NetNsFd(namespace.fd.as_raw_fd()));
     let info = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
-    let pair = link(
-        0,
-        vec![
-            LinkAttribute::IfName(name.into()),
-            LinkAttribute::Mtu(mtu),
-            mac(0x06),
-            LinkAttribute::LinkInfo(info),
-        ],
-    );
-    host.request(vec![(NEW, up(pair))]).map_err(|e| {
-        Error::feature(format!("make the link {name}"), "virtual Ethernet links", "veth")(e.source)
-    })?;
+    let pair = end(name, 0x06, LinkAttribute::LinkInfo(info));
+    host.request(vec![(NEW, up(pair))])
+        .map_err(|e| Error::feature(format!("make the link {name}"), Feature::LINKS)(e.source))?;
 
     // Looked up: the kernel may have created other interfaces in the new namespace before.
     let index = find(&mut namespace.inside, CONTAINER_LINK)?;
@@ -177,11 +159,9 @@ pub(super) fn set_service_route(
     let step = || Error::step(format!("add a route to the service addresses {range}"));
     let addresses = host.dump(Message::GetAddress(AddressMessage::default())).map_err(step())?;
     // A node behind address translation does not have its own address.
+    let local = AddressAttribute::Local(IpAddr::V4(node));
     let link = addresses.iter().find_map(|message| match message {
-        Message::NewAddress(address) => {
-            let local = AddressAttribute::Local(IpAddr::V4(node));
-            address.attributes.contains(&local).then_some(address.header.index)
-        }
+        Message::NewAddress(address) if address.attributes.contains(&local) => Some(address.header.index),
         _ => None,
     });
     let mtu = match link {
@@ -223,15 +203,10 @@ pub(super) fn remove_service_routes(
 
 /// This machine's IPv4 routes without the default route, and the MTU of the interface that the default route uses.
 pub(super) fn routes_and_mtu(host: &mut Socket) -> Result<(Vec<Subnet>, u32), Error> {
-    let (mut taken, mut way_out) = (Vec::new(), None);
-    for route in routes(host)? {
-        match destination(&route) {
-            None => way_out = way_out.or(oif(&route)),
-            Some(to) => taken.push(to),
-        }
-    }
+    let routes = routes(host)?;
+    let way_out = routes.iter().filter(|route| destination(route).is_none()).find_map(oif);
     let mtu = way_out.map_or(Ok(MTU), |index| mtu(host, index))?;
-    Ok((taken, mtu))
+    Ok((routes.iter().filter_map(destination).collect(), mtu))
 }
 
 /// All IPv4 routes.
@@ -239,13 +214,8 @@ fn routes(host: &mut Socket) -> Result<Vec<RouteMessage>, Error> {
     let mut asked = RouteMessage::default();
     asked.header.address_family = AddressFamily::Inet;
     let routes = host.dump(Message::GetRoute(asked)).map_err(Error::step("list this machine's routes"))?;
-    Ok(routes
-        .into_iter()
-        .filter_map(|message| match message {
-            Message::NewRoute(route) => Some(route),
-            _ => None,
-        })
-        .collect())
+    let route = |message| if let Message::NewRoute(route) = message { Some(route) } else { None };
+    Ok(routes.into_iter().filter_map(route).collect())
 }
 
 /// The interface that a route uses.
@@ -277,16 +247,10 @@ fn mtu(host: &mut Socket, index: u32) -> Result<u32, Error> {
 }
 
 fn all(host: &mut Socket) -> Result<Vec<LinkMessage>, Error> {
-    let links = host
-        .dump(Message::GetLink(LinkMessage::default()))
-        .map_err(Error::step("list this machine's links"))?;
-    Ok(links
-        .into_iter()
-        .filter_map(|message| match message {
-            Message::NewLink(link) => Some(link),
-            _ => None,
-        })
-        .collect())
+    let asked = Message::GetLink(LinkMessage::default());
+    let links = host.dump(asked).map_err(Error::step("list this machine's links"))?;
+    let link = |message| if let Message::NewLink(link) = message { Some(link) } else { None };
+    Ok(links.into_iter().filter_map(link).collect())
 }
 
 /// The index of the link with this name in the socket's namespace.

@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use nix::sched::{CloneFlags, setns, unshare};
 
-use super::error::Error;
+use super::error::{Error, Feature};
 use super::links;
 use super::netlink::Socket;
 
 /// A network namespace with only a loopback interface. It exists as long as this value, or a process in it. It has no
 /// name that could be left behind.
 pub struct Namespace {
-    fd: OwnedFd,
+    pub(super) fd: File,
     /// A netlink socket in the namespace.
     pub(super) inside: Socket,
 }
@@ -34,16 +34,8 @@ const SETTINGS: [(&str, &str); 2] = [
 impl Namespace {
     /// Create a namespace.
     pub fn create() -> Result<Namespace, Error> {
-        let made = ReturnGuard::new().and_then(|home| {
-            let made = enter();
-            drop(home);
-            made
-        });
-        let mut made = made.map_err(Error::feature(
-            "make a network namespace",
-            "network namespaces",
-            "none: CONFIG_NET_NS",
-        ))?;
+        let made = ReturnGuard::new().and_then(|_home| enter());
+        let mut made = made.map_err(Error::feature("make a network namespace", Feature::NAMESPACES))?;
         links::loopback(&mut made.inside)?;
         Ok(made)
     }
@@ -58,30 +50,25 @@ impl Namespace {
     pub fn set(&self, name: &str, value: &str) -> io::Result<()> {
         let path = format!("/proc/sys/{}", name.replace('.', "/"));
         let write = || io::Write::write_all(&mut File::options().write(true).open(path)?, value.as_bytes());
-        within(&File::from(self.fd.try_clone()?), write)?
-    }
-
-    pub(super) fn fd(&self) -> &OwnedFd {
-        &self.fd
+        within(&self.fd, write)
     }
 }
 
-/// The other network namespaces in which processes of this machine run.
-pub(super) fn others() -> io::Result<impl Iterator<Item = File>> {
+/// Call `act` in each other network namespace in which processes of this machine run.
+pub(super) fn within_others(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
     let mut seen = BTreeSet::from([inode(Path::new(OWN_NAMESPACE))]);
     let processes = fs::read_dir("/proc")?.filter_map(|entry| Some(entry.ok()?.path().join("ns/net")));
     // Processes end meanwhile, and other entries are no processes.
-    Ok(processes.filter(move |path| seen.insert(inode(path))).filter_map(|path| File::open(path).ok()))
+    let others = processes.filter(|path| seen.insert(inode(path)));
+    others.filter_map(|path| File::open(path).ok()).try_for_each(|namespace| within(&namespace, &act))
 }
 
 /// Call `act` in a network namespace.
-pub(super) fn within<T>(namespace: &File, act: impl FnOnce() -> T) -> io::Result<T> {
-    let home = ReturnGuard::new()?;
+fn within(namespace: &File, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let _home = ReturnGuard::new()?;
     setns(namespace, CloneFlags::CLONE_NEWNET)?;
-    let done = act();
-    drop(home);
-    Ok(done)
+    act()
 }
 
 /// Returns the thread to its own network namespace when dropped. This is faster than a new thread for each namespace.
@@ -144,7 +131,7 @@ fn enter() -> io::Result<Namespace> {
     }
     // Private networks have only IPv4; `::1` exists already and stays.
     let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
-    let fd = File::open(OWN_NAMESPACE)?.into();
+    let fd = File::open(OWN_NAMESPACE)?;
     let inside = Socket::open(netlink_sys::protocols::NETLINK_ROUTE)?;
     Ok(Namespace { fd, inside })
 }

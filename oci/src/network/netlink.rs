@@ -5,8 +5,9 @@ use std::io;
 use std::os::fd::AsFd as _;
 
 use netlink_packet_core::{
-    NLA_F_NESTED, NLA_F_NET_BYTEORDER, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable,
-    NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    NLA_F_NESTED, NLA_F_NET_BYTEORDER, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer,
+    NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    Parseable as _,
 };
 use netlink_sys::SocketAddr;
 use nix::sys::socket::{setsockopt, sockopt};
@@ -46,11 +47,7 @@ impl Socket {
 
     /// Send the requests as one datagram, and wait for the acknowledgements. A request with flags 0 gets none, but
     /// errors are reported for it, too.
-    pub(super) fn request<M>(&mut self, requests: Vec<(u16, M)>) -> Result<(), Refused>
-    where
-        NetlinkPayload<M>: From<M>,
-        M: NetlinkSerializable,
-    {
+    pub(super) fn request<M: NetlinkSerializable>(&mut self, requests: Vec<(u16, M)>) -> Result<(), Refused> {
         let first = self.sequence.wrapping_add(1);
         let (mut datagram, mut waiting) = (Vec::new(), Vec::new());
         for (at, (flags, message)) in requests.into_iter().enumerate() {
@@ -80,22 +77,22 @@ impl Socket {
     }
 
     /// List all objects of a kind. Skips those that cannot be parsed (from a newer kernel or other programs).
-    pub(super) fn dump<M>(&mut self, message: M) -> io::Result<Vec<M>>
-    where
-        NetlinkPayload<M>: From<M>,
-        M: NetlinkSerializable + NetlinkDeserializable,
-    {
+    pub(super) fn dump<M: NetlinkSerializable + NetlinkDeserializable>(
+        &mut self,
+        message: M,
+    ) -> io::Result<Vec<M>> {
         let mut found = Vec::new();
         self.ask(message, NLM_F_DUMP, |answer| found.push(answer))?;
         Ok(found)
     }
 
     /// Send one request, and pass each answer to `read`. `flags`: `NLM_F_DUMP` for all objects, `NLM_F_ACK` for one.
-    pub(super) fn ask<M>(&mut self, message: M, flags: u16, mut read: impl FnMut(M)) -> io::Result<()>
-    where
-        NetlinkPayload<M>: From<M>,
-        M: NetlinkSerializable + NetlinkDeserializable,
-    {
+    pub(super) fn ask<M: NetlinkSerializable + NetlinkDeserializable>(
+        &mut self,
+        message: M,
+        flags: u16,
+        mut read: impl FnMut(M),
+    ) -> io::Result<()> {
         self.sequence = self.sequence.wrapping_add(1);
         self.send(&serialized(message, NLM_F_REQUEST | flags, self.sequence))?;
         loop {
@@ -107,9 +104,7 @@ impl Socket {
                 match i32::from(header.message_type) {
                     libc::NLMSG_DONE => return Ok(()),
                     libc::NLMSG_ERROR => return acknowledged(said),
-                    _ => {
-                        let _ = M::deserialize(&header, said).map(&mut read);
-                    }
+                    _ => M::deserialize(&header, said).into_iter().for_each(&mut read),
                 }
             }
         }
@@ -143,14 +138,10 @@ fn acknowledged(content: &[u8]) -> io::Result<()> {
     }
 }
 
-fn serialized<M>(message: M, flags: u16, sequence: u32) -> Vec<u8>
-where
-    NetlinkPayload<M>: From<M>,
-    M: NetlinkSerializable,
-{
+fn serialized(message: impl NetlinkSerializable, flags: u16, sequence: u32) -> Vec<u8> {
     let mut header = NetlinkHeader::default();
     (header.flags, header.sequence_number) = (flags, sequence);
-    let mut message = NetlinkMessage::new(header, NetlinkPayload::from(message));
+    let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
     message.finalize();
     let mut bytes = vec![0; message.buffer_len().next_multiple_of(4)];
     message.serialize(&mut bytes);
@@ -185,12 +176,6 @@ impl NetlinkDeserializable for Raw {
     }
 }
 
-impl From<Raw> for NetlinkPayload<Raw> {
-    fn from(message: Raw) -> NetlinkPayload<Raw> {
-        NetlinkPayload::InnerMessage(message)
-    }
-}
-
 /// The messages in a datagram, each with its header.
 pub(super) struct Messages<'a>(pub(super) &'a [u8]);
 
@@ -199,13 +184,7 @@ impl<'a> Iterator for Messages<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         const HEADER: usize = 16;
-        let word = |at: usize| self.0.get(at..at + 4).and_then(|bytes| bytes.first_chunk::<4>()).copied();
-        let half = |at: usize| self.0.get(at..at + 2).and_then(|bytes| bytes.first_chunk::<2>()).copied();
-        let mut header = NetlinkHeader::default();
-        header.length = u32::from_ne_bytes(word(0)?);
-        header.message_type = u16::from_ne_bytes(half(4)?);
-        header.flags = u16::from_ne_bytes(half(6)?);
-        header.sequence_number = u32::from_ne_bytes(word(8)?);
+        let header = NetlinkHeader::parse(&NetlinkBuffer::new_checked(self.0).ok()?).ok()?;
         let length = header.length as usize;
         let said = self.0.get(HEADER..length)?;
         self.0 = self.0.get(length.next_multiple_of(4)..).unwrap_or_default();

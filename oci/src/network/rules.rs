@@ -32,7 +32,6 @@
 //! The rules stay the same while containers and endpoints come and go; only elements of sets and maps change. So a
 //! change takes as long with ten thousand services as with one.
 
-use std::io;
 use std::net::Ipv4Addr;
 
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -40,12 +39,12 @@ use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator, SetF
 
 use super::access::NodeAccess;
 use super::elements::Set;
-use super::error::Error;
+use super::error::Feature;
 use super::expressions::{
     DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_PORT, accept, arrived_on, asked_for, change_port,
     choose, choose_by_port, come_from, discard, forged, forward_port, invalid, joined, jump, linked, local,
-    masquerade, masquerade_with_client_port, network, overwrite, ping, port_in, protocol, redirect, reset,
-    to_one_of, to_port, to_ports, translated, unanswered, unreachable,
+    masquerade, masquerade_with_client_port, outside, overwrite, ping, port_in, protocol, redirect, reset,
+    to_one_of, to_port, to_ports, translated, unanswered, unreachable, within,
 };
 use super::services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork};
 use super::subnet::Subnet;
@@ -76,8 +75,8 @@ pub(super) trait Schema: Clone + Default + PartialEq {
     /// All rules, each with its chain. `links`: the prefix of the names of the agent's links to containers.
     fn rules(&self, links: &str) -> Vec<(&'static str, Rule)>;
 
-    /// What it means that the kernel refuses the table.
-    fn error(&self, step: String, source: io::Error) -> Error;
+    /// What the table needs of the kernel.
+    fn feature(&self) -> Feature;
 }
 
 impl Schema for Layout {
@@ -93,8 +92,8 @@ impl Schema for Layout {
         rules(links, self)
     }
 
-    fn error(&self, step: String, source: io::Error) -> Error {
-        Error::rules(step, self.services.is_some(), source)
+    fn feature(&self) -> Feature {
+        if self.services.is_some() { Feature::SERVICES } else { Feature::NAT }
     }
 }
 
@@ -126,17 +125,11 @@ pub(super) const SETS: [SetType; 10] = [
     SetType { flags: SetFlags::Timeout, ..SetType::map(Set::Waiting, "waiting", ENDPOINT, 8) },
     SetType::map(Set::Ports, "ports", PORT, 2),
     SetType::map(Set::Redirects, "redirects", PORT, 2),
-    SetType { flags: SetFlags::empty(), ..SetType::map(Set::Siblings, "siblings", ENDPOINT, 8) },
+    SetType::set(Set::Siblings, "siblings", ENDPOINT, 8),
     SetType::map(Set::Services, "services", ADDRESS << 6 | ADDRESS, 8),
-    SetType { flags: SetFlags::empty(), ..SetType::map(Set::Uplinks, "uplinks", LINK_NAME, 16) },
-    SetType {
-        flags: SetFlags::empty(),
-        ..SetType::map(Set::Published, "published", PROTOCOL << 6 | PORT, 8)
-    },
-    SetType {
-        flags: SetFlags::empty(),
-        ..SetType::map(Set::PublishedAt, "published_at", (PROTOCOL << 6 | PORT) << 6 | ADDRESS, 12)
-    },
+    SetType::set(Set::Uplinks, "uplinks", LINK_NAME, 16),
+    SetType::set(Set::Published, "published", PROTOCOL << 6 | PORT, 8),
+    SetType::set(Set::PublishedAt, "published_at", (PROTOCOL << 6 | PORT) << 6 | ADDRESS, 12),
     SetType::map(Set::Targets, "targets", (PROTOCOL << 6 | PORT) << 6 | INTEGER, 12),
 ];
 
@@ -222,16 +215,16 @@ fn published_rules(rules: &mut Vec<(&'static str, Rule)>, node: Ipv4Addr) {
             rules.push((CHOOSE_PUBLISHED, joined([protocol(number), choose_by_port("targets", slots)])));
         }
     }
-    let is = |field, address| network(field, &Subnet::of(address, 32), Operator::Equal);
+    let is = |field, address| within(field, &Subnet::of(address, 32));
     let localhost = |field| is(field, Ipv4Addr::LOCALHOST);
     for (set, has_address) in [("published", false), ("published_at", true)] {
         let asked = || port_in(set, DESTINATION_PORT, has_address.then_some(DESTINATION));
         let here = || joined([asked(), local(DESTINATION, Operator::Equal), jump(CHOOSE_PUBLISHED)]);
         // A neighbour can send packets for 127.0.0.1.
-        let outside = || network(DESTINATION, &Subnet::of(Ipv4Addr::LOCALHOST, 8), Operator::NotEqual);
+        let not_loopback = || outside(DESTINATION, &Subnet::of(Ipv4Addr::LOCALHOST, 8));
         // Twice, as for service addresses.
         for _ in 0..2 {
-            rules.extend([(PREROUTING, joined([outside(), here()])), (OUTPUT, here())]);
+            rules.extend([(PREROUTING, joined([not_loopback(), here()])), (OUTPUT, here())]);
         }
         // The kernel sends no packet from 127.0.0.1 to another node, unless `route_localnet` is set for the uplink. That would
         // open the node's loopback to its neighbours whenever this table is missing.
@@ -250,18 +243,11 @@ fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Su
     let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
     rules.extend([
         // Without packets from the node itself.
-        (
-            POSTROUTING,
-            joined([
-                network(SOURCE, subnet, Operator::Equal),
-                network(SOURCE, &gateway, Operator::NotEqual),
-                masquerade(),
-            ]),
-        ),
-        (POSTROUTING, joined([to_container(), network(SOURCE, &loopback, Operator::Equal), masquerade()])),
-        (GUARD, joined([from_container(), network(SOURCE, subnet, Operator::NotEqual), discard()])),
-        (GUARD, joined([from_container(), network(DESTINATION, &loopback, Operator::Equal), discard()])),
-        (GUARD, joined([network(SOURCE, subnet, Operator::Equal), forged(), discard()])),
+        (POSTROUTING, joined([within(SOURCE, subnet), outside(SOURCE, &gateway), masquerade()])),
+        (POSTROUTING, joined([to_container(), within(SOURCE, &loopback), masquerade()])),
+        (GUARD, joined([from_container(), outside(SOURCE, subnet), discard()])),
+        (GUARD, joined([from_container(), within(DESTINATION, &loopback), discard()])),
+        (GUARD, joined([within(SOURCE, subnet), forged(), discard()])),
         (FORWARD, joined([to_container(), translated(false), unanswered(), discard()])),
     ]);
 }
@@ -276,7 +262,7 @@ const METADATA: [(Ipv4Addr, u8); 3] = [
 fn access_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, access: &NodeAccess) {
     let from_container = || linked(MetaKey::Iifname, links, Operator::Equal);
     for (address, prefix) in METADATA.into_iter().filter(|_| !access.metadata) {
-        let to = network(DESTINATION, &Subnet::of(address, prefix), Operator::Equal);
+        let to = within(DESTINATION, &Subnet::of(address, prefix));
         // The cloud's name server may be at the same address.
         let not_dns = joined([protocol(libc::IPPROTO_TCP), to_port(53, Operator::NotEqual)]);
         rules.push((GUARD, joined([from_container(), to, not_dns, reset()])));
@@ -308,7 +294,7 @@ fn services_rules(
     services: &ServiceNetwork,
     subnet: Option<&Subnet>,
 ) {
-    let to_service = || network(DESTINATION, &services.range, Operator::Equal);
+    let to_service = || within(DESTINATION, &services.range);
     let protocols = [(libc::IPPROTO_TCP, CHOOSE_TCP), (libc::IPPROTO_UDP, CHOOSE_UDP)];
     for (number, chain) in protocols {
         for slots in (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS]) {
@@ -326,7 +312,7 @@ fn services_rules(
     for protocol in TCP_AND_UDP.map(protocol) {
         // Programs of the node that use 127.0.0.1 mean this very task, such as its health checks.
         let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
-        let here = [network(DESTINATION, &loopback, Operator::NotEqual), local(DESTINATION, Operator::Equal)];
+        let here = [outside(DESTINATION, &loopback), local(DESTINATION, Operator::Equal)];
         let late = joined([joined(here), protocol, forward_port("redirects")]);
         rules.extend([(PREROUTING, late.clone()), (OUTPUT, late)]);
     }
@@ -335,26 +321,17 @@ fn services_rules(
         for (chain, addresses) in [(OUTPUT, Some(&resolver.addresses)), (PREROUTING, gateway.as_ref())] {
             for protocol in TCP_AND_UDP.map(protocol) {
                 let Some(addresses) = addresses else { continue };
-                let asked = network(DESTINATION, addresses, Operator::Equal);
-                rules.push((
-                    chain,
-                    joined([asked, protocol, to_port(53, Operator::Equal), change_port(resolver.port)]),
-                ));
+                let asked = joined([within(DESTINATION, addresses), protocol, to_port(53, Operator::Equal)]);
+                rules.push((chain, joined([asked, change_port(resolver.port)])));
             }
         }
     }
     if let Some(gateway) = gateway {
         // A UDP server that listens on all addresses answers from the one that leads to the client, here the gateway.
         // The client would not recognize it. The resolver needs the client's own address.
-        rules.push((
-            INPUT,
-            joined([
-                linked(MetaKey::Iifname, links, Operator::Equal),
-                network(DESTINATION, &gateway, Operator::NotEqual),
-                translated(true),
-                come_from(services.node),
-            ]),
-        ));
+        let from_container = linked(MetaKey::Iifname, links, Operator::Equal);
+        let to_program = joined([outside(DESTINATION, &gateway), translated(true)]);
+        rules.push((INPUT, joined([from_container, to_program, come_from(services.node)])));
     }
     // What is led from other hosts to an endpoint elsewhere must come back here.
     let elsewhere = || linked(MetaKey::Oifname, ALL_LINKS, Operator::NotEqual);

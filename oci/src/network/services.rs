@@ -6,13 +6,11 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use netlink_sys::protocols::NETLINK_ROUTE;
-
 use super::elements::{Change, Data, Elements, Key, Set, data, key, target};
 use super::error::Error;
 use super::subnet::Subnet;
 use super::table::Table;
-use super::{Attachment, Networks, conntrack, links, socket};
+use super::{Attachment, Networks, conntrack, host_socket, links};
 
 /// Up to this number of endpoints, each has one slot.
 pub(super) const MAX_EXACT_SLOTS: u32 = 16;
@@ -193,7 +191,7 @@ impl Networks {
     /// earlier agent has set stay. Has no effect if nothing has changed, except that it restores the route.
     pub fn enable_services(&self, network: &ServiceNetwork) -> Result<(), Error> {
         let mut state = self.lock();
-        links::set_service_route(&mut socket(NETLINK_ROUTE)?, &network.range, network.node, self.metric())?;
+        links::set_service_route(&mut host_socket()?, &network.range, network.node, self.metric())?;
         let earlier = state.services.replace(network.clone());
         if let Err(error) = self.write(&mut state, Change::default()) {
             if earlier.is_none() {
@@ -299,7 +297,7 @@ impl Networks {
     }
 
     fn remove_routes(&self) -> Result<(), Error> {
-        links::remove_service_routes(&mut socket(NETLINK_ROUTE)?, self.metric(), None)
+        links::remove_service_routes(&mut host_socket()?, self.metric(), None)
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) fn nodes<const N: usize>() -> [Node; N] {
     std::array::from_fn(|n| {
         let address = Ipv4Addr::new(10, 77, 0, n as u8 + 1);
         let mut namespace = Namespace::create().unwrap();
-        let mut router = super::socket(NETLINK_ROUTE).unwrap();
+        let mut router = host_socket().unwrap();
         let gateway = Ipv4Addr::new(10, 77, 0, 254);
         links::connect(&mut router, &format!("n{n}"), &mut namespace, gateway, address, 1400).unwrap();
         let path = namespace.path();

@@ -33,10 +33,9 @@ pub(super) fn abort(socket: &mut Socket, local: SocketAddrV4, remote: SocketAddr
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(false),
         answered => answered?,
     }
-    match found.filter(|found| OPEN.contains(&found.state)) {
-        Some(found) => destroy(socket, local, remote, found.cookie),
-        None => Ok(false),
-    }
+    found
+        .filter(|found| OPEN.contains(&found.state))
+        .map_or(Ok(false), |found| destroy(socket, &Found { local, remote, ..found }))
 }
 
 /// End the connections of the socket's network namespace between these local ports and these hosts.
@@ -55,19 +54,12 @@ pub(super) fn abort_from(
         socket.ask(Raw { kind: FIND, content }, NLM_F_DUMP, |answer| all.extend(Found::read(&answer)))?;
     }
     let lost = |found: &&Found| hosts.contains(found.remote.ip()) && ports.contains(&found.local.port());
-    all.iter()
-        .filter(lost)
-        .try_for_each(|found| destroy(socket, found.local, found.remote, found.cookie).map(drop))
+    all.iter().filter(lost).try_for_each(|found| destroy(socket, found).map(drop))
 }
 
 /// Returns whether it still existed.
-fn destroy(
-    socket: &mut Socket,
-    local: SocketAddrV4,
-    remote: SocketAddrV4,
-    cookie: [u8; 8],
-) -> io::Result<bool> {
-    match socket.ask(request(DESTROY, local, remote, cookie), NLM_F_ACK, |_| {}) {
+fn destroy(socket: &mut Socket, found: &Found) -> io::Result<bool> {
+    match socket.ask(request(DESTROY, found.local, found.remote, found.cookie), NLM_F_ACK, |_| {}) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
         answered => answered.map(|()| true),
     }

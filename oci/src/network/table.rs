@@ -16,7 +16,7 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use super::elements::{Change, Data, Elements, Key, Set};
-use super::error::Error;
+use super::error::{Error, Feature};
 use super::netlink::{Raw, Socket, add_attribute, attribute, attributes};
 use super::rules::{Chain, ENDPOINT, Layout, MAX_WAIT, Schema, SetType};
 
@@ -38,17 +38,12 @@ const AGENTS: &str = "covey-";
 type Batch = Vec<(u16, NfTablesMessage)>;
 
 impl<L: Schema> Table<L> {
-    /// Access the kernel's packet rules, without a change. `name` and `links` are the agent's own.
-    pub(super) fn open(name: &str, links: &str) -> Result<Self, Error> {
-        let open = Error::feature("access the kernel's packet rules", "nftables", "nf_tables");
-        Ok(Table {
-            socket: Socket::open(NETLINK_NETFILTER).map_err(open)?,
-            name: name.into(),
-            links: links.into(),
-            handle: None,
-            layout: L::default(),
-            elements: Elements::default(),
-        })
+    /// Access the kernel's packet rules, without a change. `node` is the agent's own id.
+    pub(super) fn open(node: u64) -> Result<Self, Error> {
+        let open = Error::feature("access the kernel's packet rules", Feature::NFTABLES);
+        let socket = Socket::open(NETLINK_NETFILTER).map_err(open)?;
+        let (name, links) = (format!("{AGENTS}{node:016x}"), super::link_prefix(node));
+        Ok(Table { socket, name, links, handle: None, layout: L::default(), elements: Elements::default() })
     }
 
     pub(super) fn elements(&self) -> &Elements {
@@ -144,7 +139,7 @@ impl<L: Schema> Table<L> {
         self.add_rules(&mut batch, &layout);
         self.add_change(&mut batch, &Change { removed: Vec::new(), added: elements.all().collect() });
         let step = format!("write the table {} of packet rules", self.name);
-        self.commit(batch).map_err(|error| layout.error(step, error))?;
+        self.commit(batch).map_err(Error::feature(step, layout.feature()))?;
         (self.layout, self.elements) = (layout, elements);
         self.handle = self.find().map_err(Error::step("list the tables of packet rules"))?;
         Ok(())
@@ -298,11 +293,8 @@ fn chain(table: &str, (name, base): Chain) -> NfTablesMessage {
 type Element = ListAttribute<SetElementAttribute>;
 
 fn list(table: &str, spec: &SetType, elements: Vec<Element>) -> SetElementMessage {
-    let mut attributes = vec![SetElementList::Table(table.into()), SetElementList::Set(spec.name.into())];
-    if !elements.is_empty() {
-        attributes.push(SetElementList::Elements(elements));
-    }
-    SetElementMessage { attributes }
+    let (table, set) = (SetElementList::Table(table.into()), SetElementList::Set(spec.name.into()));
+    SetElementMessage { attributes: vec![table, set, SetElementList::Elements(elements)] }
 }
 
 fn element(spec: &SetType, key: &Key, data: Option<&Data>) -> Element {

@@ -2,11 +2,12 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use super::syscalls::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
-use super::{Error, user_namespace};
+use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
+
+use super::{Error, namespace_for, syscalls, user_namespace};
 use crate::bundle::IdMap;
 
 /// A detached clone of a mount (open_tree(2)).
@@ -47,10 +48,7 @@ impl DetachedMount {
     pub(crate) fn owned(path: &Path, idmap: Option<&IdMap>) -> Result<DetachedMount, Error> {
         let part = syscalls::clone_mount(path).map_err(Error::io("clone the mount of", path))?;
         if let Some(idmap) = idmap {
-            let IdMap { host, size } = *idmap;
-            let namespace = user_namespace::make(idmap);
-            let namespace = namespace.map_err(|source| Error::UserNamespace { host, size, source })?;
-            syscalls::set_idmap(part.as_fd(), namespace.as_fd())
+            syscalls::set_idmap(part.as_fd(), namespace_for(idmap)?.as_fd())
                 .map_err(|source| Error::IdmapUnsupported { path: path.to_owned(), source })?;
         }
         syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)
@@ -60,7 +58,7 @@ impl DetachedMount {
 
     /// Open the mount's root. The mount can then neither be attached nor changed any more.
     pub(crate) fn into_file(self) -> io::Result<File> {
-        File::open(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
+        File::open(crate::os::fd_path(&self.0))
     }
 
     /// Attach it to a file or directory in the present mount namespace.

@@ -7,18 +7,19 @@
 
 mod detached_mount;
 mod syscalls;
-mod user_namespace;
+pub(crate) mod user_namespace;
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use crate::bundle::IdMap;
 use crate::delete_tree;
 use crate::disk::hint;
+use crate::os::{fd_path, if_found};
 pub(crate) use detached_mount::DetachedMount;
 use syscalls::FsContext;
 
@@ -80,7 +81,7 @@ pub fn mount(
 ) -> Result<(), Error> {
     let Some(top) = lowers.first() else { return Err(Error::NoLayers(target.to_owned())) };
     prepare(top, upper, work, target, idmap)?;
-    let clones = clones_for(lowers, idmap)?;
+    let clones = idmap.map(|map| idmapped_clones(lowers, map)).transpose()?.unwrap_or_default();
     let open = |path| syscalls::open_path(syscalls::CWD, path).map_err(Error::io("open", path));
     let overlay =
         Overlay { lowers: opened(lowers, &clones)?, writable: Some((open(upper)?, open(work)?)), target };
@@ -94,7 +95,7 @@ pub(crate) fn mount_exited(
     target: &Path,
     idmap: Option<&IdMap>,
 ) -> Result<(), Error> {
-    let clones = clones_for(lowers, idmap)?;
+    let clones = idmap.map(|map| idmapped_clones(lowers, map)).transpose()?.unwrap_or_default();
     fs::create_dir_all(target).map_err(Error::io("make the directory", target))?;
     // The writable layer already has the host's ids.
     let mut layers = vec![syscalls::open_path(syscalls::CWD, upper).map_err(Error::io("open", upper))?];
@@ -103,30 +104,22 @@ pub(crate) fn mount_exited(
 }
 
 /// A user namespace with this id mapping, to see files with the container's owners.
-pub(crate) fn user_namespace(map: &IdMap) -> io::Result<OwnedFd> {
-    user_namespace::make(map)
-}
-
-fn clones_for<'a>(
-    lowers: &'a [PathBuf],
-    idmap: Option<&IdMap>,
-) -> Result<BTreeMap<&'a Path, OwnedFd>, Error> {
-    idmap.map_or_else(|| Ok(BTreeMap::new()), |idmap| idmapped_clones(lowers, idmap))
+fn namespace_for(map: &IdMap) -> Result<OwnedFd, Error> {
+    user_namespace::make(map).map_err(|source| Error::UserNamespace {
+        host: map.host,
+        size: map.size,
+        source,
+    })
 }
 
 fn opened(lowers: &[PathBuf], clones: &BTreeMap<&Path, OwnedFd>) -> Result<Vec<OwnedFd>, Error> {
-    lowers
-        .iter()
-        .map(|lower| {
-            // Opened by the idmapped clone, so that the layer has mapped owners.
-            let opened =
-                match parent_and_name(lower).and_then(|(parent, name)| Some((clones.get(parent)?, name))) {
-                    Some((clone, name)) => syscalls::open_path(clone.as_fd(), name),
-                    None => syscalls::open_path(syscalls::CWD, lower),
-                };
-            opened.map_err(Error::io("open the layer", lower))
-        })
-        .collect()
+    let open = |lower: &PathBuf| {
+        // Opened by the idmapped clone, so that the layer has mapped owners.
+        let mapped = parent_and_name(lower).and_then(|(dir, name)| Some((clones.get(dir)?.as_fd(), name)));
+        let (dir, path) = mapped.unwrap_or((syscalls::CWD, lower.as_path()));
+        syscalls::open_path(dir, path).map_err(Error::io("open the layer", lower))
+    };
+    lowers.iter().map(open).collect()
 }
 
 /// Whether layers below `dir` can be idmapped on this host. Mounts nothing, and may be called anywhere.
@@ -138,7 +131,7 @@ pub fn can_map_ids(dir: &Path) -> Result<(), Error> {
 /// not a mount point.
 pub fn restrict_mount(path: &Path) -> io::Result<()> {
     let dir = syscalls::open_path(syscalls::CWD, path)?;
-    match syscalls::restrict(dir.as_fd(), syscalls::MOUNT_ATTR_NOSUID | syscalls::MOUNT_ATTR_NODEV) {
+    match syscalls::restrict(dir.as_fd(), libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
         done => done,
     }
@@ -164,12 +157,8 @@ impl Overlay<'_> {
                 let _attached = attach(clones)?;
                 // A failed attempt may leave the mark of a volatile overlay, which the next one would refuse as left
                 // by a crash.
-                let marked = work.map(|work| work.join("work"));
-                match marked.as_deref().map_or(Ok(()), fs::remove_dir_all) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(Error::io("empty", work.unwrap_or(self.target))(error));
-                    }
-                    _ => {}
+                if let Some(work) = work {
+                    if_found(fs::remove_dir_all(work.join("work"))).map_err(Error::io("empty", work))?;
                 }
                 self.mount()
             }
@@ -179,11 +168,11 @@ impl Overlay<'_> {
 
     fn mount(&self) -> Result<(), Error> {
         let context =
-            FsContext::open("overlay").map_err(|source| self.error("fsopen", source, String::new()))?;
+            FsContext::open(c"overlay").map_err(|source| self.error("fsopen", source, String::new()))?;
         let context = &context;
         let error = |doing| move |source| self.error(doing, source, context.log());
         for (index, lower) in self.lowers.iter().enumerate() {
-            match context.set_string("lowerdir+", &fd_path(lower.as_fd())) {
+            match context.set_string("lowerdir+", &fd_path(lower)) {
                 // Linux before 6.5 lacks this option.
                 Err(source) if index == 0 && source.raw_os_error() == Some(libc::EINVAL) => {
                     return self.mount_with_data();
@@ -192,8 +181,8 @@ impl Overlay<'_> {
             }
         }
         if let Some((upper, work)) = &self.writable {
-            context.set_string("upperdir", &fd_path(upper.as_fd())).map_err(error("set upperdir"))?;
-            context.set_string("workdir", &fd_path(work.as_fd())).map_err(error("set workdir"))?;
+            context.set_string("upperdir", &fd_path(upper)).map_err(error("set upperdir"))?;
+            context.set_string("workdir", &fd_path(work)).map_err(error("set workdir"))?;
             context.set_flag("volatile").map_err(error("set volatile"))?;
         }
         match context.create() {
@@ -209,10 +198,10 @@ impl Overlay<'_> {
 
     /// For older kernels. All options must fit into one page, which limits this to about 220 layers.
     fn mount_with_data(&self) -> Result<(), Error> {
-        let lowers = self.lowers.iter().map(|lower| fd_path(lower.as_fd())).collect::<Vec<_>>().join(":");
+        let lowers = self.lowers.iter().map(fd_path).collect::<Vec<_>>().join(":");
         let mut data = format!("lowerdir={lowers}");
         if let Some((upper, work)) = &self.writable {
-            let (upper, work) = (fd_path(upper.as_fd()), fd_path(work.as_fd()));
+            let (upper, work) = (fd_path(upper), fd_path(work));
             data.push_str(&format!(",upperdir={upper},workdir={work},volatile"));
         }
         let flags = nix::mount::MsFlags::MS_NODEV;
@@ -225,20 +214,13 @@ impl Overlay<'_> {
     }
 }
 
-fn fd_path(fd: BorrowedFd<'_>) -> String {
-    format!("/proc/self/fd/{}", fd.as_raw_fd())
-}
-
 fn parent_and_name(path: &Path) -> Option<(&Path, &Path)> {
     Some((path.parent()?, Path::new(path.file_name()?)))
 }
 
 fn prepare(top: &Path, upper: &Path, work: &Path, target: &Path, idmap: Option<&IdMap>) -> Result<(), Error> {
     // The directory itself may be reused (see `container::BundlePool`).
-    match delete_tree::empty(work) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("empty", work)(error)),
-        _ => {}
-    }
+    if_found(delete_tree::empty(work)).map_err(Error::io("empty", work))?;
     for (dir, mode) in [(upper, 0o755), (work, 0o700), (target, 0o755)] {
         let made = fs::DirBuilder::new().recursive(true).mode(mode).create(dir);
         made.map_err(Error::io("make the directory", dir))?;
@@ -253,9 +235,7 @@ fn prepare(top: &Path, upper: &Path, work: &Path, target: &Path, idmap: Option<&
 
 /// Detached idmapped clones of the directories with the layers. In practice there is one such directory.
 fn idmapped_clones<'a>(lowers: &'a [PathBuf], idmap: &IdMap) -> Result<BTreeMap<&'a Path, OwnedFd>, Error> {
-    let namespace = user_namespace::make(idmap);
-    let IdMap { host, size } = *idmap;
-    let namespace = namespace.map_err(|source| Error::UserNamespace { host, size, source })?;
+    let namespace = namespace_for(idmap)?;
     let mut clones = BTreeMap::new();
     for (parent, _) in lowers.iter().filter_map(|lower| parent_and_name(lower)) {
         if clones.contains_key(parent) {

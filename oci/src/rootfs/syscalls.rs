@@ -1,40 +1,32 @@
 //! Wrappers for mount system calls that libc lacks: fsopen(2), open_tree(2), mount_setattr(2) and related ones.
 
-use std::ffi::{CStr, CString, c_long};
+use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+
+use crate::os::{done, owned};
 
 /// For calls with a directory and an absolute path.
 // SAFETY: AT_FDCWD is a constant that the calls accept, not a descriptor that could be closed.
 pub(super) const CWD: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::AT_FDCWD) };
 
 // From linux/mount.h.
-const FSOPEN_CLOEXEC: u32 = 1;
 const FSCONFIG_SET_FLAG: u32 = 0;
 const FSCONFIG_SET_STRING: u32 = 1;
 const FSCONFIG_CMD_CREATE: u32 = 6;
-const FSMOUNT_CLOEXEC: u32 = 1;
-pub(super) const MOUNT_ATTR_RDONLY: u64 = 1;
-pub(super) const MOUNT_ATTR_NOSUID: u64 = 2;
-pub(super) const MOUNT_ATTR_NODEV: u64 = 4;
-const MOUNT_ATTR_NOEXEC: u64 = 8;
-const MOUNT_ATTR_IDMAP: u64 = 0x0010_0000;
-const MOVE_MOUNT_F_EMPTY_PATH: u32 = 4;
-const OPEN_TREE_CLONE: u32 = 1;
 
 /// The configuration of a new file system.
 pub(super) struct FsContext(OwnedFd);
 
 impl FsContext {
-    pub(super) fn open(kind: &str) -> io::Result<Self> {
-        let kind = CString::new(kind)?;
-        // SAFETY: a NUL-terminated string.
-        owned(unsafe { libc::syscall(libc::SYS_fsopen, kind.as_ptr(), FSOPEN_CLOEXEC) }).map(Self)
+    pub(super) fn open(kind: &CStr) -> io::Result<Self> {
+        // SAFETY: a NUL-terminated string; the descriptor is new.
+        unsafe { owned(libc::syscall(libc::SYS_fsopen, kind.as_ptr(), libc::FSOPEN_CLOEXEC)) }.map(Self)
     }
 
     pub(super) fn set_string(&self, key: &str, value: &str) -> io::Result<()> {
@@ -51,8 +43,10 @@ impl FsContext {
 
     pub(super) fn mount_nodev(&self) -> io::Result<OwnedFd> {
         let fd = self.0.as_raw_fd();
-        // SAFETY: only numbers.
-        owned(unsafe { libc::syscall(libc::SYS_fsmount, fd, FSMOUNT_CLOEXEC, MOUNT_ATTR_NODEV as u32) })
+        // SAFETY: only numbers; the descriptor is new.
+        unsafe {
+            owned(libc::syscall(libc::SYS_fsmount, fd, libc::FSMOUNT_CLOEXEC, libc::MOUNT_ATTR_NODEV as u32))
+        }
     }
 
     /// The kernel's messages about the last failure, as a suffix for a message.
@@ -81,8 +75,8 @@ impl FsContext {
 pub(super) fn open_path(dir: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
     let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
-    // SAFETY: a NUL-terminated string.
-    owned(c_long::from(unsafe { libc::openat(dir.as_raw_fd(), path.as_ptr(), flags) }))
+    // SAFETY: a NUL-terminated string; the descriptor is new.
+    unsafe { owned(libc::openat(dir.as_raw_fd(), path.as_ptr(), flags)) }
 }
 
 /// Clone the mount of `path`, detached and with `path` as its root.
@@ -94,39 +88,35 @@ pub(super) fn clone_mount(path: &Path) -> io::Result<OwnedFd> {
 pub(super) fn clone_mounts(path: &Path) -> io::Result<OwnedFd> {
     let how =
         OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
-    let found = owned(openat2(libc::AT_FDCWD, path, how)?.into())?;
+    // SAFETY: the descriptor is new and has no other owner.
+    let found = unsafe { owned(openat2(libc::AT_FDCWD, path, how)?) }?;
     open_tree(found.as_fd(), Path::new(""), libc::AT_RECURSIVE | libc::AT_EMPTY_PATH)
 }
 
 fn open_tree(dir: BorrowedFd<'_>, path: &Path, more: i32) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
-    let flags = OPEN_TREE_CLONE | (libc::O_CLOEXEC | more) as u32;
-    // SAFETY: a NUL-terminated string.
-    owned(unsafe { libc::syscall(libc::SYS_open_tree, dir.as_raw_fd(), path.as_ptr(), flags) })
+    let flags = libc::OPEN_TREE_CLONE | (libc::O_CLOEXEC | more) as u32;
+    // SAFETY: a NUL-terminated string; the descriptor is new.
+    unsafe { owned(libc::syscall(libc::SYS_open_tree, dir.as_raw_fd(), path.as_ptr(), flags)) }
 }
 
 /// Apply the id mapping of a user namespace to a detached mount.
 pub(super) fn set_idmap(mount: BorrowedFd<'_>, namespace: BorrowedFd<'_>) -> io::Result<()> {
-    set_attributes(mount, (MOUNT_ATTR_IDMAP, 0), namespace.as_raw_fd() as u64, 0)
+    set_attributes(mount, libc::MOUNT_ATTR_IDMAP, 0, namespace.as_raw_fd() as u64, 0)
 }
 
 /// Add `MOUNT_ATTR_…` flags to a detached mount and all mounts below it.
 pub(super) fn restrict(mounts: BorrowedFd<'_>, attributes: u64) -> io::Result<()> {
-    set_attributes(mounts, (attributes, 0), 0, libc::AT_RECURSIVE)
+    set_attributes(mounts, attributes, 0, 0, libc::AT_RECURSIVE)
 }
 
 /// Remove `noexec` from a detached mount.
 pub(super) fn allow_execution(mount: BorrowedFd<'_>) -> io::Result<()> {
-    set_attributes(mount, (0, MOUNT_ATTR_NOEXEC), 0, 0)
+    set_attributes(mount, 0, libc::MOUNT_ATTR_NOEXEC, 0, 0)
 }
 
-fn set_attributes(
-    mount: BorrowedFd<'_>,
-    (attr_set, attr_clr): (u64, u64),
-    userns_fd: u64,
-    more: i32,
-) -> io::Result<()> {
-    let attr = libc::mount_attr { attr_set, attr_clr, propagation: 0, userns_fd };
+fn set_attributes(mount: BorrowedFd<'_>, set: u64, clear: u64, userns_fd: u64, more: i32) -> io::Result<()> {
+    let attr = libc::mount_attr { attr_set: set, attr_clr: clear, propagation: 0, userns_fd };
     let (fd, size, flags) = (mount.as_raw_fd(), size_of_val(&attr), libc::AT_EMPTY_PATH | more);
     // SAFETY: a NUL-terminated string, and a structure of the given size.
     done(unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attr, size) })
@@ -135,21 +125,11 @@ fn set_attributes(
 /// Attach a detached mount to `target`.
 pub(super) fn attach(mount: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     let (fd, target) = (mount.as_raw_fd(), c_path(target)?);
-    let (empty, flags) = (c"".as_ptr(), MOVE_MOUNT_F_EMPTY_PATH);
+    let (empty, flags) = (c"".as_ptr(), libc::MOVE_MOUNT_F_EMPTY_PATH);
     // SAFETY: NUL-terminated strings.
     done(unsafe { libc::syscall(libc::SYS_move_mount, fd, empty, libc::AT_FDCWD, target.as_ptr(), flags) })
 }
 
 fn c_path(path: &Path) -> io::Result<CString> {
     Ok(CString::new(path.as_os_str().as_bytes())?)
-}
-
-fn owned(result: c_long) -> io::Result<OwnedFd> {
-    done(result)?;
-    // SAFETY: the call has just returned this descriptor; it has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(result as i32) })
-}
-
-fn done(result: c_long) -> io::Result<()> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

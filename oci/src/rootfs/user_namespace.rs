@@ -13,7 +13,7 @@ const STACK: usize = 16 << 10;
 ///
 /// A new namespace needs a process. That process shares this one's memory, so nothing is copied. It makes two system
 /// calls on its own stack, and is killed as soon as its namespace is open.
-pub(super) fn make(map: &IdMap) -> io::Result<OwnedFd> {
+pub(crate) fn make(map: &IdMap) -> io::Result<OwnedFd> {
     // u128, since the stack pointer must be aligned to 16 bytes.
     let mut stack = vec![0u128; STACK / size_of::<u128>()];
     // Without SIGCHLD at its end: the caller may have a handler.
@@ -23,9 +23,7 @@ pub(super) fn make(map: &IdMap) -> io::Result<OwnedFd> {
     let pid = unsafe {
         libc::clone(wait_to_be_killed, stack.as_mut_ptr_range().end.cast(), flags, std::ptr::null_mut())
     };
-    if pid < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    crate::os::done(pid)?;
     let child = Child { pid, _stack: stack };
     let ids = format!("0 {} {}\n", map.host, map.size);
     fs::write(format!("/proc/{}/uid_map", child.pid), &ids)?;

@@ -4,13 +4,15 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::fd::FromRawFd as _;
 
 use libseccomp::error::SeccompError;
 use libseccomp::{ScmpAction, ScmpArch, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
+use nix::sys::memfd::{MemFdCreateFlag, memfd_create};
 use nix::sys::wait::waitpid;
-use nix::unistd::ForkResult;
+use nix::unistd::{ForkResult, fork};
 use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompOperator};
+
+use crate::os::done;
 
 /// A filter could not be compiled.
 #[derive(Debug, thiserror::Error)]
@@ -26,14 +28,14 @@ pub(crate) enum Error {
     Export(io::Error),
 }
 
-/// A compiled filter.
+/// A compiled filter: its instructions, as the kernel takes them.
 #[derive(Clone)]
-pub(crate) struct Filter(Vec<libc::sock_filter>);
+pub(crate) struct Filter(Vec<u8>);
 
 impl Filter {
     /// Compile a profile. Takes some milliseconds.
     pub(crate) fn compile(profile: &LinuxSeccomp) -> Result<Filter, Error> {
-        Ok(Filter::of(&code(profile)?))
+        code(profile).map(Filter)
     }
 
     /// The same in a child process. libseccomp leaves a fragmented heap, and each page of it costs time in every
@@ -44,43 +46,30 @@ impl Filter {
     pub(crate) unsafe fn compile_aside(profile: &LinuxSeccomp) -> Result<Filter, Error> {
         let (mut reading, mut writing) = io::pipe().map_err(Error::Export)?;
         // SAFETY: guaranteed by the caller; the child writes and exits.
-        match unsafe { nix::unistd::fork() }.map_err(|e| Error::Export(e.into()))? {
-            ForkResult::Child => {
-                let written = code(profile).is_ok_and(|code| writing.write_all(&code).is_ok());
-                // SAFETY: `_exit` has no preconditions.
-                unsafe { libc::_exit(i32::from(!written)) }
-            }
-            ForkResult::Parent { child } => {
-                drop(writing);
-                let mut code = Vec::new();
-                let read = reading.read_to_end(&mut code);
-                // Fails if SIGCHLD is ignored: the child is reaped already.
-                let _ = waitpid(child, None);
-                // If the child has failed, compile here to get the error.
-                if read.is_ok() && !code.is_empty() {
-                    Ok(Filter::of(&code))
-                } else {
-                    Filter::compile(profile)
-                }
-            }
-        }
-    }
-
-    fn of(code: &[u8]) -> Filter {
-        let (instructions, _) = code.as_chunks::<8>();
-        Filter(instructions.iter().map(instruction).collect())
+        let ForkResult::Parent { child } = unsafe { fork() }.map_err(|e| Error::Export(e.into()))? else {
+            let written = code(profile).is_ok_and(|code| writing.write_all(&code).is_ok());
+            // SAFETY: `_exit` has no preconditions.
+            unsafe { libc::_exit(i32::from(!written)) }
+        };
+        drop(writing);
+        let mut code = Vec::new();
+        let read = reading.read_to_end(&mut code);
+        // Fails if SIGCHLD is ignored: the child is reaped already.
+        let _ = waitpid(child, None);
+        // If the child has failed, compile here to get the error.
+        if read.is_ok() && !code.is_empty() { Ok(Filter(code)) } else { Filter::compile(profile) }
     }
 
     /// Install the filter in the calling process. Needs `no_new_privs` or `CAP_SYS_ADMIN`.
     pub(crate) fn install(&self) -> io::Result<()> {
         let program = libc::sock_fprog {
-            len: u16::try_from(self.0.len()).map_err(io::Error::other)?,
-            filter: self.0.as_ptr().cast_mut(),
+            len: u16::try_from(self.0.len() / size_of::<libc::sock_filter>()).map_err(io::Error::other)?,
+            filter: self.0.as_ptr().cast_mut().cast(),
         };
-        // SAFETY: the kernel copies the program and does not change it.
-        let done =
-            unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program) };
-        if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        // SAFETY: the kernel copies the program and does not change it. It needs no alignment.
+        done(unsafe {
+            libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program)
+        })
     }
 }
 
@@ -113,25 +102,12 @@ fn code(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
 
 /// Through a file in memory: libseccomp before 2.6 writes only to files.
 fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, Error> {
-    let mut file = memory_file().map_err(Error::Export)?;
+    let file = memfd_create(c"filter", MemFdCreateFlag::MFD_CLOEXEC);
+    let mut file = File::from(file.map_err(|errno| Error::Export(errno.into()))?);
     context.export_bpf(&file)?;
     let mut code = Vec::new();
     file.rewind().and_then(|()| file.read_to_end(&mut code)).map_err(Error::Export)?;
     Ok(code)
-}
-
-fn memory_file() -> io::Result<File> {
-    // SAFETY: the name is a C string; the descriptor it returns is new and ours.
-    unsafe {
-        let fd = libc::memfd_create(c"filter".as_ptr(), libc::MFD_CLOEXEC);
-        if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(File::from_raw_fd(fd)) }
-    }
-}
-
-/// `struct sock_filter`, in native byte order.
-fn instruction(bytes: &[u8; 8]) -> libc::sock_filter {
-    let [code_low, code_high, jt, jf, k @ ..] = *bytes;
-    libc::sock_filter { code: u16::from_ne_bytes([code_low, code_high]), jt, jf, k: u32::from_ne_bytes(k) }
 }
 
 fn action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<ScmpAction, Error> {

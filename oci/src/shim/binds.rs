@@ -3,20 +3,19 @@
 //! libcontainer mounts as the container's root, which may have no access to the parent directories (such as the
 //! agent's) and may not create devices. So everything is prepared beforehand, below [`mounts::BINDS`].
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
 use super::container_root::ContainerRoot;
-use super::start::failed;
+use super::start::{Step as _, failed};
 use super::{mounts, volume};
 use crate::bundle::{Bind, BindKind, Failure, IdMap, bind_source};
+use crate::os::unescaped;
 use crate::rootfs::DetachedMount;
 
 /// A new volume begins with what is mounted at its name in this directory of the container.
@@ -59,11 +58,9 @@ impl Binds<'_> {
         if self.0.is_empty() {
             return Ok(());
         }
-        let room = || {
-            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-            mount(Some("covey"), mounts::BINDS, Some("tmpfs"), flags, Some("mode=0755"))
-        };
-        room().map_err(|e| failed("mount a tmpfs for volumes", e, ""))?;
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+        mount(Some("covey"), mounts::BINDS, Some("tmpfs"), flags, Some("mode=0755"))
+            .step("mount a tmpfs for volumes")?;
         // Volumes last: one may be filled from another bind.
         let mut all: Vec<_> = self.0.iter().enumerate().collect();
         all.sort_by_key(|(_, (_, found))| matches!(found, BindSource::Volume));
@@ -82,17 +79,16 @@ impl Binds<'_> {
                         fs::create_dir(&target)?;
                         Ok(part.attach(&target)?)
                     };
-                    open().map_err(|e| failed(what(bind), e, ""))?;
+                    open().step(what(bind))?;
                 }
                 BindSource::Host { part, directory } => {
                     let made =
                         if *directory { fs::create_dir(&target) } else { File::create(&target).map(drop) };
-                    made.and_then(|()| part.attach(&target)).map_err(|e| failed(what(bind), e, ""))?;
-                    hide_cgroups(&target).map_err(|e| failed(what(bind), e, ""))?;
+                    made.and_then(|()| part.attach(&target)).step(what(bind))?;
+                    hide_cgroups(&target).step(what(bind))?;
                 }
                 BindSource::Device { kind, mode, number } => {
-                    make_device(&target, *kind, *mode, *number, owner)
-                        .map_err(|e| failed(what(bind), e, ""))?;
+                    make_device(&target, *kind, *mode, *number, owner).step(what(bind))?;
                 }
             }
         }
@@ -124,18 +120,16 @@ fn find(bind: &Bind, idmap: Option<IdMap>) -> Result<BindSource, Failure> {
         _ => failed(what(bind), e, ""),
     };
     let meta = fs::metadata(&bind.source).map_err(missing)?;
-    if bind.kind == BindKind::Files {
-        let part = DetachedMount::read_only(&bind.source).and_then(DetachedMount::executable);
-        return Ok(BindSource::Host { part: part.map_err(missing)?, directory: meta.is_dir() });
-    }
-    if bind.kind == BindKind::Host {
-        let part = DetachedMount::read_only(&bind.source).map_err(missing)?;
-        return Ok(BindSource::Host { part, directory: meta.is_dir() });
-    }
-    if bind.kind == BindKind::HostWritable {
-        let part = DetachedMount::writable(&bind.source, idmap.as_ref()).map_err(missing)?;
-        return Ok(BindSource::Host { part, directory: meta.is_dir() });
-    }
+    let part = match bind.kind {
+        BindKind::Files => DetachedMount::read_only(&bind.source).and_then(DetachedMount::executable),
+        BindKind::Host => DetachedMount::read_only(&bind.source),
+        BindKind::HostWritable => DetachedMount::writable(&bind.source, idmap.as_ref()),
+        _ => return device(bind, &meta),
+    };
+    Ok(BindSource::Host { part: part.map_err(missing)?, directory: meta.is_dir() })
+}
+
+fn device(bind: &Bind, meta: &fs::Metadata) -> Result<BindSource, Failure> {
     let kind = match meta.file_type() {
         kind if kind.is_char_device() => SFlag::S_IFCHR,
         kind if kind.is_block_device() => SFlag::S_IFBLK,
@@ -156,18 +150,6 @@ fn hide_cgroups(below: &Path) -> io::Result<()> {
         umount2(path, MntFlags::MNT_DETACH)?;
     }
     Ok(())
-}
-
-/// The kernel escapes spaces and the like as `\040`.
-fn unescaped(path: &str) -> PathBuf {
-    let mut parts = path.split('\\');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let byte = part.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        bytes.extend(byte);
-        bytes.extend(part.as_bytes().get(3..).unwrap_or_default());
-    }
-    PathBuf::from(OsString::from_vec(bytes))
 }
 
 /// Not a bind mount of the host's node: its owner may have no id in the container.

@@ -5,7 +5,7 @@
 
 use std::ffi::c_int;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -27,19 +27,20 @@ use super::container_root::{ContainerRoot, set_owner};
 use super::program::Program;
 use super::report::{self, Reporter};
 use super::serve::Prewarmed;
-use super::start::{Shared, failed};
+use super::start::{Shared, Step as _, failed};
 use super::{capability, default_mounts, mounts, network, user};
-use crate::bundle::{
-    Announcement, Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION, now_ms,
-};
-use crate::cgroup;
+use crate::bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION};
+use crate::os::now_ms;
 use crate::{pidfd, rootfs};
 
 /// The container's name for libcontainer. There is one container per builder.
 const CONTAINER_ID: &str = "c";
 
-/// The builder's parent, and where the builder was created.
-pub(super) struct BuilderParent {
+/// What the builder starts, and where it was created.
+pub(super) struct Start<'a> {
+    pub(super) bundle: &'a Bundle,
+    pub(super) config: &'a BundleConfig,
+    pub(super) prewarmed: &'a Prewarmed,
     /// The pid of its parent, the shim.
     pub(super) shim: u32,
     /// The builder was created in the run's cgroup of the unified hierarchy.
@@ -47,68 +48,44 @@ pub(super) struct BuilderParent {
 }
 
 /// Returns the builder's exit code.
-pub(super) fn main(
-    bundle: &Bundle,
-    config: &BundleConfig,
-    shared: Shared,
-    channel: OwnedFd,
-    prewarmed: &Prewarmed,
-    parent: BuilderParent,
-) -> c_int {
+pub(super) fn main(start: &Start<'_>, shared: Shared, channel: OwnedFd) -> c_int {
     // The builder must not outlive the shim.
     let tied = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
-    if tied.is_err() || std::os::unix::process::parent_id() != parent.shim {
+    if tied.is_err() || std::os::unix::process::parent_id() != start.shim {
         return 1;
     }
-    let started = bundle
-        .reserve_exit_record()
-        .map_err(|e| {
-            failed("reserve space for the exit record", e, "free some space on the data directory's disk")
-        })
-        .and_then(|()| {
-            bundle
-                .spec_with_secrets()
-                .map_err(|e| failed(format!("read the bundle {}", bundle.dir().display()), e, ""))
-        })
-        .and_then(|spec| start(bundle, config, spec, shared, prewarmed, &parent));
-    match started {
-        Ok(state) => {
-            report::announce(channel, &Announcement::Started(state));
-            0
-        }
-        Err(failure) => {
-            // The error may have occurred in the private mount namespace; cgroups are in the host's.
-            let _ = prewarmed.mounts.return_to_host();
-            // While the shim holds the lock: once the lock is free, the record is complete and nothing else is left.
-            clean_up(bundle, config, &failure);
-            report::announce(channel, &Announcement::Failed(failure));
-            1
-        }
+    let started = run(start, shared);
+    if let Err(failure) = &started {
+        // The error may have occurred in the private mount namespace; cgroups are in the host's.
+        let _ = start.prewarmed.mounts.return_to_host();
+        // While the shim holds the lock: once the lock is free, the record is complete and nothing else is left.
+        clean_up(start.bundle, start.config, failure);
     }
+    report::announce(channel, started)
 }
 
-fn start(
-    bundle: &Bundle,
-    config: &BundleConfig,
-    spec: Spec,
-    shared: Shared,
-    prewarmed: &Prewarmed,
-    parent: &BuilderParent,
-) -> Result<State, Failure> {
+fn run(start: &Start<'_>, shared: Shared) -> Result<State, Failure> {
+    let Start { bundle, config, prewarmed, .. } = *start;
+    let disk_hint = "free some space on the data directory's disk";
+    bundle.reserve_exit_record().map_err(|e| failed("reserve space for the exit record", e, disk_hint))?;
+    let spec = bundle.spec_with_secrets().step(format_args!("read the bundle {}", bundle.dir().display()))?;
+    let oom_score_adj = spec.process().as_ref().and_then(|process| process.oom_score_adj());
     // Never freed: the process ends soon, and freeing would copy each page that it touches.
     let mut spec = ManuallyDrop::new(spec);
-    let unified =
-        (!parent.in_cgroup).then(|| config.cgroup.unified_procs()).transpose().map_err(cannot_join)?;
+    let unified = (!start.in_cgroup)
+        .then(|| config.cgroup.unified_procs())
+        .transpose()
+        .step("join the run's cgroups")?;
     let binds = Binds::open(&config.binds, config.idmap)?;
-    let prepared = prepare(bundle, config, &mut spec, &shared, prewarmed, &binds, parent)?;
+    let prepared = prepare(start, &mut spec, &shared, &binds)?;
     // The root of a cgroup namespace is the cgroup of the process that creates it. If libcontainer mounts a cgroup
     // file system, that process must already be in the run's cgroup.
     if let Some(procs) = unified {
-        procs.join().map_err(cannot_join)?;
+        procs.join().step("join the run's cgroups")?;
     }
 
     let built = create(prepared, shared, config.log_cap_bytes)?;
-    let back = || prewarmed.mounts.return_to_host().map_err(|e| failed("return to the host's mounts", e, ""));
+    let back = || prewarmed.mounts.return_to_host().step("return to the host's mounts");
     back()?;
     // Only informative: the limits apply without it.
     if let Some(view) = CgroupView::open(&config.cgroup, &spec) {
@@ -119,7 +96,7 @@ fn start(
         .cgroup
         .apply(&config.limits)
         .map_err(|e| failed("limit the container", e, "give the task more"))?;
-    if let Some(score) = built.oom_score_adj {
+    if let Some(score) = oom_score_adj {
         // Fails only for a score below ours without CAP_SYS_RESOURCE; `spec::build` requests none then.
         let _ = fs::write(format!("/proc/{}/oom_score_adj", built.init), score.to_string());
     }
@@ -127,29 +104,23 @@ fn start(
     let gone = || failed("find the container's first process", "it is gone", "");
     let state = State {
         version: VERSION,
-        shim: Process::from_pid(parent.shim.cast_signed()).ok_or_else(gone)?,
+        shim: Process::from_pid(start.shim.cast_signed()).ok_or_else(gone)?,
         init: Process::from_pid(built.init).ok_or_else(gone)?,
         started_at_ms: now_ms(),
     };
-    let directory = File::open(bundle.dir()).map_err(|e| failed("open the bundle", e, ""))?;
+    let directory = File::open(bundle.dir()).step("open the bundle")?;
     if waiter::lease::has_ended(directory.as_raw_fd()) {
         return Err(failed("start the program", "its lease has ended", ""));
     }
     // libcontainer's init waits for a connection; the message itself does not matter.
     let go = format!("/proc/self/fd/{}/notify.sock", built.state.as_raw_fd());
     let go = UnixStream::connect(go).and_then(|mut socket| socket.write_all(b"start container"));
-    go.map_err(|e| failed("start the container's init", e, ""))?;
+    go.step("start the container's init")?;
     if let Some(failure) = report::read(built.report) {
         return Err(failure);
     }
-    bundle
-        .write_state(&built.lock, &state)
-        .map_err(|e| failed("record the start", e, "free some space on the data directory's disk"))?;
+    bundle.write_state(&built.lock, &state).map_err(|e| failed("record the start", e, disk_hint))?;
     Ok(state)
-}
-
-fn cannot_join(error: cgroup::Error) -> Failure {
-    failed("join the run's cgroups", error, "")
 }
 
 /// The arguments for libcontainer.
@@ -157,7 +128,6 @@ struct Prepared {
     program: Program,
     report: (OwnedFd, OwnedFd),
     stdin: File,
-    oom_score_adj: Option<i32>,
 }
 
 /// A created container: its init waits before it executes the program.
@@ -168,61 +138,45 @@ struct Built {
     state: OwnedFd,
     /// The pipe for errors until the program is executed.
     report: OwnedFd,
-    /// The OOM score from the spec.
-    oom_score_adj: Option<i32>,
     /// The bundle's lock, which the shim holds.
     lock: File,
 }
 
 /// Everything before libcontainer. The process is in its own mount namespace afterwards.
-fn prepare(
-    bundle: &Bundle,
-    config: &BundleConfig,
-    spec: &mut Spec,
-    shared: &Shared,
-    prewarmed: &Prewarmed,
-    binds: &Binds<'_>,
-    parent: &BuilderParent,
-) -> Result<Prepared, Failure> {
+fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -> Result<Prepared, Failure> {
+    let Start { bundle, config, prewarmed, .. } = *start;
     // The shim cannot have been reaped while its child lives, so the pid is its own.
-    let shim =
-        pidfd::open(parent.shim.cast_signed()).map_err(|e| failed("open a pidfd of the shim", e, ""))?;
-    let profile = spec.linux_mut().as_mut().and_then(|linux| {
-        // Removed from the spec: covey installs the filter itself, see `seccomp::filter`.
-        linux.seccomp_mut().take()
-    });
+    let shim = pidfd::open(start.shim.cast_signed()).step("open a pidfd of the shim")?;
+    // Removed from the spec: covey installs the filter itself, see `seccomp::filter`.
+    let profile = spec.linux_mut().as_mut().and_then(|linux| linux.seccomp_mut().take());
     let filter = profile.map(|profile| prewarmed.filter(&ManuallyDrop::new(profile))).transpose()?;
-    let v1_cgroups = Arc::new(config.cgroup.v1_tasks().map_err(cannot_join)?);
-    prewarmed.mounts.enter().map_err(|(step, error)| failed(step, error, "the agent must run as root"))?;
+    let v1_cgroups = Arc::new(config.cgroup.v1_tasks().step("join the run's cgroups")?);
+    prewarmed.mounts.enter()?;
     network::join(spec)?;
     network::show_files(bundle, spec)?;
     mount_rootfs(bundle, config)?;
-    let container_root = ContainerRoot::open(Path::new(mounts::ROOTFS))
-        .map_err(|e| failed("open the root file system", e, ""))?;
+    let container_root = ContainerRoot::open(Path::new(mounts::ROOTFS)).step("open the root file system")?;
     default_mounts::make(spec, &container_root, config.idmap.map_or(0, |map| map.host))?;
-    let (uid, oom_score_adj) = adapt(spec, config, &container_root, prewarmed)?;
+    let owner = adapt(start, spec, &container_root)?;
     let late_namespace = CgroupNamespace::take(spec);
-    let (user, idmap) = (spec.process().as_ref().map(|process| process.user()), config.idmap);
-    let (own_uid, own_gid) = user.map_or((0, 0), |user| (user.uid(), user.gid()));
-    binds.attach(&container_root, Owner { idmap, uid: own_uid, gid: own_gid })?;
+    binds.attach(&container_root, owner)?;
 
-    let io = |what: &'static str| move |e: io::Error| failed(what, e, "");
     for (_, end) in &shared.output {
         // So that the container can open `/dev/stdout`.
-        set_owner(end.as_fd(), uid).map_err(io("give the container its output pipes"))?;
+        set_owner(end.as_fd(), owner.base() + owner.uid).step("give the container its output pipes")?;
     }
-    let report = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|e| failed("make a pipe", e, ""))?;
+    let report = nix::unistd::pipe2(OFlag::O_CLOEXEC).step("make a pipe")?;
     let reporter = Reporter::new(&report.1);
     reporter.capture_errors();
-    let stdin = File::open("/dev/null").map_err(io("open /dev/null"))?;
+    let stdin = File::open("/dev/null").step("open /dev/null")?;
     let path = Path::new(mounts::STATE).join("config.json");
-    spec.save(path).map_err(|e| failed("write the adapted spec", e, ""))?;
+    spec.save(path).step("write the adapted spec")?;
     let program = Program { shim: Arc::new(shim), report: reporter, filter, v1_cgroups, late_namespace };
-    Ok(Prepared { program, report, stdin, oom_score_adj })
+    Ok(Prepared { program, report, stdin })
 }
 
 fn create(prepared: Prepared, shared: Shared, log_cap: u64) -> Result<Built, Failure> {
-    let Prepared { program, report: (report, report_end), stdin, oom_score_adj } = prepared;
+    let Prepared { program, report: (report, report_end), stdin } = prepared;
     let Shared { lock, start_pipe: (_, start_pipe), output: [(_, stdout), (_, stderr)] } = shared;
     let state = Path::new(mounts::STATE);
     let built = ContainerBuilder::new(CONTAINER_ID.into(), SyscallType::default())
@@ -241,28 +195,25 @@ fn create(prepared: Prepared, shared: Shared, log_cap: u64) -> Result<Built, Fai
     // From now on only the container's init has it open, until execve closes it.
     drop(report_end);
     let init = match built {
-        Ok(container) => container.pid().map(|pid| pid.as_raw()),
+        Ok(container) => {
+            container.pid().ok_or("libcontainer named no process").step("build the container")?.as_raw()
+        }
         Err(error) => {
-            let told = report::read(report);
-            return Err(told.unwrap_or_else(|| failed("build the container", chain(&error), "")));
+            return Err(
+                report::read(report).unwrap_or_else(|| failed("build the container", chain(&error), ""))
+            );
         }
     };
-    let init = init.ok_or_else(|| failed("build the container", "libcontainer named no process", ""))?;
     let said = StartMessage { init: u64::from(init.unsigned_abs()), log_cap };
-    File::from(start_pipe)
-        .write_all(&said.bytes())
-        .map_err(|e| failed("send the container's pid to the shim", e, ""))?;
-    let state =
-        File::open(state.join(CONTAINER_ID)).map_err(|e| failed("open libcontainer's state", e, ""))?.into();
-    Ok(Built { init, state, report, oom_score_adj, lock })
+    File::from(start_pipe).write_all(&said.bytes()).step("send the container's pid to the shim")?;
+    let state = File::open(state.join(CONTAINER_ID)).step("open libcontainer's state")?.into();
+    Ok(Built { init, state, report, lock })
 }
 
 fn mount_rootfs(bundle: &Bundle, config: &BundleConfig) -> Result<(), Failure> {
-    for layer in &config.layers {
-        if !layer.is_dir() {
-            let why = format!("the layer {} does not exist", layer.display());
-            return Err(failed("mount the image", why, "load or pull the image again"));
-        }
+    if let Some(layer) = config.layers.iter().find(|layer| !layer.is_dir()) {
+        let why = format!("the layer {} does not exist", layer.display());
+        return Err(failed("mount the image", why, "load or pull the image again"));
     }
     let target = Path::new(mounts::ROOTFS);
     let mount =
@@ -271,10 +222,10 @@ fn mount_rootfs(bundle: &Bundle, config: &BundleConfig) -> Result<(), Failure> {
         None => mount(),
         // Overlayfs writes with the capabilities of the process that mounted it. CAP_SYS_RESOURCE would ignore the
         // quota.
-        Some(_) => capability::without(capability::SYS_RESOURCE, mount)
-            .map_err(|e| failed("enforce the container's disk limit", e, ""))?,
+        Some(_) => capability::without(caps::Capability::CAP_SYS_RESOURCE, mount)
+            .step("enforce the container's disk limit")?,
     };
-    mounted.map_err(|e| failed("mount the image", e, ""))
+    mounted.step("mount the image")
 }
 
 /// After a failed start: kill, write the record, then remove the cgroups. The shim reaps the processes.
@@ -300,52 +251,41 @@ fn clean_up(bundle: &Bundle, config: &BundleConfig, failure: &Failure) {
     }
 }
 
-/// Adapt the agent's spec to the prepared mounts and the image. Returns the user's id on the host, and the OOM score.
-fn adapt(
-    spec: &mut Spec,
-    config: &BundleConfig,
-    container_root: &ContainerRoot,
-    prewarmed: &Prewarmed,
-) -> Result<(u32, Option<i32>), Failure> {
+/// Adapt the agent's spec to the prepared mounts and the image. Returns the task's user.
+fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> Result<Owner, Failure> {
+    let Start { config, prewarmed, .. } = *start;
     let user = user::resolve(container_root, config.user.as_deref(), config.idmap)?;
-    let base = config.idmap.map_or(0, |map| map.host);
+    let owner = Owner { idmap: config.idmap, uid: user.uid, gid: user.gid };
     if let Some(root) = spec.root_mut() {
         root.set_path(mounts::ROOTFS.into());
     }
     for mount in spec.mounts_mut().iter_mut().flatten() {
         if mount.typ().as_deref() == Some("bind") {
             let target = mount.destination();
-            container_root.remove_dangling_link(target).map_err(|e| {
-                failed(format!("remove the dangling link {} in the image", target.display()), e, "")
-            })?;
+            container_root
+                .remove_dangling_link(target)
+                .step(format_args!("remove the dangling link {} in the image", target.display()))?;
         }
     }
     if let Some(linux) = spec.linux_mut() {
         // covey sets the limits itself: see `cgroup`.
         linux.set_resources(None).set_cgroups_path(prewarmed.mounts.cgroup_path());
     }
-    let mut oom_score_adj = None;
     if let Some(process) = spec.process_mut() {
-        container_root.make_dirs(process.cwd(), base).map_err(|e| {
+        container_root.make_dirs(process.cwd(), owner.base()).map_err(|e| {
             failed(format!("enter the working directory {}", process.cwd().display()), e, "use a directory")
         })?;
         // libcontainer would set the score of its own process, which is inherited by the shim's.
-        oom_score_adj = process.oom_score_adj();
         process.set_oom_score_adj(None);
-        let mut env = process.env().clone().unwrap_or_default();
-        // libcontainer would ask the C library for it, which would load code from the image.
-        if !env.iter().any(|entry| entry.starts_with("HOME=") && entry.len() > 5) {
-            env.retain(|entry| !entry.starts_with("HOME="));
-            env.push(format!("HOME={}", user.home));
-        }
-        process.set_env(Some(env));
+        // libcontainer would ask the C library for the home directory, which would load code from the image.
+        process.set_env(Some(user.with_home(process.env().clone().unwrap_or_default())));
         let mut as_user = process.user().clone();
         let reached = process.rlimits().iter().flatten().map(|limit| reach(*limit)).collect();
         process.set_rlimits(Some(reached));
         as_user.set_uid(user.uid).set_gid(user.gid).set_additional_gids(Some(user.groups)).set_username(None);
         process.set_user(as_user);
     }
-    Ok((base + user.uid, oom_score_adj))
+    Ok(owner)
 }
 
 /// Raise the limit of open files of this process, and so of its children: in a user namespace nobody may raise a hard
@@ -362,13 +302,11 @@ fn reach(limit: PosixRlimit) -> PosixRlimit {
 
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
+    for next in std::iter::successors(error.source(), |&cause| cause.source()) {
         let said = next.to_string();
         if !text.contains(&said) {
             text = format!("{text}: {said}");
         }
-        cause = next.source();
     }
     text
 }

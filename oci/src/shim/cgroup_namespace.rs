@@ -11,6 +11,7 @@ use nix::sched::{CloneFlags, unshare};
 use oci_spec::runtime::{Capability, LinuxNamespaceType, Spec};
 
 use super::capability;
+use crate::spec::take_namespace;
 
 /// A cgroup namespace that was requested by the spec and removed from it.
 #[derive(Clone, Copy)]
@@ -31,20 +32,11 @@ impl CgroupNamespace {
         if has_cgroup_mount(spec) {
             return None;
         }
-        let linux = spec.linux_mut().as_mut()?;
-        let mut namespaces = linux.namespaces().clone()?;
-        let before = namespaces.len();
-        namespaces.retain(|namespace| namespace.typ() != LinuxNamespaceType::Cgroup);
-        if namespaces.len() == before {
-            return None;
-        }
-        linux.set_namespaces(Some(namespaces));
+        take_namespace(spec, |namespace| namespace.typ() == LinuxNamespaceType::Cgroup)?;
         let process = spec.process_mut().as_mut()?;
         let mut capabilities = process.capabilities().clone()?;
         let with = |set: &Option<HashSet<Capability>>| {
-            let mut set = set.clone().unwrap_or_default();
-            set.insert(Capability::SysAdmin);
-            Some(set)
+            Some(set.iter().flatten().copied().chain([Capability::SysAdmin]).collect())
         };
         let granted = capabilities.effective().iter().flatten().any(|held| *held == Capability::SysAdmin);
         let (permitted, effective) = (with(capabilities.permitted()), with(capabilities.effective()));
@@ -55,6 +47,9 @@ impl CgroupNamespace {
 
     pub(super) fn enter(&self) -> io::Result<()> {
         unshare(CloneFlags::CLONE_NEWCGROUP)?;
-        if self.granted { Ok(()) } else { capability::drop_capability(capability::SYS_ADMIN) }
+        if self.granted {
+            return Ok(());
+        }
+        capability::drop_capability(caps::Capability::CAP_SYS_ADMIN).map_err(io::Error::other)
     }
 }

@@ -30,8 +30,6 @@ const CPUSET: &str = "cpuset";
 pub(super) struct CgroupView {
     /// By the names of controllers that are mounted together, such as `cpu,cpuacct`.
     parts: Vec<(String, DetachedMount)>,
-    /// Symbolic links from a single controller's name to such a directory.
-    links: Vec<(&'static str, String)>,
 }
 
 impl CgroupView {
@@ -44,23 +42,13 @@ impl CgroupView {
         }
         let mut dirs: BTreeMap<PathBuf, Vec<&'static str>> = BTreeMap::new();
         for name in CONTROLLERS {
-            let dir = match placement.trees.get(name) {
-                Some(tree) => Some(placement.in_tree(tree)),
-                None => (name == CPUSET).then(own_cpuset).flatten(),
-            };
-            if let Some(dir) = dir {
+            if let Some(dir) = placement.dir(name).or_else(|| (name == CPUSET).then(own_cpuset).flatten()) {
                 dirs.entry(dir).or_default().push(name);
             }
         }
-        let (mut parts, mut links) = (Vec::new(), Vec::new());
-        for (dir, names) in dirs {
-            let joint = names.join(",");
-            if names.len() > 1 {
-                links.extend(names.into_iter().map(|name| (name, joint.clone())));
-            }
-            parts.push((joint, DetachedMount::read_only(&dir).ok()?));
-        }
-        Some(CgroupView { parts, links })
+        let clone =
+            |(dir, names): (PathBuf, Vec<_>)| Some((names.join(","), DetachedMount::read_only(&dir).ok()?));
+        Some(CgroupView { parts: dirs.into_iter().map(clone).collect::<Option<_>>()? })
     }
 
     /// Attach the mounts in the container of process `init`, whose root file system must be complete. The calling
@@ -77,12 +65,13 @@ impl CgroupView {
         mount(Some("tmpfs"), CGROUPS, Some("tmpfs"), quiet, Some("mode=0755,size=4k"))?;
         let root = Path::new(CGROUPS);
         for (name, part) in self.parts {
-            let target = root.join(name);
+            let target = root.join(&name);
             fs::create_dir(&target)?;
             part.attach(&target)?;
-        }
-        for (name, to) in self.links {
-            std::os::unix::fs::symlink(to, root.join(name))?;
+            // Symbolic links from a single controller's name to such a directory.
+            for single in name.split(',').filter(|single| *single != name) {
+                std::os::unix::fs::symlink(&name, root.join(single))?;
+            }
         }
         let closed = quiet | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
         mount(NONE, CGROUPS, NONE, closed, NONE)?;

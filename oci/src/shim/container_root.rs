@@ -9,6 +9,8 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, unlinkat};
 
+use crate::os::if_found;
+
 /// A mounted root file system.
 pub(super) struct ContainerRoot(OwnedFd);
 
@@ -67,15 +69,14 @@ impl ContainerRoot {
             match part {
                 Component::Normal(name) => {
                     so_far.push(name);
-                    parent = match self.open_at(&so_far, OFlag::O_PATH | OFlag::O_DIRECTORY) {
-                        Ok(dir) => dir,
-                        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    parent = match if_found(self.open_at(&so_far, OFlag::O_PATH | OFlag::O_DIRECTORY))? {
+                        Some(dir) => dir,
+                        None => {
                             mkdirat(Some(parent.as_raw_fd()), name, Mode::from_bits_truncate(0o755))?;
                             let dir = self.open_at(&so_far, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
                             set_owner(dir.as_fd(), owner)?;
                             dir
                         }
-                        Err(error) => return Err(error),
                     };
                 }
                 Component::ParentDir => return Err(io::Error::from_raw_os_error(libc::EINVAL)),

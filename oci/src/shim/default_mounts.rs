@@ -12,7 +12,7 @@ use oci_spec::runtime::{Mount, Spec};
 
 use super::container_root::ContainerRoot;
 use super::mounts::SYSFS;
-use super::start::failed;
+use super::start::Step as _;
 use crate::bundle::Failure;
 
 /// Only the container's first process can mount it. Its directory is created here, since libcontainer would need
@@ -44,12 +44,12 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
             let by_number = format!("/proc/self/fd/{}", on.as_raw_fd());
             Ok(mount(Some(source), by_number.as_str(), Some(kind), flags, Some(options.as_str()))?)
         });
-        made.map_err(|e| failed(format!("mount {target}"), e, ""))?;
+        made.step(format_args!("mount {target}"))?;
     }
     if left.iter().any(|mount| mount.destination() == Path::new(MQUEUE_DIR)) {
         container_root
             .make_dirs(Path::new(MQUEUE_DIR), base)
-            .map_err(|e| failed(format!("make the directory {MQUEUE_DIR}"), e, ""))?;
+            .step(format_args!("make the directory {MQUEUE_DIR}"))?;
     }
     spec.set_mounts(Some(left));
     Ok(())

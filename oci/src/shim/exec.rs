@@ -9,7 +9,8 @@ mod enter;
 mod exited;
 mod terminal;
 
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::convert::Infallible;
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,32 +19,28 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{ForkResult, Pid, fork};
+use nix::unistd::{ForkResult, Gid, Pid, Uid, fork, setgroups, setresgid, setresuid};
 
 use self::enter::ContainerEntry;
 use super::report::{self, Reporter};
-use super::start::failed;
+use super::start::{Step, failed};
 use crate::bundle::{Bundle, Failure};
 use crate::cgroup::ExecCgroup;
 use crate::container::LiveRun;
+use crate::exec::ExitStatus;
 use crate::exec::message::{self, AgentMessage, ExecRequest, HelperMessage, Operation};
 use crate::pidfd;
 
 /// How long an abandoned command may take to end by itself before it is killed.
 const TERM_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long killed processes may take to end.
-const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn main() -> ExitCode {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     let control = unsafe {
         libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0);
-        let moved = libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3);
-        if moved < 0 {
-            return ExitCode::FAILURE;
-        }
-        OwnedFd::from_raw_fd(moved)
+        crate::os::owned(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))
     };
+    let Ok(control) = control else { return ExitCode::FAILURE };
     // The child must not inherit descriptors by accident, and processes in the container must not ptrace this one.
     let _ = nix::unistd::dup2(1, 0);
     let _ = nix::unistd::setsid();
@@ -56,6 +53,8 @@ pub(super) fn main() -> ExitCode {
     };
     match start(&request, fds, &control) {
         Ok(command) => {
+            // If the agent has already gone, `supervise` notices that.
+            let _ = message::send(&control, &HelperMessage::Started { pid: command.child.as_raw() }, &[]);
             let status = command.supervise(&control);
             let _ = message::send(&control, &status, &[]);
             ExitCode::SUCCESS
@@ -93,7 +92,7 @@ fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<
     let read = |e: crate::bundle::Error| failed(format!("read the bundle {shown}"), e, "");
     let (config, spec) = (bundle.config().map_err(read)?, bundle.spec_with_secrets().map_err(read)?);
     let gone = || failed("enter the container", "it does not run", "");
-    let live = LiveRun::find(&bundle).map_err(|e| failed("find the container", e, ""))?;
+    let live = LiveRun::find(&bundle).step("find the container")?;
     let init = live.and_then(|live| live.state).ok_or_else(gone)?.init;
     let entry = ContainerEntry::prepare(&init, &config, &spec, request)?;
     // Checked again now that its namespaces are open: the pid may have been reused before.
@@ -102,50 +101,46 @@ fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<
     }
 
     let name = format!("exec-{}", std::process::id());
-    let cgroup = |e: crate::cgroup::Error| failed("enter the container's cgroups", e, "");
-    let (cgroup, procs) = config.cgroup.create_exec_cgroup(&name).map_err(cgroup)?;
-    let pipes = || nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC);
-    let started = pipes().map_err(|e| failed("make a pipe", e, "")).and_then(|(errors, errors_write)| {
-        // This affects only children; the process itself stays outside.
-        if let Some(namespace) = entry.pid_namespace() {
-            setns(namespace, CloneFlags::CLONE_NEWPID)
-                .map_err(|e| failed("enter the container's pid namespace", e, ""))?;
-        }
-        // SAFETY: this process has one thread, so that the child may run any code.
-        match unsafe { fork() } {
-            Ok(ForkResult::Child) => {
-                drop(errors);
-                entry.run(request, procs, fds, control, Reporter::new(&errors_write))
-            }
-            Ok(ForkResult::Parent { child }) => {
-                drop((errors_write, fds));
-                Ok((child, errors))
-            }
-            Err(errno) => Err(failed("make a process", errno, "")),
-        }
-    });
-    let command = started.map(|(child, errors)| {
-        let ending = match request.operation {
-            Operation::Program(_) if request.kill_children_first => Ending::ChildrenFirst,
-            Operation::Program(_) => Ending::HangUp,
-            Operation::Send(_) | Operation::Receive(_) => Ending::ByItself,
-        };
-        (Command { child, cgroup: Some(cgroup), ending }, errors)
-    });
-    let (command, errors) = command?;
-    // The pipe is closed by execve, or before a copy begins.
-    if let Some(failure) = report::read(errors) {
-        let _ = waitpid(command.child, None);
-        command.kill();
-        return Err(failure);
+    let (cgroup, procs) = config.cgroup.create_exec_cgroup(&name).step("enter the container's cgroups")?;
+    // This affects only children; the process itself stays outside.
+    if let Some(namespace) = &entry.pid {
+        setns(namespace, CloneFlags::CLONE_NEWPID).step("enter the container's pid namespace")?;
     }
-    if message::send(control, &HelperMessage::Started { pid: command.child.as_raw() }, &[]).is_err() {
-        // The agent has gone already; `supervise` notices that.
-    }
-    Ok(command)
+    let ending = match request.operation {
+        Operation::Program(_) if request.kill_children_first => Ending::ChildrenFirst,
+        Operation::Program(_) => Ending::HangUp,
+        Operation::Send(_) | Operation::Receive(_) => Ending::ByItself,
+    };
+    Command::fork(cgroup, ending, |report| entry.enter(request, procs, fds, control, report))
 }
 
 impl Command {
+    /// Call `enter` in a child, and wait until it has begun its work or failed.
+    fn fork(
+        cgroup: Option<ExecCgroup>,
+        ending: Ending,
+        enter: impl FnOnce(Reporter) -> Result<Infallible, Failure>,
+    ) -> Result<Command, Failure> {
+        let (errors, errors_write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).step("make a pipe")?;
+        // SAFETY: this process has one thread, so that the child may run any code.
+        let ForkResult::Parent { child } = unsafe { fork() }.step("make a process")? else {
+            drop(errors);
+            let report = Reporter::new(&errors_write);
+            let Err(failure) = enter(report);
+            report.failed(failure);
+            // SAFETY: ends this process without running the parent's exit handlers.
+            unsafe { libc::_exit(125) }
+        };
+        // `enter` owns the child's descriptors.
+        drop((errors_write, enter));
+        let command = Command { child, cgroup, ending };
+        // The pipe is closed by execve, or before a copy begins.
+        let Some(failure) = report::read(errors) else { return Ok(command) };
+        let _ = waitpid(child, None);
+        command.kill();
+        Err(failure)
+    }
+
     /// Wait until the command has ended, or the agent has closed the socket.
     fn supervise(self, control: &OwnedFd) -> HelperMessage {
         let process = pidfd::open(self.child.as_raw()).ok();
@@ -169,7 +164,7 @@ impl Command {
             let ready = poll(&mut fds, patience).unwrap_or(0);
             if !wanted && ready == 0 {
                 let _ = nix::sys::signal::kill(self.child, Signal::SIGKILL);
-                self.cgroup.iter().for_each(|cgroup| cgroup.kill(KILL_TIMEOUT));
+                self.cgroup.iter().for_each(ExecCgroup::kill);
                 break waitpid(self.child, None);
             }
             let heard = wanted && fds.first().and_then(|fd| fd.any()).unwrap_or(false);
@@ -188,7 +183,7 @@ impl Command {
             Ok(WaitStatus::Signaled(_, signal, _)) => (None, Some(signal as i32)),
             _ => (None, Some(libc::SIGKILL)),
         };
-        HelperMessage::Ended { code, signal }
+        HelperMessage::Ended(ExitStatus { code, signal })
     }
 
     fn end(&self) {
@@ -207,8 +202,8 @@ impl Command {
     /// Kill everything that the command has started.
     fn kill(&self) {
         if let Some(cgroup) = &self.cgroup {
-            cgroup.kill(KILL_TIMEOUT);
-            let _ = cgroup.remove();
+            cgroup.kill();
+            cgroup.remove();
         }
     }
 
@@ -226,6 +221,13 @@ impl Command {
             Err(error) => error.kind() == std::io::ErrorKind::InvalidData,
         }
     }
+}
+
+/// Become the root of the present user namespace, without other groups.
+fn become_root() -> nix::Result<()> {
+    setresgid(Gid::from_raw(0), Gid::from_raw(0), Gid::from_raw(0))?;
+    setresuid(Uid::from_raw(0), Uid::from_raw(0), Uid::from_raw(0))?;
+    setgroups(&[])
 }
 
 /// Make these descriptors the standard streams of the process.

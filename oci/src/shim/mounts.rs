@@ -18,13 +18,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
-use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns, unshare};
 
+use super::start::failed;
+use crate::bundle::Failure;
 use crate::rootfs::DetachedMount;
 
 pub(super) const ROOTFS: &str = "/sys/rootfs";
@@ -34,16 +36,13 @@ pub(super) const ETC: &str = "/sys/etc";
 pub(super) const BINDS: &str = "/sys/binds";
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// The failed step, as an infinitive, and its error.
-pub(super) type Failed = (&'static str, io::Error);
-
 const NONE: Option<&str> = None;
 const SAFE_FLAGS: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
 
 /// The host's mount namespace, and the one prepared from it.
 pub(super) struct PreparedMounts {
-    host: OwnedFd,
-    prepared: OwnedFd,
+    host: File,
+    prepared: File,
     unified: bool,
     /// The host's `mountinfo`, and its content when the namespace was prepared. It polls as exceptional after a
     /// change.
@@ -54,14 +53,13 @@ pub(super) struct PreparedMounts {
 
 impl PreparedMounts {
     /// Prepare the namespace. The caller stays in the host's.
-    pub(super) fn make() -> Result<PreparedMounts, Failed> {
-        let open = || File::open("/proc/self/ns/mnt").map(OwnedFd::from);
-        let opened = |e| ("open /proc/self/ns/mnt", e);
-        let host = open().map_err(opened)?;
-        let mut changes = File::open("/proc/self/mountinfo").map_err(|e| ("open /proc/self/mountinfo", e))?;
-        let known = reread(&mut changes).map_err(|e| ("read /proc/self/mountinfo", e))?;
+    pub(super) fn make() -> Result<PreparedMounts, Failure> {
+        let open = || File::open("/proc/self/ns/mnt").map_err(step("open /proc/self/ns/mnt"));
+        let host = open()?;
+        let mut changes = File::open("/proc/self/mountinfo").map_err(step("open /proc/self/mountinfo"))?;
+        let known = reread(&mut changes).map_err(step("read /proc/self/mountinfo"))?;
         unshare(CloneFlags::CLONE_NEWNS).map_err(step("make a mount namespace"))?;
-        let made = assemble().and_then(|unified| Ok((unified, open().map_err(opened)?)));
+        let made = assemble().and_then(|unified| Ok((unified, open()?)));
         setns(host.as_fd(), CloneFlags::CLONE_NEWNS).map_err(step("return to the host's mounts"))?;
         let (unified, prepared) = made?;
         Ok(PreparedMounts { host, prepared, unified, changes, known, may_have_changed: false })
@@ -86,7 +84,7 @@ impl PreparedMounts {
     }
 
     /// Enter a copy of the prepared namespace. The caller must not share its root directory with other threads.
-    pub(super) fn enter(&self) -> Result<(), Failed> {
+    pub(super) fn enter(&self) -> Result<(), Failure> {
         setns(self.prepared.as_fd(), CloneFlags::CLONE_NEWNS).map_err(step("join the prepared mounts"))?;
         unshare(CloneFlags::CLONE_NEWNS).map_err(step("copy the prepared mounts"))?;
         mount(Some("covey"), STATE, Some("tmpfs"), SAFE_FLAGS, Some("mode=0700"))
@@ -111,12 +109,12 @@ fn reread(file: &mut File) -> io::Result<String> {
     Ok(text)
 }
 
-fn step(what: &'static str) -> impl FnOnce(nix::Error) -> Failed {
-    move |errno| (what, io::Error::from(errno))
+fn step<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> Failure {
+    move |error| failed(what, error.into(), "the agent must run as root")
 }
 
 /// Assemble the mounts. Returns whether the host has a unified hierarchy.
-fn assemble() -> Result<bool, Failed> {
+fn assemble() -> Result<bool, Failure> {
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .map_err(step("make mounts private"))?;
     let unified = unified();
@@ -128,7 +126,7 @@ fn assemble() -> Result<bool, Failed> {
     mount(Some("covey"), "/sys", Some("tmpfs"), SAFE_FLAGS, Some("mode=0755"))
         .map_err(step("mount a tmpfs on /sys"))?;
     for dir in [ROOTFS, SYSFS, STATE, ETC, BINDS, CGROUPS] {
-        fs::create_dir_all(dir).map_err(|e| ("make directories in a tmpfs on /sys", e))?;
+        fs::create_dir_all(dir).map_err(step("make directories in a tmpfs on /sys"))?;
     }
     let flags = SAFE_FLAGS | MsFlags::MS_RDONLY;
     mount(Some("sysfs"), SYSFS, Some("sysfs"), flags, NONE).map_err(step("mount a new sysfs"))?;

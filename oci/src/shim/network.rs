@@ -11,27 +11,21 @@ use nix::sched::{CloneFlags, setns};
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
 
 use super::mounts;
-use super::start::failed;
+use super::start::{Step as _, failed};
 use crate::bundle::{Bundle, Failure};
+use crate::spec::take_namespace;
 
 /// Must be called in the private mount namespace. Does nothing if the spec has no network namespace with a path.
 pub(super) fn join(spec: &mut Spec) -> Result<(), Failure> {
-    let Some(linux) = spec.linux_mut() else { return Ok(()) };
-    let mut namespaces = linux.namespaces().clone().unwrap_or_default();
-    let made = |ns: &oci_spec::runtime::LinuxNamespace| {
-        ns.typ() == LinuxNamespaceType::Network && ns.path().is_some()
-    };
-    let Some(at) = namespaces.iter().position(made) else { return Ok(()) };
-    let path = namespaces.remove(at).path().clone().unwrap_or_default();
-    linux.set_namespaces(Some(namespaces));
+    let made = take_namespace(spec, |it| it.typ() == LinuxNamespaceType::Network && it.path().is_some());
+    let Some(path) = made.and_then(|made| made.path().clone()) else { return Ok(()) };
 
     let what = || format!("join the network namespace {}", path.display());
     let namespace = File::open(&path).map_err(|e| failed(what(), e, "the agent that made it is gone"))?;
-    setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|e| failed(what(), e, ""))?;
+    setns(namespace, CloneFlags::CLONE_NEWNET).step(what())?;
     // A sysfs shows the network interfaces of the namespace in which it was mounted.
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_RDONLY;
-    mount(Some("sysfs"), mounts::SYSFS, Some("sysfs"), quiet, None::<&str>)
-        .map_err(|e| failed("mount a new sysfs", e, ""))
+    mount(Some("sysfs"), mounts::SYSFS, Some("sysfs"), quiet, None::<&str>).step("mount a new sysfs")
 }
 
 /// Make the container's `/etc` files available below [`mounts::ETC`]: the container's root may have no access to the
@@ -40,19 +34,14 @@ pub(super) fn show_files(bundle: &Bundle, spec: &mut Spec) -> Result<(), Failure
     let dir = bundle.etc();
     let (mut found, to) = (false, Path::new(mounts::ETC));
     for shown in spec.mounts_mut().iter_mut().flatten() {
-        let name = shown
-            .source()
-            .as_ref()
-            .and_then(|source| source.strip_prefix(&dir).ok())
-            .map(|name| to.join(name));
-        if let Some(source) = name {
+        if let Some(name) = shown.source().as_ref().and_then(|source| source.strip_prefix(&dir).ok()) {
             found = true;
-            shown.set_source(Some(source));
+            shown.set_source(Some(to.join(name)));
         }
     }
     if !found {
         return Ok(());
     }
     mount(Some(&dir), to, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .map_err(|e| failed(format!("mount {}", dir.display()), e, ""))
+        .step(format_args!("mount {}", dir.display()))
 }

@@ -17,7 +17,7 @@ use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocma
 
 use super::cgroup_namespace::CgroupNamespace;
 use super::report::Reporter;
-use super::start::failed;
+use super::start::{Step as _, failed};
 use crate::bundle::Failure;
 use crate::cgroup::CgroupProcs;
 use crate::seccomp::Filter;
@@ -36,10 +36,10 @@ pub(super) struct Program {
 impl Program {
     /// After this only the program is executed, or the error is reported.
     fn confine(&self) -> Result<(), Failure> {
-        self.v1_cgroups.join().map_err(|e| failed("join the run's cgroups", e, ""))?;
+        self.v1_cgroups.join().step("join the run's cgroups")?;
         let entered = self.late_namespace.iter().try_for_each(CgroupNamespace::enter);
-        entered.map_err(|e| failed("make a cgroup namespace", e, ""))?;
-        self.filter.iter().try_for_each(Filter::install).map_err(|e| failed("filter system calls", e, ""))
+        entered.step("make a cgroup namespace")?;
+        self.filter.iter().try_for_each(Filter::install).step("filter system calls")
     }
 }
 
@@ -60,18 +60,19 @@ impl Executor for Program {
 
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let args = spec.process().as_ref().and_then(|p| p.args().clone()).unwrap_or_default();
-        // Rust ignores SIGPIPE, and ignored signals stay ignored after execve.
-        // SAFETY: resetting to the default installs no handler.
-        let _ = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
-        let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
-        let failure = match self.confine().and_then(|()| become_program(&args)) {
-            Ok(never) => match never {},
-            Err(failure) => failure,
-        };
+        reset_signals();
+        let Err(failure) = self.confine().and_then(|()| become_program(&args));
         let why = failure.to_string();
         self.report.failed(failure);
         Err(ExecutorError::Other(why))
     }
+}
+
+/// Rust ignores SIGPIPE, and signals stay ignored or blocked after execve.
+pub(super) fn reset_signals() {
+    // SAFETY: resetting to the default installs no handler.
+    let _ = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
+    let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
 }
 
 /// Execute the program in the calling process, or return the precise reason why not.
@@ -80,11 +81,7 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
     let whole = args.first().map_or("nothing", |a| a);
     let shown =
         whole.split_once(char::is_whitespace).map_or(whole.to_string(), |(first, _)| format!("{first} …"));
-    let fail = |why: String, hint: &str| Failure {
-        what: format!("run {shown}"),
-        why: why.replace(whole, &shown),
-        hint: hint.into(),
-    };
+    let fail = |why: String, hint: &str| failed(format!("run {shown}"), why.replace(whole, &shown), hint);
     let name = args.first().filter(|name| !name.is_empty());
     let name =
         name.ok_or_else(|| fail("there is no command".into(), "give the job a command: the image has none"))?;

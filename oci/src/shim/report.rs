@@ -1,5 +1,6 @@
 //! Reports errors from the processes that build a container: through one pipe, which a successful `execve` closes.
 
+use std::ffi::c_int;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use crate::bundle::Failure;
+use crate::bundle::{Announcement, Failure, State};
 
 /// One line in the pipe, as JSON.
 #[derive(Serialize, Deserialize)]
@@ -57,9 +58,8 @@ impl Reporter {
 pub(super) fn read(pipe: OwnedFd) -> Option<Failure> {
     let mut text = String::new();
     let _ = File::from(pipe).read_to_string(&mut text);
-    let lines: Vec<Line> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let mut first_event = None;
-    for line in lines {
+    for line in text.lines().filter_map(|line| serde_json::from_str(line).ok()) {
         match line {
             Line::Failed(failure) => return Some(failure),
             // The first event is the cause, later ones are its consequences.
@@ -107,11 +107,14 @@ impl Visit for Text {
     }
 }
 
-/// Send the announcement to the agent and close the channel.
-pub(super) fn announce(channel: OwnedFd, announcement: &crate::bundle::Announcement) {
-    if let Ok(mut line) = serde_json::to_vec(announcement) {
+/// Send the announcement to the agent and close the channel. Returns the exit code for that result.
+pub(super) fn announce(channel: OwnedFd, started: Result<State, Failure>) -> c_int {
+    let code = started.is_err().into();
+    let announcement = started.map_or_else(Announcement::Failed, Announcement::Started);
+    if let Ok(mut line) = serde_json::to_vec(&announcement) {
         line.push(b'\n');
         // If the agent has ended, its successor reads the bundle.
         let _ = File::from(channel).write_all(&line);
     }
+    code
 }

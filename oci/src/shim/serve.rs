@@ -5,22 +5,22 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, IoSliceMut};
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::io;
+use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigHandler, Signal, signal};
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::dup2;
 use oci_spec::runtime::LinuxSeccomp;
 
 use super::start::{self, failed};
 use super::vfork::Stack;
 use super::{mounts, report};
-use crate::bundle::{Announcement, Failure};
+use crate::bundle::Failure;
+use crate::packet;
 use crate::seccomp::{self, Filter};
 
 /// PATH_MAX of Linux.
@@ -40,7 +40,7 @@ impl Prewarmed {
         // SAFETY: there is one thread.
         let compile = |profile: &LinuxSeccomp| unsafe { Filter::compile_aside(profile) }.ok();
         let filter = profile.and_then(|profile| compile(&profile).map(|filter| (profile, filter)));
-        let mounts = make_mounts()?;
+        let mounts = mounts::PreparedMounts::make()?;
         // Each container copies the page tables of this heap three times.
         // SAFETY: no preconditions.
         unsafe { libc::malloc_trim(0) };
@@ -55,10 +55,6 @@ impl Prewarmed {
                 .map_err(|e| failed("filter system calls", e, "use a build with the feature `seccomp`")),
         }
     }
-}
-
-fn make_mounts() -> Result<mounts::PreparedMounts, Failure> {
-    mounts::PreparedMounts::make().map_err(|(step, error)| failed(step, error, "the agent must run as root"))
 }
 
 /// `cgroups`: where the server and its shims run.
@@ -89,17 +85,16 @@ pub(super) fn main(cgroups: &[PathBuf]) -> ExitCode {
                 Err(_) => break,
             }
         }
-        let (bundle, channel) = match request(libc::STDIN_FILENO) {
+        let (bundle, channel) = match request() {
             Ok(Some(request)) => request,
             Ok(None) => return ExitCode::SUCCESS,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(_) => return ExitCode::FAILURE,
         };
         renew(&mut prewarmed);
         let prewarmed = match &prewarmed {
             Ok(prewarmed) => prewarmed,
             Err(failure) => {
-                report::announce(channel, &Announcement::Failed(failure.clone()));
+                report::announce(channel, Err(failure.clone()));
                 continue;
             }
         };
@@ -113,7 +108,7 @@ pub(super) fn main(cgroups: &[PathBuf]) -> ExitCode {
         };
         if let Err(error) = forked {
             let failure = failed("make the shim", error, "the node may have too many processes");
-            report::announce(channel, &Announcement::Failed(failure));
+            report::announce(channel, Err(failure));
         }
     }
 }
@@ -125,7 +120,7 @@ fn renew(prewarmed: &mut Result<Prewarmed, Failure>) {
         Ok(prewarmed) => {
             // If this fails, keep the old mounts. A start that needs a missing one will report it.
             if prewarmed.mounts.is_outdated()
-                && let Ok(mounts) = make_mounts()
+                && let Ok(mounts) = mounts::PreparedMounts::make()
             {
                 prewarmed.mounts = mounts;
             }
@@ -150,23 +145,9 @@ fn become_child() {
 }
 
 /// The next request; `None` when the agent has closed the socket.
-fn request(socket: RawFd) -> io::Result<Option<(PathBuf, OwnedFd)>> {
+fn request() -> io::Result<Option<(PathBuf, OwnedFd)>> {
     let mut path = [0; MAX_PATH_BYTES];
-    let mut space = nix::cmsg_space!(RawFd);
-    let mut parts = [IoSliceMut::new(&mut path)];
-    let message = recvmsg::<()>(socket, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-    let mut channel = None;
-    for control in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(fds) = control {
-            // SAFETY: the descriptors are new and have no other owner.
-            channel = fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }).next();
-        }
-    }
-    let length = message.bytes;
-    if length == 0 {
-        return Ok(None);
-    }
-    let channel = channel.ok_or(io::ErrorKind::InvalidData)?;
-    let path = path.get(..length).unwrap_or_default();
-    Ok(Some((Path::new(OsStr::from_bytes(path)).to_path_buf(), channel)))
+    let Some((length, fds)) = packet::receive(&libc::STDIN_FILENO, &mut path)? else { return Ok(None) };
+    let channel = fds.into_iter().next().ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Some((OsStr::from_bytes(&path[..length]).into(), channel)))
 }

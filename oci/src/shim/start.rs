@@ -1,6 +1,7 @@
 //! Starts a shim: locks the bundle, forks the builder, and executes the waiter.
 
 use std::ffi::{CStr, c_int};
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};
@@ -12,10 +13,10 @@ use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{Pid, pipe2};
 
-use super::build::{self, BuilderParent};
+use super::build::{self, Start};
 use super::serve::Prewarmed;
 use super::{report, vfork};
-use crate::bundle::{Announcement, BindKind, Bundle, BundleConfig, Failure};
+use crate::bundle::{BindKind, Bundle, BundleConfig, Failure};
 
 /// Read end and write end.
 pub(super) type Pipe = (OwnedFd, OwnedFd);
@@ -34,76 +35,68 @@ pub(super) fn failed(what: impl Into<String>, why: impl ToString, hint: &str) ->
     Failure { what: what.into(), why: why.to_string(), hint: hint.into() }
 }
 
+/// Converts the error of a step into a [`Failure`] without a hint.
+pub(super) trait Step<T> {
+    fn step(self, what: impl Display) -> Result<T, Failure>;
+}
+
+impl<T, E: Display> Step<T> for Result<T, E> {
+    fn step(self, what: impl Display) -> Result<T, Failure> {
+        self.map_err(|why| failed(what.to_string(), why, ""))
+    }
+}
+
 /// Runs in the shim, which shares the server's memory until it executes the waiter: all allocations must be freed
 /// before. Returns only after an error.
 pub(super) fn main(dir: &Path, channel: OwnedFd, prewarmed: &Prewarmed) -> c_int {
     let _ = nix::unistd::setsid();
     let bundle = Bundle::at(dir);
     let begun = share(&bundle).and_then(|shared| {
-        let config =
-            bundle.config().map_err(|e| failed(format!("read the bundle {}", dir.display()), e, ""))?;
+        let config = bundle.config().step(format_args!("read the bundle {}", dir.display()))?;
         Ok((shared, config))
     });
     let (shared, config) = match begun {
         Ok(begun) => begun,
-        Err(failure) => {
-            report::announce(channel, &Announcement::Failed(failure));
-            return 1;
-        }
+        Err(failure) => return report::announce(channel, Err(failure)),
     };
     let shim = std::process::id();
     match fork_builder(&config) {
-        Ok(Forked::Builder { in_cgroup }) => {
-            let parent = BuilderParent { shim, in_cgroup };
-            let code = build::main(&bundle, &config, shared, channel, prewarmed, parent);
+        Ok((None, in_cgroup)) => {
+            let start = Start { bundle: &bundle, config: &config, prewarmed, shim, in_cgroup };
+            let code = build::main(&start, shared, channel);
             // SAFETY: `_exit` has no preconditions. The exit handlers of the C library are for the server.
             unsafe { libc::_exit(code) }
         }
-        Ok(Forked::Shim { builder }) => {
+        Ok((Some(builder), _)) => {
             // Close the channel here, so that the agent's read ends when the builder closes it.
             drop((channel, config, bundle));
             become_waiter(dir, builder, shared)
         }
         Err(error) => {
             let failure = failed("fork the builder", error, "the node may have too many processes");
-            report::announce(channel, &Announcement::Failed(failure));
-            1
+            report::announce(channel, Err(failure))
         }
     }
 }
 
-enum Forked {
-    Shim { builder: Pid },
-    Builder { in_cgroup: bool },
-}
-
-fn fork_builder(config: &BundleConfig) -> io::Result<Forked> {
+/// Returns the builder's pid (`None` in the builder), and whether it was created in the run's cgroup.
+fn fork_builder(config: &BundleConfig) -> io::Result<(Option<Pid>, bool)> {
     // Not for a container with devices: the cgroup would forbid the builder to create their nodes.
     let outside = config.binds.iter().any(|bind| bind.kind == BindKind::Device);
     let cgroup_fd = if outside { None } else { config.cgroup.clone_into_cgroup_fd() };
-    for place in [cgroup_fd.as_ref(), None] {
-        // SAFETY: there is one thread.
-        match unsafe { vfork::fork(place.map(|dir| dir.as_fd())) } {
-            Ok(None) => return Ok(Forked::Builder { in_cgroup: place.is_some() }),
-            Ok(Some(builder)) => return Ok(Forked::Shim { builder }),
-            // Linux before 5.7 has no CLONE_INTO_CGROUP.
-            Err(_) if place.is_some() => {}
-            Err(error) => return Err(error),
-        }
+    // SAFETY: there is one thread.
+    let fork = |place| unsafe { vfork::fork(place) }.map(|builder| (builder, place.is_some()));
+    match fork(cgroup_fd.as_ref().map(File::as_fd)) {
+        // Linux before 5.7 has no CLONE_INTO_CGROUP.
+        Err(_) if cgroup_fd.is_some() => fork(None),
+        forked => forked,
     }
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 fn share(bundle: &Bundle) -> Result<Shared, Failure> {
     let lock = lock(bundle)?;
-    let made = || {
-        Ok(Shared {
-            lock,
-            start_pipe: pipe(0)?,
-            output: [pipe(OUTPUT_PIPE_BYTES)?, pipe(OUTPUT_PIPE_BYTES)?],
-        })
-    };
-    made().map_err(|e: io::Error| failed("make pipes", e, ""))
+    let pipe = |room| pipe(room).step("make pipes");
+    Ok(Shared { lock, start_pipe: pipe(0)?, output: [pipe(OUTPUT_PIPE_BYTES)?, pipe(OUTPUT_PIPE_BYTES)?] })
 }
 
 /// Large enough for bursts of output.
@@ -124,7 +117,7 @@ fn lock(bundle: &Bundle) -> Result<File, Failure> {
     let shown = bundle.dir().display();
     let mut options = File::options();
     let open = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(bundle.lock());
-    let file = open.map_err(|e| failed(format!("open the bundle {shown}"), e, ""))?;
+    let file = open.step(format_args!("open the bundle {shown}"))?;
     // SAFETY: all zeroes is a valid flock: the whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
@@ -161,13 +154,9 @@ fn become_waiter(dir: &Path, builder: Pid, shared: Shared) -> c_int {
     }
     let fixed = [c"covey", waiter::SUBCOMMAND, waiter::WAIT_FLAG].map(CStr::as_ptr);
     let mut args = [std::ptr::null(); 9];
-    let mut rest = &texts[..];
-    for (index, arg) in args.iter_mut().take(8).enumerate() {
-        *arg = fixed.get(index).copied().unwrap_or(rest.as_ptr().cast());
-        if index >= fixed.len() {
-            let end = rest.iter().position(|byte| *byte == 0).unwrap_or_default();
-            rest = rest.get(end + 1..).unwrap_or_default();
-        }
+    let rest = texts.split_inclusive(|byte| *byte == 0).map(|text| text.as_ptr().cast());
+    for (arg, text) in args.iter_mut().take(8).zip(fixed.into_iter().chain(rest)) {
+        *arg = text;
     }
     let no_environment = [std::ptr::null()];
     // Through `/proc/self/exe`: the file at the original path may have been replaced by another version.

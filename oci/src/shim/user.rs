@@ -14,6 +14,17 @@ pub(super) struct User {
     pub(super) home: String,
 }
 
+impl User {
+    /// The environment with the user's `HOME`, unless it has one.
+    pub(super) fn with_home(&self, mut env: Vec<String>) -> Vec<String> {
+        if !env.iter().any(|entry| entry.starts_with("HOME=") && entry.len() > 5) {
+            env.retain(|entry| !entry.starts_with("HOME="));
+            env.push(format!("HOME={}", self.home));
+        }
+        env
+    }
+}
+
 /// Names must exist. Unknown numbers are allowed, as with Docker: such a user has group 0 and the home `/`.
 pub(super) fn resolve(
     root: &ContainerRoot,
@@ -33,10 +44,7 @@ pub(super) fn resolve(
 }
 
 fn look_up(wanted: &str, passwd: &str, group: &str) -> Result<User, Failure> {
-    let (name, wanted_group) = match wanted.split_once(':') {
-        Some((name, group)) => (name, Some(group)),
-        None => (wanted, None),
-    };
+    let (name, wanted_group) = wanted.split_once(':').unwrap_or((wanted, ""));
     let name = if name.is_empty() { "0" } else { name };
     let number = name.parse::<u32>().ok();
     let entry = passwd
@@ -49,34 +57,19 @@ fn look_up(wanted: &str, passwd: &str, group: &str) -> Result<User, Failure> {
         why: format!("the image has no {kind} {name} in {file}"),
         hint: format!("name one that is in the image's {file}, or use a number"),
     };
-    let mut user = match (&entry, number) {
-        (Some(f), _) => User {
-            uid: id(f[2]).ok_or_else(|| unknown("user", name, "/etc/passwd"))?,
-            gid: id(f[3]).unwrap_or(0),
-            groups: Vec::new(),
-            home: f[5].to_string(),
-        },
-        (None, Some(uid)) => User { uid, gid: 0, groups: Vec::new(), home: "/".into() },
-        (None, None) => return Err(unknown("user", name, "/etc/passwd")),
-    };
-    let groups = || group.lines().map(fields).filter(|f| f.len() >= 3);
-    match wanted_group.filter(|g| !g.is_empty()) {
-        Some(wanted) => {
-            let known = groups().find(|f| f[0] == wanted).and_then(|f| id(f[2]));
-            user.gid = known
-                .or_else(|| wanted.parse().ok())
-                .ok_or_else(|| unknown("group", wanted, "/etc/group"))?;
-        }
-        None => {
-            let login = entry.map(|f| f[0]);
-            let member = |f: &Vec<&str>| f.get(3).is_some_and(|m| m.split(',').any(|m| Some(m) == login));
-            user.groups = groups().filter(member).filter_map(|f| id(f[2])).collect();
-        }
+    let uid = entry.as_ref().map_or(number, |f| id(f[2]));
+    let uid = uid.ok_or_else(|| unknown("user", name, "/etc/passwd"))?;
+    let home = entry.as_ref().map(|f| f[5]).filter(|home| !home.is_empty()).unwrap_or("/").into();
+    let mut groups = group.lines().map(fields).filter(|f| f.len() >= 3);
+    if !wanted_group.is_empty() {
+        let known = groups.find(|f| f[0] == wanted_group).and_then(|f| id(f[2]));
+        let gid = known.or(id(wanted_group)).ok_or_else(|| unknown("group", wanted_group, "/etc/group"))?;
+        return Ok(User { uid, gid, groups: Vec::new(), home });
     }
-    if user.home.is_empty() {
-        user.home = "/".into();
-    }
-    Ok(user)
+    let gid = entry.as_ref().and_then(|f| id(f[3])).unwrap_or(0);
+    let login = entry.map(|f| f[0]);
+    let member = |f: &Vec<&str>| f.get(3).is_some_and(|m| m.split(',').any(|m| Some(m) == login));
+    Ok(User { uid, gid, groups: groups.filter(member).filter_map(|f| id(f[2])).collect(), home })
 }
 
 fn fields(line: &str) -> Vec<&str> {

@@ -13,8 +13,9 @@ use nix::sys::stat::Mode;
 
 use super::binds::Owner;
 use super::container_root::ContainerRoot;
-use super::start::failed;
+use super::start::{Step as _, failed};
 use crate::bundle::{Bind, BindKind, Failure};
+use crate::os::{fd_path, if_found};
 
 /// Create the volume's directory if it is missing. It appears atomically with its content, which is flushed to disk
 /// before. `seed`: a directory whose content it gets instead of the image's, owned by the task's user.
@@ -32,16 +33,13 @@ pub(super) fn fill(
     let (Some(parent), Some(name)) = (volume.parent(), volume.file_name()) else {
         return Err(failed(what(), format!("{} is not a valid path", volume.display()), ""));
     };
-    let image = match container_root
-        .open_at(&bind.target, OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NONBLOCK)
-    {
-        Ok(dir) => Some(dir),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NONBLOCK;
+    let image = match if_found(container_root.open_at(&bind.target, flags)) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             let hint = "mount the volume on a directory";
             return Err(failed(what(), "the image has a file in its place or above it", hint));
         }
-        Err(error) => return Err(failed(what(), error, "")),
+        image => image.step(what())?,
     };
     let fresh = parent.join(format!(".{}.new", name.to_string_lossy()));
     let make = || {
@@ -52,12 +50,9 @@ pub(super) fn fill(
         if volume.is_dir() {
             return Ok(());
         }
-        match fs::remove_dir_all(&fresh) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_found(fs::remove_dir_all(&fresh))?;
         fs::create_dir(&fresh)?;
-        match seed.map(Path::to_path_buf).or(image.as_ref().map(of)) {
+        match seed.map(Path::to_path_buf).or(image.as_ref().map(|dir| fd_path(dir).into())) {
             Some(from) => {
                 Copying { owner, to_user: seed.is_some(), links: HashMap::new() }.directory(&from, &fresh)?
             }
@@ -70,26 +65,12 @@ pub(super) fn fill(
         if bind.kind == BindKind::Shared {
             fs::set_permissions(&fresh, Permissions::from_mode(0o777))?;
         }
-        sync_all(&fresh)?;
+        // Flush everything to disk before the directory gets its final name.
+        nix::unistd::syncfs(File::open(&fresh)?.as_raw_fd())?;
         fs::rename(&fresh, volume)?;
         parent.sync_all()
     };
     make().map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
-}
-
-/// Flush everything to disk before the directory gets its final name.
-fn sync_all(dir: &Path) -> io::Result<()> {
-    let dir = File::open(dir)?;
-    // SAFETY: the descriptor is open.
-    match unsafe { libc::syncfs(dir.as_raw_fd()) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// A path by descriptor number, which no symbolic link can redirect.
-fn of(file: &impl AsRawFd) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
 /// Copies from the mounted image, with the host's ids, to a directory with the container's ids.
@@ -122,7 +103,7 @@ impl Copying {
         let kind = meta.file_type();
         if kind.is_dir() {
             fs::create_dir(to)?;
-            return self.directory(&of(&found), to);
+            return self.directory(Path::new(&fd_path(&found)), to);
         }
         if meta.nlink() > 1
             && let Some(first) = self.links.get(&meta.ino())
@@ -131,15 +112,13 @@ impl Copying {
         }
         if kind.is_symlink() {
             symlink(fs::read_link(from)?, to)?;
-            let (uid, gid) = self.ids(&meta);
-            lchown(to, Some(uid), Some(gid))?;
+            self.set_owner(&meta, to)?;
         } else if kind.is_file() {
-            fs::copy(of(&found), to)?;
+            fs::copy(fd_path(&found), to)?;
             self.settle(&meta, to)?;
         } else if kind.is_fifo() {
             nix::unistd::mkfifo(to, Mode::from_bits_truncate(0o600))?;
-            let (uid, gid) = self.ids(&meta);
-            chown(to, Some(uid), Some(gid))?;
+            self.set_owner(&meta, to)?;
             fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777))?;
         } else {
             // A device would not work there, and a socket in an image has no server.
@@ -153,22 +132,21 @@ impl Copying {
 
     /// The owner before the mode, since changing the owner clears setuid bits; then the times.
     fn settle(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
-        let (uid, gid) = self.ids(meta);
-        chown(to, Some(uid), Some(gid))?;
+        self.set_owner(meta, to)?;
         let writable = if self.to_user { 0o200 } else { 0 };
         fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777 | writable))?;
         File::open(to)?.set_times(FileTimes::new().set_modified(meta.modified()?))
     }
 
     /// Files of ids that do not exist in the container get its root as owner.
-    fn ids(&self, meta: &Metadata) -> (u32, u32) {
+    fn set_owner(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
         if self.to_user {
-            return (self.owner.uid, self.owner.gid);
+            return lchown(to, Some(self.owner.uid), Some(self.owner.gid));
         }
         let base = self.owner.base();
         let size = self.owner.idmap.map_or(u32::MAX, |map| map.size);
         let in_container = |id: u32| id.checked_sub(base).filter(|id| *id < size).unwrap_or(0);
-        (in_container(meta.uid()), in_container(meta.gid()))
+        lchown(to, Some(in_container(meta.uid())), Some(in_container(meta.gid())))
     }
 }
 

@@ -31,7 +31,7 @@ fn names_come_and_go() {
     let expected = "no image is named web:1; no image is stored, load one with `covey image load FILE`";
     assert_eq!(unknown.to_string(), expected);
     let loaded = world.load(&image("web:1").files()).unwrap().remove(0);
-    world.store.set_name(&reference("web:also"), &loaded.digest).unwrap();
+    world.store.set_name_at(&reference("web:also"), &loaded.digest, None, 1).unwrap();
     let names = |store: &Store| {
         store.list().unwrap().names.into_iter().map(|n| n.reference.to_string()).collect::<Vec<_>>()
     };

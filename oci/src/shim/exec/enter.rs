@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
@@ -12,16 +12,16 @@ use libcontainer::syscall::syscall::create_syscall;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
+use nix::sys::signal::Signal;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 use oci_spec::runtime::{PosixRlimitType, Spec};
 
 use super::super::container_root::{ContainerRoot, set_owner};
-use super::super::program::become_program;
+use super::super::program::{become_program, reset_signals};
 use super::super::report::Reporter;
-use super::super::start::failed;
+use super::super::start::{Step as _, failed};
 use super::super::user::{self, User};
-use super::{set_stdio, terminal};
+use super::{become_root, set_stdio, terminal};
 use crate::bundle::{BundleConfig, Failure, Process};
 use crate::cgroup::CgroupProcs;
 use crate::copy;
@@ -46,7 +46,8 @@ pub(super) struct ContainerEntry<'a> {
     user: User,
     /// The user's id on the host.
     host_uid: u32,
-    pid: Option<File>,
+    /// The container's pid namespace, if it has one. The parent must enter it before the fork.
+    pub(super) pid: Option<File>,
     namespaces: Vec<(&'static str, CloneFlags, File)>,
     cwd: PathBuf,
     env: Vec<String>,
@@ -60,11 +61,8 @@ impl<'a> ContainerEntry<'a> {
         request: &ExecRequest,
     ) -> Result<ContainerEntry<'a>, Failure> {
         let enter = |e: io::Error| failed("enter the container", e, "");
-        let user = {
-            let container_root =
-                ContainerRoot::open(&PathBuf::from(format!("/proc/{}/root", init.pid))).map_err(enter)?;
-            user::resolve(&container_root, request.user.as_deref().or(config.user.as_deref()), config.idmap)?
-        };
+        let root = ContainerRoot::open(&PathBuf::from(format!("/proc/{}/root", init.pid))).map_err(enter)?;
+        let user = user::resolve(&root, request.user.as_deref().or(config.user.as_deref()), config.idmap)?;
         let base = config.idmap.map_or(0, |map| map.host);
         let mut namespaces = Vec::new();
         for (name, kind) in NAMESPACES {
@@ -74,42 +72,24 @@ impl<'a> ContainerEntry<'a> {
         }
         let process = spec.process().as_ref();
         let cwd = request.cwd.clone().or_else(|| process.map(|p| p.cwd().clone()));
-        let own = process.and_then(|p| p.env().clone()).unwrap_or_default();
+        let mut env = user.with_home(process.and_then(|p| p.env().clone()).unwrap_or_default());
+        if request.terminal.is_some() && !env.iter().chain(&request.env).any(|it| it.starts_with("TERM=")) {
+            env.push("TERM=xterm".into());
+        }
+        env.extend_from_slice(&request.env);
         Ok(ContainerEntry {
             spec,
             host_uid: base + user.uid,
             pid: other_namespace(init.pid, "pid").map_err(enter)?,
             namespaces,
             cwd: cwd.unwrap_or_else(|| "/".into()),
-            env: environment(own, &request.env, &user.home, request.terminal),
+            env,
             user,
         })
     }
 
-    /// The container's pid namespace, if it has one. The parent must enter it before the fork.
-    pub(super) fn pid_namespace(&self) -> Option<BorrowedFd<'_>> {
-        self.pid.as_ref().map(File::as_fd)
-    }
-
-    /// Enter the container and execute the program. Called in the child; does not return.
-    pub(super) fn run(
-        self,
-        request: &ExecRequest,
-        procs: CgroupProcs,
-        fds: Vec<OwnedFd>,
-        control: &OwnedFd,
-        report: Reporter,
-    ) -> ! {
-        let failure = match self.enter(request, procs, fds, control, report) {
-            Ok(never) => match never {},
-            Err(failure) => failure,
-        };
-        report.failed(failure);
-        // SAFETY: ends this process without running the parent's exit handlers.
-        unsafe { libc::_exit(125) }
-    }
-
-    fn enter(
+    /// Enter the container and execute the program. Called in the child; returns only after an error.
+    pub(super) fn enter(
         mut self,
         request: &ExecRequest,
         procs: CgroupProcs,
@@ -117,29 +97,22 @@ impl<'a> ContainerEntry<'a> {
         control: &OwnedFd,
         report: Reporter,
     ) -> Result<Infallible, Failure> {
-        procs.join().map_err(|e| failed("enter the container's cgroups", e, ""))?;
+        procs.join().step("enter the container's cgroups")?;
         self.set_limits();
         for fd in &fds {
             // So that the container's user can open /dev/stdout.
-            set_owner(fd.as_fd(), self.host_uid)
-                .map_err(|e| failed("change the owner of the command's pipe", e, ""))?;
+            set_owner(fd.as_fd(), self.host_uid).step("change the owner of the command's pipe")?;
         }
         for (name, kind, file) in std::mem::take(&mut self.namespaces) {
-            setns(file, kind)
-                .map_err(|e| failed(format!("enter the container's {name} namespace"), e, ""))?;
+            setns(file, kind).step(format_args!("enter the container's {name} namespace"))?;
         }
         self.pid = None;
         // Stay the container's root until everything is prepared.
-        let root = |what| move |errno: nix::Error| failed(what, errno, "");
-        setresgid(Gid::from_raw(0), Gid::from_raw(0), Gid::from_raw(0))
-            .map_err(root("become root inside"))?;
-        setresuid(Uid::from_raw(0), Uid::from_raw(0), Uid::from_raw(0))
-            .map_err(root("become root inside"))?;
-        setgroups(&[]).map_err(root("become root inside"))?;
-        nix::unistd::setsid().map_err(root("begin a session"))?;
+        become_root().step("become root inside")?;
+        nix::unistd::setsid().step("begin a session")?;
         match (request.terminal, <[OwnedFd; 3]>::try_from(fds)) {
             (Some(size), _) => self.open_terminal(size, control)?,
-            (None, Ok(fds)) => set_stdio([&fds[0], &fds[1], &fds[2]]).map_err(root("connect its pipes"))?,
+            (None, Ok(fds)) => set_stdio(fds.each_ref()).step("connect its pipes")?,
             (None, Err(_)) => return Err(failed("connect its pipes", "the agent has sent none", "")),
         }
         match &request.operation {
@@ -213,41 +186,35 @@ impl<'a> ContainerEntry<'a> {
 
     /// Restrict this process like the container's own.
     fn drop_privileges(&self) -> Result<(), Failure> {
-        let step = |e: &dyn std::fmt::Display| failed("give up privileges", e, "");
+        let what = "give up privileges";
         let process = self.spec.process().as_ref();
         if process.and_then(|p| p.no_new_privileges()) == Some(true) {
-            prctl::set_no_new_privs().map_err(|e| step(&e))?;
+            prctl::set_no_new_privs().step(what)?;
         }
         if let Some(caps) = process.and_then(|p| p.capabilities().as_ref()) {
             let syscall = create_syscall();
-            capabilities::reset_effective(syscall.as_ref()).map_err(|e| step(&e))?;
-            capabilities::drop_privileges(caps, syscall.as_ref()).map_err(|e| step(&e))?;
+            capabilities::reset_effective(syscall.as_ref()).step(what)?;
+            capabilities::drop_privileges(caps, syscall.as_ref()).step(what)?;
         }
         // After the last change of user ids, which would clear it.
-        prctl::set_pdeathsig(Signal::SIGKILL).map_err(|e| step(&e))?;
+        prctl::set_pdeathsig(Signal::SIGKILL).step(what)?;
         // SAFETY: there is one thread, so nothing else reads the environment.
         unsafe {
             std::env::vars_os().for_each(|(name, _)| std::env::remove_var(name));
             for (name, value) in self.env.iter().filter_map(|entry| entry.split_once('=')) {
-                if !name.is_empty() && !entry_is_odd(name, value) {
+                // `set_var` would panic for the others.
+                if !name.is_empty() && !name.contains('\0') && !value.contains('\0') {
                     std::env::set_var(name, value);
                 }
             }
-            // Rust ignores SIGPIPE, and ignored signals stay ignored after execve.
-            let _ = signal(Signal::SIGPIPE, SigHandler::SigDfl);
         }
-        let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
+        reset_signals();
         if let Some(profile) = self.spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref()) {
-            let filter = Filter::compile(profile).map_err(|e| failed("filter system calls", e, ""))?;
-            filter.install().map_err(|e| failed("filter system calls", e, ""))?;
+            let filter = Filter::compile(profile).step("filter system calls")?;
+            filter.install().step("filter system calls")?;
         }
         Ok(())
     }
-}
-
-/// Whether `set_var` would panic.
-fn entry_is_odd(name: &str, value: &str) -> bool {
-    name.contains('\0') || value.contains('\0')
 }
 
 /// The namespace of a process; `None` if this process is in the same one.
@@ -265,18 +232,4 @@ fn other_namespace(pid: i32, name: &str) -> io::Result<Option<File>> {
 
 fn pid_is_there(pid: i32) -> bool {
     fs::metadata(format!("/proc/{pid}/ns/mnt")).is_ok()
-}
-
-/// The task's environment, with `given` added.
-fn environment(own: Vec<String>, given: &[String], home: &str, terminal: Option<WindowSize>) -> Vec<String> {
-    let mut env = own;
-    if !env.iter().any(|entry| entry.starts_with("HOME=") && entry.len() > 5) {
-        env.retain(|entry| !entry.starts_with("HOME="));
-        env.push(format!("HOME={home}"));
-    }
-    if terminal.is_some() && !env.iter().chain(given).any(|entry| entry.starts_with("TERM=")) {
-        env.push("TERM=xterm".into());
-    }
-    env.extend_from_slice(given);
-    env
 }

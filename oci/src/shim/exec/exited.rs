@@ -9,57 +9,32 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
-use nix::unistd::{ForkResult, Gid, Uid, chdir, chroot, fork, setgroups, setresgid, setresuid};
+use nix::unistd::{chdir, chroot};
 
-use super::{Command, Reporter, failed, report, set_stdio};
+use super::{Command, Ending, Reporter, Step as _, become_root, failed, set_stdio};
 use crate::bundle::{Bundle, Failure};
-use crate::exec::message::{self, ExecRequest, HelperMessage};
+use crate::exec::message::ExecRequest;
 use crate::{copy, rootfs};
+
+/// The step that all errors name.
+const READ: &str = "read the files of the exited container";
 
 /// Start the requested operation on them.
 pub(super) fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<Command, Failure> {
     let bundle = Bundle::at(&request.bundle);
-    let see = |e: &dyn std::fmt::Display, hint| failed("read the files of the exited container", e, hint);
-    let config = bundle.config().map_err(|e| see(&e, ""))?;
+    let config = bundle.config().step(READ)?;
     if let Some(layer) = config.layers.iter().find(|layer| !layer.is_dir()) {
         let why = format!("a layer of its image is missing ({})", layer.display());
-        return Err(see(&why, "the image was removed since; pull or load it again on that node"));
+        return Err(failed(READ, why, "the image was removed since; pull or load it again on that node"));
     }
-    let ours = || -> nix::Result<()> {
-        unshare(CloneFlags::CLONE_NEWNS)?;
-        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
-    };
-    ours().map_err(|e| see(&e, ""))?;
+    unshare(CloneFlags::CLONE_NEWNS).step(READ)?;
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).step(READ)?;
     let idmap = config.idmap.as_ref();
-    std::fs::create_dir_all(bundle.rootfs()).map_err(|e| see(&e, ""))?;
-    rootfs::mount_exited(&config.layers, &bundle.upper(), &bundle.rootfs(), idmap)
-        .map_err(|e| see(&e, ""))?;
-    let users = idmap.map(rootfs::user_namespace).transpose().map_err(|e| see(&e, ""))?;
-    let (said, says) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(|e| see(&e, ""))?;
-    // SAFETY: this process has one thread, so that the child may run any code.
-    match unsafe { fork() } {
-        Ok(ForkResult::Child) => {
-            drop(said);
-            let report = Reporter::new(&says);
-            match enter(request, &bundle.rootfs(), users, fds, control, report) {
-                Ok(never) => match never {},
-                Err(errno) => report.failed(see(&errno, "")),
-            }
-            // SAFETY: ends this process without running the parent's exit handlers.
-            unsafe { libc::_exit(125) }
-        }
-        Ok(ForkResult::Parent { child }) => {
-            drop((says, fds));
-            if let Some(failure) = report::read(said) {
-                let _ = nix::sys::wait::waitpid(child, None);
-                return Err(failure);
-            }
-            // If the agent has already gone, `supervise` notices that.
-            let _ = message::send(control, &HelperMessage::Started { pid: child.as_raw() }, &[]);
-            Ok(Command { child, cgroup: None, ending: super::Ending::ByItself })
-        }
-        Err(errno) => Err(see(&errno, "")),
-    }
+    std::fs::create_dir_all(bundle.rootfs()).step(READ)?;
+    rootfs::mount_exited(&config.layers, &bundle.upper(), &bundle.rootfs(), idmap).step(READ)?;
+    let users = idmap.map(rootfs::user_namespace::make).transpose().step(READ)?;
+    let enter = |report| enter(request, &bundle.rootfs(), users, fds, control, report).step(READ);
+    Command::fork(None, Ending::ByItself, enter).map_err(|failure| failed(READ, failure.why, ""))
 }
 
 /// Change the root directory, so that symbolic links cannot lead out, and enter a user namespace with the container's
@@ -77,9 +52,7 @@ fn enter(
     chdir("/")?;
     if let Some(users) = users {
         setns(users, CloneFlags::CLONE_NEWUSER)?;
-        setresgid(Gid::from_raw(0), Gid::from_raw(0), Gid::from_raw(0))?;
-        setresuid(Uid::from_raw(0), Uid::from_raw(0), Uid::from_raw(0))?;
-        setgroups(&[])?;
+        become_root()?;
     }
     prctl::set_no_new_privs()?;
     prctl::set_pdeathsig(Signal::SIGKILL)?;

@@ -2,32 +2,24 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use crate::exec::{WindowSize, resize};
+use crate::os::{done, owned};
 
 /// Master and slave of a new terminal. Must be called inside the container.
 pub(super) fn open(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {
     let master = master()?;
     unlock(&master)?;
     resize(&master, size)?;
+    let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     // Opened by the master: the container could have replaced a path.
     // SAFETY: the request takes flags, and returns a new descriptor.
-    let slave = unsafe {
-        libc::ioctl(
-            master.as_raw_fd(),
-            libc::TIOCGPTPEER as _,
-            libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC,
-        )
-    };
-    if slave < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: it is new and has no other owner.
-    Ok((master, unsafe { OwnedFd::from_raw_fd(slave) }))
+    let slave = unsafe { owned(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER as _, flags)) }?;
+    Ok((master, slave))
 }
 
 /// Open the container's terminal multiplexer, and make sure that it is one.
@@ -35,12 +27,8 @@ fn master() -> io::Result<OwnedFd> {
     const PTMX: (u32, u32) = (5, 2);
     let mut refused = io::Error::from_raw_os_error(libc::ENODEV);
     for path in ["/dev/pts/ptmx", "/dev/ptmx"] {
-        let opened = File::options()
-            .read(true)
-            .write(true)
-            .custom_flags(libc::O_NOCTTY | libc::O_NOFOLLOW | libc::O_NONBLOCK)
-            .open(path);
-        match opened {
+        let flags = libc::O_NOCTTY | libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        match File::options().read(true).write(true).custom_flags(flags).open(path) {
             Ok(file) => {
                 let number = file.metadata()?.rdev();
                 if (libc::major(number), libc::minor(number)) == PTMX {
@@ -58,13 +46,11 @@ fn master() -> io::Result<OwnedFd> {
 fn unlock(master: &OwnedFd) -> io::Result<()> {
     let unlocked: libc::c_int = 0;
     // SAFETY: the request reads one int.
-    let done = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    done(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked) })
 }
 
 /// Make it the controlling terminal of the calling process, which must be a session leader without one.
 pub(super) fn control(slave: &OwnedFd) -> io::Result<()> {
     // SAFETY: the request takes a number.
-    let done = unsafe { libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    done(unsafe { libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0) })
 }

@@ -1,0 +1,48 @@
+//! Small additions to the standard library that several modules need.
+
+use std::os::fd::{AsRawFd, FromRawFd as _, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io};
+
+/// `None` instead of the error for a missing file.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Delete a file or a tree, without following links.
+pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path)?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+}
+
+/// A path by descriptor number, which no symbolic link can redirect.
+pub(crate) fn fd_path(file: &impl AsRawFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// A path of mountinfo, which writes space, tab, newline and backslash in octal.
+pub(crate) fn unescaped(text: &str) -> PathBuf {
+    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
+}
+
+/// The result of a system call that sets `errno`.
+pub(crate) fn done(result: impl Into<i64>) -> io::Result<()> {
+    if result.into() < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// The same for a call that returns a descriptor.
+///
+/// # Safety
+/// The descriptor must have no other owner.
+pub(crate) unsafe fn owned(result: impl Into<i64> + Copy) -> io::Result<OwnedFd> {
+    // SAFETY: guaranteed by the caller.
+    done(result).map(|()| unsafe { OwnedFd::from_raw_fd(result.into() as i32) })
+}
+
+/// Milliseconds since 1970.
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
