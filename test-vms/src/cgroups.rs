@@ -1,6 +1,7 @@
 //! A subtree in every cgroup hierarchy of this machine, v1 or v2. An agent takes the cgroup that it was started in as
 //! its root, so everything that it starts is inside the subtree and can be limited, counted and killed here.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,10 +35,7 @@ impl Cgroups {
 
     /// Finds `name` at the top of every hierarchy that has it.
     pub(crate) fn find(name: &str) -> Result<Self> {
-        let mut roots = mounts()?;
-        roots.iter_mut().for_each(|root| root.push(name));
-        roots.retain(|root| root.is_dir());
-        Ok(Self { roots })
+        Ok(Self { roots: mounts()? }.existing_child(name))
     }
 
     /// Creates `name` as a child in every hierarchy, or opens the existing one.
@@ -156,18 +154,7 @@ impl Cgroups {
 
     /// All processes in the subtree.
     pub fn processes(&self) -> Vec<i32> {
-        let mut directories = self.descendants();
-        directories.extend(self.roots.iter().cloned());
-        let mut pids: Vec<i32> = directories
-            .iter()
-            .filter_map(|directory| fs::read_to_string(directory.join("cgroup.procs")).ok())
-            .flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>())
-            // The kernel shows 0 for a process outside of our PID namespace.
-            .filter(|pid| *pid > 0)
-            .collect();
-        pids.sort_unstable();
-        pids.dedup();
-        pids
+        processes_in(self.descendants().into_iter().chain(self.roots.clone()))
     }
 
     /// Kills all processes in the subtree and waits until they are gone. They are killed simultaneously where the
@@ -230,6 +217,15 @@ impl Cgroups {
         }
         Ok(())
     }
+}
+
+/// The processes that are directly in these cgroups, sorted.
+pub fn processes_in(directories: impl Iterator<Item = PathBuf>) -> Vec<i32> {
+    let lists: String =
+        directories.filter_map(|it| fs::read_to_string(it.join("cgroup.procs")).ok()).collect();
+    // The kernel shows 0 for a process outside of our PID namespace.
+    let pids = lists.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0);
+    BTreeSet::from_iter(pids).into_iter().collect()
 }
 
 fn mounts() -> Result<Vec<PathBuf>> {

@@ -3,14 +3,14 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::Error;
 use crate::image::{ImageBuilder, ImageLayout};
-use crate::lab::{self, Lab, Result};
+use crate::lab::{self, Lab};
+use crate::wait::until;
+use crate::{Error, Result};
 
 /// The folder of the example.
 pub const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/controller");
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// This machine has no `/bin/busybox`.
-pub fn busybox_image() -> crate::Result<ImageLayout> {
+pub fn busybox_image() -> Result<ImageLayout> {
     let root = tempfile::tempdir().map_err(Error::file("create a directory in", std::env::temp_dir()))?;
     let bin = root.path().join("bin");
     let fill = || {
@@ -105,7 +105,7 @@ pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
 }
 
 /// Copies the example, with workers that run until the secret `gate` is `go`. Returns the controller's job file.
-fn gated_example(to: &Path) -> crate::Result<String> {
+fn gated_example(to: &Path) -> Result<String> {
     let copy = || -> std::io::Result<()> {
         for file in ["batch.toml", "batch.sh"] {
             fs::copy(Path::new(EXAMPLE).join(file), to.join(file))?;
@@ -125,7 +125,7 @@ fn set_gate(lab: &Lab, host: &str, value: &str) -> Result<String> {
     let output = shell.args(["-c", &format!("echo {value} | covey secret set gate")]).output();
     match output {
         Ok(output) if output.status.success() => Ok(value.into()),
-        failed => Err(Error::Missing(format!("cannot set the secret `gate`: {failed:?}")).into()),
+        failed => Err(Error::Missing(format!("cannot set the secret `gate`: {failed:?}"))),
     }
 }
 
@@ -134,16 +134,9 @@ fn text(value: &Value) -> String {
 }
 
 fn wait(what: &str, look: impl Fn() -> Result<Value>, is_so: impl Fn(&Value) -> bool) -> Result<Value> {
-    let begun = Instant::now();
-    loop {
-        let seen = match look() {
-            Ok(found) if is_so(&found) => return Ok(found),
-            Ok(found) => found.to_string(),
-            Err(why) => why.to_string(),
-        };
-        if begun.elapsed() > TIMEOUT {
-            return Err(lab::Error::TimedOut { what: what.into(), after: TIMEOUT, seen });
-        }
-        sleep(POLL_INTERVAL);
-    }
+    until(what, TIMEOUT, POLL_INTERVAL, || match look() {
+        Ok(found) if is_so(&found) => Ok(Ok(found)),
+        Ok(found) => Ok(Err(found.to_string())),
+        Err(why) => Ok(Err(why.to_string())),
+    })
 }

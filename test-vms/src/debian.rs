@@ -237,14 +237,14 @@ pub fn unpack(packages: &Path, root: &Path) -> Result<()> {
 
 /// Like `dpkg-deb --extract`, which would replace a symbolic link by a directory.
 fn extract(package: &Path, root: &Path) -> Result<()> {
-    let run = |why| Error::Run { program: "dpkg-deb".to_owned(), why, hint: "" };
+    let run = || Error::file("run", "dpkg-deb");
     let mut read = Command::new("dpkg-deb");
-    let mut read = read.arg("--fsys-tarfile").arg(package).stdout(Stdio::piped()).spawn().map_err(run)?;
+    let mut read = read.arg("--fsys-tarfile").arg(package).stdout(Stdio::piped()).spawn().map_err(run())?;
     let mut tar = Command::new("tar");
     tar.args(["-x", "--keep-directory-symlink", "-C"]).arg(root);
     let files = read.stdout.take().map_or_else(Stdio::null, Stdio::from);
     let written = output_of(tar.stdin(files));
-    let status = read.wait().map_err(run)?;
+    let status = read.wait().map_err(run())?;
     written?;
     if status.success() {
         return Ok(());

@@ -4,19 +4,20 @@ use std::fmt::Display;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::thread::{sleep, spawn};
+use std::process::{Command, Stdio};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::Error;
 use crate::debian::{PackageSet, with_dependencies};
 use crate::error::output_of;
 use crate::https::Client;
 use crate::image::{ImageBuilder, ImageLayout};
-use crate::lab::{self, Lab, Result};
-use crate::steady_load::enter_network;
+use crate::lab::{self, Lab};
+use crate::process::KillOnDrop;
+use crate::threads::in_network;
+use crate::{Error, Result};
 
 /// The image of `examples/site`.
 const CADDY: &str = "caddy:2.11.4-alpine";
@@ -65,7 +66,9 @@ pub fn address(lab: &Lab, host: &str, port: u16) -> Result<SocketAddr> {
 
 /// A running ACME server; it ends when dropped.
 #[derive(Debug)]
-pub struct Pebble(Child);
+pub struct Pebble {
+    _process: KillOnDrop,
+}
 
 impl Pebble {
     /// Starts it, and makes it the cell's. `names`: the host that each name leads to. Also returns a client that trusts the
@@ -103,7 +106,8 @@ impl Pebble {
         pebble.args([hosts, set.root.join("usr/bin/pebble"), write("pebble.json", &config.to_string())?]);
         // By default it waits, and refuses requests, at random.
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
-        let running = Self(pebble.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(failed)?);
+        let process = pebble.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(failed)?;
+        let running = Self { _process: KillOnDrop(process) };
         let client = root(lab, management, &own.cert.pem())?;
         Ok((
             running,
@@ -135,8 +139,7 @@ fn write_names(lab: &Lab, names: &[(&str, &str)]) -> Result<PathBuf> {
 /// Waits until the server answers, and returns a client that trusts its root.
 fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
     let (inside, client) = (lab.holder_pid(ACME_HOST)?, Client::trusting(own).map_err(failed)?);
-    let asked = spawn(move || {
-        enter_network(inside)?;
+    in_network(inside, || {
         let until = Instant::now() + START_TIMEOUT;
         loop {
             match client.get(at, &at.ip().to_string(), "/roots/0") {
@@ -144,16 +147,7 @@ fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
                 answer => return answer.and_then(|answer| Client::trusting(&answer.body)).map_err(failed),
             }
         }
-    });
-    Ok(asked.join().unwrap_or_else(|_| Err(failed("the client panicked")))?)
-}
-
-impl Drop for Pebble {
-    fn drop(&mut self) {
-        // It may have ended with its host.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    })
 }
 
 fn failed(why: impl Display) -> Error {

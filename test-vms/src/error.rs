@@ -1,3 +1,4 @@
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -6,26 +7,6 @@ use std::time::Duration;
 /// Errors of the test environment, not of the tested program.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An operation on a file or directory has failed.
-    #[error("cannot {what} {path}: {why}")]
-    File {
-        /// The operation, as a verb for the message.
-        what: &'static str,
-        /// The file or directory.
-        path: PathBuf,
-        /// The cause.
-        why: io::Error,
-    },
-    /// A program does not exist or could not be started.
-    #[error("cannot run {program}: {why}{hint}")]
-    Run {
-        /// The program's name.
-        program: String,
-        /// The cause.
-        why: io::Error,
-        /// Advice for the user; may be empty.
-        hint: &'static str,
-    },
     /// A program exited with an error.
     #[error("{program} ended with {status}: {output}")]
     Failed {
@@ -36,46 +17,115 @@ pub enum Error {
         /// The end of its output.
         output: String,
     },
-    /// A requirement is not met, or an answer is not as expected.
+    /// An operation has failed, a requirement is not met, or an answer is not as expected.
     #[error("{0}")]
     Missing(String),
-    /// The virtual machine did not power off in time.
-    #[error("the virtual machine still ran after {after:?}; the end of its console:\n{console}")]
-    Timeout {
-        /// The timeout.
-        after: Duration,
-        /// The last lines of its console.
-        console: String,
-    },
     /// The virtual machine powered off or crashed before its script had ended.
     #[error("the virtual machine stopped before its script had ended; the end of its console:\n{console}")]
     Stopped {
         /// The last lines of its console.
         console: String,
     },
+    /// Only root can create namespaces, cgroups and mounts.
+    #[error("a lab needs namespaces, cgroups and mounts: run this as root")]
+    NotRoot,
+    /// There is no lab of that name.
+    #[error(
+        "there is no lab `{0}`: create it with `covey-lab up --name {0} --hosts 3`, or select another one with --name"
+    )]
+    NoLab(String),
+    /// A lab of that name exists, possibly incomplete.
+    #[error(
+        "lab `{name}` already exists, in {dir}: remove it with `covey-lab down --name {name}`, or use another --name"
+    )]
+    Exists {
+        /// The name of the lab.
+        name: String,
+        /// The directory of its state.
+        dir: PathBuf,
+    },
+    /// Invalid name of a lab.
+    #[error(
+        "invalid lab name `{0}`: use a lowercase letter, then lowercase letters, digits and `-`, at most 32 characters"
+    )]
+    BadName(String),
+    /// Invalid name of a host.
+    #[error("invalid host name `{0}`: hosts are h1, h2 … h65000")]
+    BadHost(String),
+    /// A host on both sides of a cut.
+    #[error("cannot cut `{0}` from itself: name each host on one side only")]
+    CutFromItself(String),
+    /// An address outside of the lab's network, or one that is in use.
+    #[error("host address `{0}` is invalid or in use: choose a free one from 10.77.0.1 to 10.77.255.254")]
+    BadAddress(String),
+    /// The operation needs a host that is powered on.
+    #[error("host `{0}` is powered off: `covey-lab boot {0}` powers it on")]
+    PoweredOff(String),
+    /// The operation needs a host that is powered off.
+    #[error("host `{0}` is already powered on: `covey-lab crash {0}` powers it off")]
+    PoweredOn(String),
+    /// The host's agent already runs.
+    #[error("an agent already runs on host `{0}`: `covey-lab kill {0}` kills it")]
+    AgentRuns(String),
+    /// The host's agent does not run.
+    #[error("no agent runs on host `{0}`: `covey-lab start {0}` starts it")]
+    NoAgent(String),
+    /// The agent ended on its own.
+    #[error("the agent on host `{host}` has ended; the end of its log, {log}:\n{output}")]
+    AgentEnded {
+        /// The host.
+        host: String,
+        /// Its log file.
+        log: PathBuf,
+        /// The last lines of it.
+        output: String,
+    },
+    /// A condition did not become true in time.
+    #[error("timed out after {after:?} waiting for: {what}; last state: {seen}")]
+    TimedOut {
+        /// The condition.
+        what: String,
+        /// The timeout.
+        after: Duration,
+        /// The last observed state.
+        seen: String,
+    },
+    /// Invalid packet loss.
+    #[error("invalid packet loss {0}: use a percentage from 0 (no loss) to 100")]
+    BadPercent(f64),
 }
 
 /// The result of an operation on the test environment.
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// For `map_err`: adds the operation, an infinitive, to the cause of its failure.
+    pub fn context<E: Display>(what: impl Display) -> impl FnOnce(E) -> Self {
+        move |why| Self::Missing(format!("cannot {what}: {why}"))
+    }
+
     /// Adds the operation and the path to an I/O error.
     pub fn file(what: &'static str, path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Self {
-        let path = path.as_ref().to_owned();
-        move |why| Self::File { what, path, why }
+        move |why| Self::Missing(format!("cannot {what} {}: {why}", path.as_ref().display()))
     }
 }
+
+/// For conditions that are polled: an error is the state that was seen.
+impl From<Error> for String {
+    fn from(error: Error) -> String {
+        error.to_string()
+    }
+}
+
+/// Follows the error of a program that cannot be started.
+pub(crate) const INSTALL_HINT: &str = " (`make test` installs what is missing)";
 
 /// Runs a program and returns its stdout. Fails if the exit status is not 0.
 pub(crate) fn output_of(command: &mut Command) -> Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().map_err(|why| {
-        let hint = if why.kind() == io::ErrorKind::NotFound {
-            " (`make test` installs what is missing)"
-        } else {
-            ""
-        };
-        Error::Run { program: program.clone(), why, hint }
+        let hint = if why.kind() == io::ErrorKind::NotFound { INSTALL_HINT } else { "" };
+        Error::Missing(format!("cannot run {program}: {why}{hint}"))
     })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

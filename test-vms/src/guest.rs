@@ -16,7 +16,7 @@ pub use init::init;
 
 pub(crate) use client::{call, environment};
 pub(crate) use init::{SETTINGS_FILE, Settings};
-pub(crate) use wire::{Process, Request, Response};
+pub(crate) use wire::{Request, Response};
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

@@ -10,7 +10,6 @@ mod bare;
 mod config;
 mod cpu_priority;
 mod emulator;
-mod error;
 mod faults;
 mod formation;
 mod host;
@@ -19,7 +18,6 @@ mod network;
 mod power;
 mod state;
 mod supervisor;
-mod wait;
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,12 +27,12 @@ use serde_json::Value;
 
 pub use config::{LabConfig, find_covey};
 pub use emulator::MODULES;
-pub use error::{Error, Result};
 pub use formation::{FormationTimes, voters_of};
 pub use state::{Cut, Host, Limits, State};
 
 use crate::cgroups::Cgroups;
 use crate::error::output_of;
+use crate::{Error, Result};
 use host::RunningHost;
 use network::Network;
 use state::{Files, Lock};
@@ -57,10 +55,7 @@ impl Lab {
     /// # Errors
     /// When a lab of that name exists, or something cannot be created; in the second case everything is removed again.
     pub fn create(config: &LabConfig) -> Result<Self> {
-        state::check_name(&config.name)?;
-        if !nix::unistd::geteuid().is_root() {
-            return Err(Error::NotRoot);
-        }
+        check_access(&config.name)?;
         let lab =
             Self { name: config.name.clone(), files: Files::of(&config.name), progress: config.progress };
         let lock = lab.files.create(&lab.name)?;
@@ -96,7 +91,7 @@ impl Lab {
     }
 
     fn create_cgroups(&self) -> Result<Cgroups> {
-        let labs = Cgroups::create(host::labs_cgroup());
+        let labs = Cgroups::create(host::LABS_CGROUP);
         let lab = labs.and_then(|labs| {
             labs.set_cpu_weight(CPU_WEIGHT)?;
             labs.child(&self.name)
@@ -109,10 +104,7 @@ impl Lab {
     /// # Errors
     /// When there is none.
     pub fn open(name: &str) -> Result<Self> {
-        state::check_name(name)?;
-        if !nix::unistd::geteuid().is_root() {
-            return Err(Error::NotRoot);
-        }
+        check_access(name)?;
         let lab = Self { name: name.to_owned(), files: Files::of(name), progress: |_| {} };
         lab.state().map(|_| lab)
     }
@@ -127,10 +119,7 @@ impl Lab {
     /// # Errors
     /// When a process does not end or a file cannot be removed.
     pub fn down(name: &str) -> Result<bool> {
-        state::check_name(name)?;
-        if !nix::unistd::geteuid().is_root() {
-            return Err(Error::NotRoot);
-        }
+        check_access(name)?;
         let files = Files::of(name);
         // Another command that holds the lock finishes first.
         let lock = match files.lock(name) {
@@ -143,10 +132,10 @@ impl Lab {
         cgroups.kill_and_remove().map_err(Error::context(format!("remove lab `{name}`")))?;
         host::wait_disk_released(files.dir())?;
         if lock.is_some() {
-            fs::remove_dir_all(files.dir()).map_err(crate::Error::file("remove", files.dir()))?;
+            fs::remove_dir_all(files.dir()).map_err(Error::file("remove", files.dir()))?;
         }
         // Removing the last lab also removes what all labs share; with other labs left, this fails.
-        Cgroups::find(host::labs_cgroup())?.remove_if_empty();
+        Cgroups::find(host::LABS_CGROUP)?.remove_if_empty();
         let _ = files.dir().parent().map(fs::remove_dir);
         Ok(found)
     }
@@ -193,7 +182,7 @@ impl Lab {
     /// # Errors
     /// As [`Lab::exec`].
     pub fn exec_unlimited(&self, host: &str, program: &str) -> Result<Command> {
-        self.running_host(&self.state()?, host)?.unlimited_command(program)
+        self.running_host(&self.state()?, host)?.command_in(program, None)
     }
 
     /// Runs `covey` on a host and returns its output.
@@ -211,12 +200,7 @@ impl Lab {
     /// As [`Lab::covey`], and when the output is not JSON.
     pub fn json(&self, host: &str, args: &[&str]) -> Result<Value> {
         let stdout = self.covey(host, &[args, &["--json"]].concat())?;
-        serde_json::from_str(&stdout).map_err(|why| Error::NoJson {
-            host: host.to_owned(),
-            command: format!("covey {} --json", args.join(" ")),
-            why: why.to_string(),
-            output: stdout,
-        })
+        serde_json::from_str(&stdout).map_err(|why| no_json(host, &args.join(" "), &why.to_string(), &stdout))
     }
 
     /// The PID of a host's agent, if it runs. A virtual machine has its own PIDs.
@@ -268,7 +252,7 @@ impl Lab {
     }
 
     fn cgroups(&self) -> Result<Cgroups> {
-        Ok(Cgroups::find(&host::lab_cgroup(&self.name))?)
+        Cgroups::find(&host::lab_cgroup(&self.name))
     }
 
     fn network(&self) -> Result<Network> {
@@ -276,10 +260,9 @@ impl Lab {
     }
 
     fn host_state<'a>(&self, state: &'a State, host: &str) -> Result<&'a Host> {
-        state.hosts.get(host).ok_or_else(|| Error::NoHost {
-            lab: self.name.clone(),
-            host: host.to_owned(),
-            hosts: state.hosts.keys().cloned().collect::<Vec<_>>().join(", "),
+        state.hosts.get(host).ok_or_else(|| {
+            let hosts = state.hosts.keys().cloned().collect::<Vec<_>>().join(", ");
+            Error::Missing(format!("lab `{}` has no host `{host}`; it has {hosts}", self.name))
         })
     }
 
@@ -295,4 +278,15 @@ impl Lab {
 /// The directory of a lab's files.
 pub fn directory(lab: &str) -> PathBuf {
     Files::of(lab).dir().to_path_buf()
+}
+
+fn no_json(host: &str, args: &str, why: &str, output: &str) -> Error {
+    Error::Missing(format!(
+        "`covey {args} --json` on host `{host}` did not print valid JSON ({why}): {output}"
+    ))
+}
+
+fn check_access(lab: &str) -> Result<()> {
+    state::check_name(lab)?;
+    if nix::unistd::geteuid().is_root() { Ok(()) } else { Err(Error::NotRoot) }
 }

@@ -14,10 +14,21 @@ pub mod image;
 pub mod lab;
 pub mod node;
 pub mod packages;
+pub mod process;
 pub mod servers;
 pub mod sql;
 pub mod steady_load;
+pub mod threads;
 pub mod vm;
+pub mod wait;
 pub mod webhook;
 
 pub use error::{Error, Result};
+
+/// A temporary directory.
+///
+/// # Errors
+/// When it cannot be created.
+pub fn scratch() -> Result<tempfile::TempDir> {
+    tempfile::tempdir().map_err(Error::context("create a temporary directory"))
+}

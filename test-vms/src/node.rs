@@ -5,17 +5,16 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cgroups::Cgroups;
 use crate::error::{output_of, tail};
+use crate::process::{KillOnDrop, log_to};
 use crate::{Error, Result, binary};
 
 /// Poll interval for conditions without a notification.
@@ -77,7 +76,7 @@ pub struct NodeOptions {
 pub struct Node {
     scratch: TempDir,
     covey: PathBuf,
-    agent: Option<Child>,
+    agent: Option<KillOnDrop>,
     args: Vec<String>,
     /// The node's subtree in every cgroup hierarchy.
     pub cgroups: Cgroups,
@@ -131,23 +130,11 @@ impl Node {
     /// # Errors
     /// When the process cannot be started.
     pub fn spawn_agent(&mut self) -> Result<()> {
-        let log = self.log_path();
-        let file =
-            fs::OpenOptions::new().create(true).append(true).open(&log).map_err(Error::file("open", &log))?;
-        let also = file.try_clone().map_err(Error::file("open", &log))?;
         let mut agent = self.cgroups.command(&self.covey);
-        agent
-            .args(["agent", "--cell", "test", "--listen", "127.0.0.1:0", "--data"])
-            .arg(self.data())
-            .arg("--socket")
-            .arg(self.socket())
-            .args(&self.args)
-            .stdin(Stdio::null())
-            .stdout(file)
-            .stderr(also);
-        let spawned = agent.spawn();
-        self.agent =
-            Some(spawned.map_err(|why| Error::Run { program: "covey agent".to_owned(), why, hint: "" })?);
+        agent.args(["agent", "--cell", "test", "--listen", "127.0.0.1:0", "--data"]).arg(self.data());
+        agent.arg("--socket").arg(self.socket()).args(&self.args);
+        let spawned = log_to(&mut agent, &self.log_path())?.spawn();
+        self.agent = Some(KillOnDrop(spawned.map_err(Error::context("run covey agent"))?));
         Ok(())
     }
 
@@ -158,7 +145,7 @@ impl Node {
     pub fn wait_ready(&mut self) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         while UnixStream::connect(self.socket()).is_err() {
-            let ended = self.agent.as_mut().and_then(|agent| agent.try_wait().ok().flatten());
+            let ended = self.agent.as_mut().and_then(|agent| agent.0.try_wait().ok().flatten());
             if ended.is_some() || Instant::now() > until {
                 let log = fs::read_to_string(self.log_path()).unwrap_or_default();
                 return Err(Error::Missing(format!(
@@ -173,10 +160,7 @@ impl Node {
 
     /// Kills the agent with SIGKILL; its containers keep running.
     pub fn kill_agent(&mut self) {
-        if let Some(mut agent) = self.agent.take() {
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
+        self.agent = None;
     }
 
     /// Replaces the binary with another version, stops the agent with SIGTERM and starts the new one. Returns for how
@@ -192,30 +176,16 @@ impl Node {
         fs::rename(&new, &path).map_err(Error::file("install", &path))?;
         self.covey = path;
         let begun = Instant::now();
-        self.stop_agent()?;
+        if self.agent.take().is_some_and(|agent| !agent.terminate(TIMEOUT)) {
+            return Err(Error::Missing("the agent did not end within a minute after SIGTERM".to_owned()));
+        }
         self.start_agent()?;
         Ok(begun.elapsed())
     }
 
-    /// Stops the agent with SIGTERM and waits until it has ended.
-    fn stop_agent(&mut self) -> Result<()> {
-        let Some(mut agent) = self.agent.take() else { return Ok(()) };
-        let _ = kill(Pid::from_raw(agent.id().cast_signed()), Signal::SIGTERM);
-        let until = Instant::now() + TIMEOUT;
-        while !matches!(agent.try_wait(), Ok(Some(_))) {
-            if Instant::now() > until {
-                let _ = agent.kill();
-                let _ = agent.wait();
-                return Err(Error::Missing("the agent did not end within a minute after SIGTERM".to_owned()));
-            }
-            sleep(POLL_INTERVAL);
-        }
-        Ok(())
-    }
-
     /// The agent's process ID; 0 while it is not running.
     pub fn agent_pid(&self) -> u32 {
-        self.agent.as_ref().map_or(0, Child::id)
+        self.agent.as_ref().map_or(0, |agent| agent.0.id())
     }
 
     /// The agent's data directory.
@@ -273,8 +243,7 @@ impl Node {
     /// When it cannot be written.
     pub fn job_file(&self, name: &str, text: &str) -> Result<PathBuf> {
         let path = self.scratch.path().join(format!("{name}.toml"));
-        let mut file = fs::File::create(&path).map_err(Error::file("create", &path))?;
-        file.write_all(text.as_bytes()).map_err(Error::file("write", &path))?;
+        fs::write(&path, text).map_err(Error::file("write", &path))?;
         Ok(path)
     }
 
@@ -309,17 +278,15 @@ impl Node {
     }
 
     fn stop_everything(&self) -> Result<()> {
-        for job in self.items(&["jobs"])? {
-            if let Some(name) = job["name"].as_str() {
-                self.stop(name)?;
-            }
-        }
-        Ok(())
+        self.items(&["jobs"])?
+            .iter()
+            .filter_map(|job| job["name"].as_str())
+            .try_for_each(|name| self.stop(name))
     }
 }
 
 /// Whether the container of a task may still exist.
-fn is_live(task: &Value) -> bool {
+pub fn is_live(task: &Value) -> bool {
     matches!(task["state"].as_str(), Some("starting" | "running" | "stopping" | "unknown"))
 }
 

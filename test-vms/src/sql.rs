@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::browser;
-use crate::lab::{Lab, Result};
+use crate::lab::Lab;
+use crate::{Result, browser};
 
 /// A command that runs the script with about so many rows. It crashes hosts of the lab.
 ///

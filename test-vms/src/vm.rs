@@ -5,8 +5,8 @@ pub(crate) mod assets;
 pub(crate) mod disk;
 mod modules;
 
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
+use std::io::{ErrorKind, Read};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -18,20 +18,17 @@ use nix::sys::signal::Signal;
 
 use crate::error::tail;
 use crate::{Error, Result};
-use assets::VmAssets;
+use assets::{VmAssets, drive};
 
 /// Number of console lines in an error.
 const CONSOLE_LINES: usize = 40;
 
 /// The configuration of a virtual machine.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Vm {
     files: Vec<(PathBuf, String)>,
     script: String,
-    memory_mib: u32,
-    disk_mib: u32,
     extra_disk: Option<PathBuf>,
-    cpus: u32,
     modules: Vec<&'static str>,
     debian: Option<PathBuf>,
     kernel_args: &'static str,
@@ -50,26 +47,10 @@ pub struct Output {
     pub took: Duration,
 }
 
-impl Default for Vm {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Vm {
     /// Two CPUs, 1 GiB of memory, a disk of 1 GiB, an empty script.
     pub fn new() -> Self {
-        Self {
-            files: Vec::new(),
-            script: String::new(),
-            memory_mib: 1024,
-            disk_mib: 1024,
-            extra_disk: None,
-            cpus: 2,
-            modules: vec!["virtio_pci", "virtio_blk", "overlay"],
-            debian: None,
-            kernel_args: "",
-        }
+        Self::default()
     }
 
     /// Copies the file `outside` of this machine to the absolute path `inside`, with its mode.
@@ -120,37 +101,21 @@ impl Vm {
             .tempdir()
             .map_err(Error::file("create a directory in", std::env::temp_dir()))?;
         let at = |name: &str| scratch.path().join(name);
-        disk::initramfs(&assets, &self.modules, disk::INITRAMFS_INIT, &at("initramfs"))?;
-        disk::root_disk(
-            &assets,
-            self.debian.as_deref(),
-            &self.files,
-            &self.script,
-            self.disk_mib,
-            &at("disk"),
-        )?;
+        let modules = [&["virtio_pci", "virtio_blk", "overlay"], &self.modules[..]].concat();
+        disk::initramfs(&assets, &modules, disk::INITRAMFS_INIT, &at("initramfs"))?;
+        disk::root_disk(&assets, self.debian.as_deref(), &self.files, &self.script, &at("disk"))?;
 
         let begun = Instant::now();
-        let mut qemu = assets.qemu();
+        let mut qemu = assets.qemu(&at("initramfs"));
         // With one thread for each emulated CPU the guest sometimes hangs, with both CPUs spinning in its kernel.
-        qemu.args(["-M", "pc", "-accel", "tcg,thread=single", "-cpu", "max"])
-            .args(["-smp", &self.cpus.to_string(), "-m", &format!("{}M", self.memory_mib)])
-            .args(["-nodefaults", "-no-user-config", "-display", "none", "-vga", "none", "-no-reboot"])
-            .arg("-kernel")
-            .arg(&assets.kernel)
-            .arg("-initrd")
-            .arg(at("initramfs"))
+        qemu.args(["-M", "pc", "-accel", "tcg,thread=single", "-smp", "2", "-m", "1024M"])
             .arg("-append")
             .arg(format!(
                 "console=ttyS0 quiet panic=-1 tsc=reliable random.trust_cpu=on mitigations=off {}",
                 self.kernel_args
             ))
-            .arg("-drive")
-            .arg(format!("file={},format=raw,if=virtio,cache=unsafe", at("disk").display()))
-            .args(self.extra_disk.iter().flat_map(|image| {
-                let drive = format!("file={},format=raw,if=virtio,cache=unsafe", image.display());
-                ["-drive".to_owned(), drive]
-            }))
+            .args(drive(&at("disk")))
+            .args(self.extra_disk.iter().flat_map(|image| drive(image)))
             .arg("-serial")
             .arg(format!("file:{}", at("console").display()))
             .arg("-serial")
@@ -180,7 +145,7 @@ fn run_emulator(qemu: &mut Command, timeout: Duration, console: &Path) -> Result
     unsafe {
         qemu.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?));
     }
-    let mut child = qemu.spawn().map_err(|why| Error::Run { program: "qemu".to_owned(), why, hint: "" })?;
+    let mut child = qemu.spawn().map_err(Error::context("run qemu"))?;
     let receiver = exit_receiver(&mut child);
     let in_time = receiver.recv_timeout(timeout).is_ok();
     if !in_time {
@@ -188,7 +153,10 @@ fn run_emulator(qemu: &mut Command, timeout: Duration, console: &Path) -> Result
     }
     let output = child.wait_with_output().map_err(Error::file("wait for", "qemu"))?;
     if !in_time {
-        return Err(Error::Timeout { after: timeout, console: tail(&read(console)?, CONSOLE_LINES) });
+        let console = tail(&read(console)?, CONSOLE_LINES);
+        let text =
+            format!("the virtual machine still ran after {timeout:?}; the end of its console:\n{console}");
+        return Err(Error::Missing(text));
     }
     if output.status.success() {
         return Ok(());
@@ -213,14 +181,9 @@ fn exit_receiver(child: &mut Child) -> mpsc::Receiver<()> {
 }
 
 fn read(path: &Path) -> Result<String> {
-    let bytes = match File::open(path) {
-        Ok(mut file) => {
-            let mut bytes = Vec::new();
-            file.read_to_end(&mut bytes).map_err(Error::file("read", path))?;
-            bytes
-        }
-        Err(_) if fs::exists(path).is_ok_and(|there| !there) => Vec::new(),
-        Err(why) => return Err(Error::file("read", path)(why)),
+    let bytes = match fs::read(path) {
+        Err(why) if why.kind() == ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(Error::file("read", path))?,
     };
     Ok(String::from_utf8_lossy(&bytes).replace('\r', ""))
 }

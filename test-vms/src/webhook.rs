@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::Error;
 use crate::domains::address;
 use crate::https::read_head;
-use crate::lab::{Lab, Result};
-use crate::steady_load::enter_network;
+use crate::lab::Lab;
+use crate::threads::in_network;
+use crate::{Error, Result};
 
 /// A webhook that accepts everything. Its thread ends with the process.
 #[derive(Debug)]
@@ -29,12 +29,8 @@ impl Webhook {
     /// When it cannot enter that network, or listen there.
     pub fn start(lab: &Lab, host: &str) -> Result<Self> {
         let (inside, at) = (lab.agent_pid(host)?.unwrap_or(0), address(lab, host, 9099)?);
-        let failed = |why: String| Error::Missing(format!("cannot start a webhook: {why}"));
-        let bound = spawn(move || {
-            enter_network(inside)?;
-            TcpListener::bind(at).map_err(|why| failed(why.to_string()))
-        });
-        let listener = bound.join().unwrap_or_else(|_| Err(failed("its thread panicked".into())))?;
+        let listener =
+            in_network(inside, || TcpListener::bind(at).map_err(Error::context("start a webhook")))?;
         let got = Arc::new(Mutex::new(Vec::new()));
         let all = got.clone();
         spawn(move || {

@@ -31,8 +31,7 @@ pub(crate) struct Repo {
 
 fn closed(backend: &Arc<Backend>) -> Result<Repository<()>> {
     let options = RepositoryOptions::default().no_cache(true);
-    let closed = Repository::new(&options, &RepositoryBackends::new(backend.clone(), None));
-    closed.map_err(|why| backend.explain(&why))
+    backend.checked(Repository::new(&options, &RepositoryBackends::new(backend.clone(), None)))
 }
 
 impl Repo {
@@ -42,7 +41,7 @@ impl Repo {
         let closed = closed(&backend)?;
         let password = Credentials::password(&store.password);
         let open = closed.config_id().and_then(|id| id.map(|_| closed.open(&password)).transpose());
-        Ok(open.map_err(|why| backend.explain(&why))?.map(|open| Repo { open, backend }))
+        Ok(backend.checked(open)?.map(|open| Repo { open, backend }))
     }
 
     pub(crate) fn open_or_create(store: &Store, repository: &str) -> Result<Repo> {
@@ -51,26 +50,25 @@ impl Repo {
         }
         let backend = Arc::new(Backend::new(store, repository)?);
         let closed = closed(&backend)?;
-        if !backend.list(FileType::Pack).map_err(|why| backend.explain(&why))?.is_empty() {
+        if !backend.checked(backend.list(FileType::Pack))?.is_empty() {
             let text = format_args!("{}/{repository} has data, but has lost its file `config`", store.url);
             return Err(Error::new(Fault::Store, text));
         }
         let create = || {
             // The key of an interrupted creation has the same password, but would not fit the new repository.
-            backend
-                .list(FileType::Key)?
-                .iter()
-                .try_for_each(|key| backend.remove(FileType::Key, key, false))?;
+            for key in backend.list(FileType::Key)? {
+                backend.remove(FileType::Key, &key, false)?;
+            }
             // Databases change their files in place, and finding boundaries by content takes longer than all the rest.
             let config = ConfigOptions::default().set_chunker(Chunker::FixedSize);
             closed.init(&Credentials::password(&store.password), &KeyOptions::default(), &config)
         };
-        Ok(Repo { open: create().map_err(|why| backend.explain(&why))?, backend })
+        Ok(Repo { open: backend.checked(create())?, backend })
     }
 
     /// Converts rustic's errors.
     pub(crate) fn checked<T>(&self, result: RusticResult<T>) -> Result<T> {
-        result.map_err(|why| self.backend.explain(&why))
+        self.backend.checked(result)
     }
 
     /// Reads the index as it is now.

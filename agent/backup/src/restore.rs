@@ -5,7 +5,6 @@
 
 use std::{
     collections::HashMap,
-    ffi::CString,
     fs::{self, DirBuilder, File, Permissions},
     io,
     os::{
@@ -206,16 +205,8 @@ fn write_directly(path: &Path, offset: u64, data: &[u8]) -> bool {
 fn settle(path: &Path, node: &Node) -> io::Result<()> {
     lchown(path, node.meta.uid, node.meta.gid)?;
     if !node.is_symlink() {
-        let text = CString::new(path.as_os_str().as_bytes())?;
         for attribute in node.meta.extended_attributes.iter().filter(|it| is_kept_attribute(&it.name)) {
-            let (name, value) =
-                (CString::new(&*attribute.name)?, attribute.value.as_deref().unwrap_or_default());
-            // SAFETY: both texts end with a zero, and the value has that length.
-            if unsafe { libc::lsetxattr(text.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) }
-                != 0
-            {
-                return Err(io::Error::last_os_error());
-            }
+            xattr::set(path, &attribute.name, attribute.value.as_deref().unwrap_or_default())?;
         }
         fs::set_permissions(path, Permissions::from_mode(nodes::mode(node)))?;
     }

@@ -17,11 +17,11 @@ use std::{
 use rustic_core::{
     BackupOptions, ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
     jiff::{Timestamp, tz::TimeZone},
-    repofile::{Metadata, SnapshotFile},
+    repofile::{Metadata, SnapshotFile, SnapshotSummary},
 };
 
 use crate::{
-    Error, Outcome, Result, Save, Writers, nodes,
+    Error, Fault, Outcome, Result, Save, Writers, nodes,
     pause::paused,
     repository::{COMPLETE, INCOMPLETE, Indexed, ORIGIN, PAUSE, Repo, describe},
     scan::{Entry, Kind, Source, track_writes},
@@ -142,6 +142,7 @@ impl ReadSource for Items {
 
 /// The state of the source at one time. The stage and the parent together have the content of its files.
 struct Cut {
+    stage: Stage,
     entries: Vec<Entry>,
     time: Timestamp,
     longest_pause: Option<Duration>,
@@ -160,38 +161,34 @@ pub(crate) fn save(
     if let Some(cold) = save_cold_files(repo, save, thresholds, &source, &parent)? {
         (added_bytes, parent) = (describe(&cold).added_bytes, Parent::read(repo, Some(&cold))?);
     }
-    let mut stage = Stage::new(save.stage.clone());
-    let cut = cut(save, thresholds, (&source, &parent), &mut stage, writers)?;
+    let Cut { stage, entries, time, longest_pause } = cut(save, thresholds, &source, &parent, writers)?;
     let item =
         |entry: &Entry| parent.item(entry, Content::Copy(stage.path(entry.id)), stage.is_current(entry));
-    let mut snapshot = archive(repo, save, &parent, cut.entries.iter().map(item).collect(), cut.time)?;
+    let mut snapshot = archive(repo, save, &parent, entries.iter().map(item).collect(), time)?;
 
     // rustic leaves out what it cannot read, and reports no error.
-    let files = cut.entries.iter().filter(|entry| entry.kind != Kind::Directory);
+    let files = entries.iter().filter(|entry| entry.kind != Kind::Directory);
     let expected = (files.clone().count() as u64, files.map(|file| file.stamp.size).sum::<u64>());
-    let is_whole = |it: &&mut rustic_core::repofile::SnapshotSummary| {
-        (it.total_files_processed, it.total_bytes_processed) == expected
-    };
+    let is_whole =
+        |it: &&mut SnapshotSummary| (it.total_files_processed, it.total_bytes_processed) == expected;
     let unread = || {
         repo.backend.failure().unwrap_or_else(|| Error::local("the copies of some files could not be read"))
     };
     snapshot.summary.as_mut().filter(is_whole).ok_or_else(unread)?.data_added_packed += added_bytes;
 
-    let pause = cut.longest_pause.map(|pause| format!("{PAUSE}{}", pause.as_micros().div_ceil(1000)));
+    let pause = longest_pause.map(|pause| format!("{PAUSE}{}", pause.as_micros().div_ceil(1000)));
     snapshot.tags = Default::default();
-    [COMPLETE.into(), format!("{ORIGIN}{}", save.origin)]
-        .into_iter()
-        .chain(pause)
-        .for_each(|tag| snapshot.tags.add(tag));
+    snapshot.tags.add(COMPLETE.into());
+    snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
+    pause.into_iter().for_each(|tag| snapshot.tags.add(tag));
     (snapshot.parent, snapshot.parents) = (None, Vec::new());
     repo.checked(repo.open.save_snapshots(vec![snapshot.clone()]))?;
     let all = repo.snapshots()?;
     let new = all
         .iter()
-        .find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, cut.time, &snapshot.tags));
-    let new = describe(
-        new.ok_or_else(|| Error::new(crate::Fault::Store, "the store does not list the new backup"))?,
-    );
+        .find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, time, &snapshot.tags));
+    let new =
+        describe(new.ok_or_else(|| Error::new(Fault::Store, "the store does not list the new backup"))?);
     let warning =
         repo.tidy(&all, &new, save.keep).err().map(|why| format!("old backups were not deleted: {why}"));
     Ok(Outcome { backups: vec![new], warning })
@@ -218,11 +215,11 @@ fn save_cold_files(
 fn cut(
     save: &Save,
     thresholds: &Thresholds,
-    (source, parent): (&Source, &Parent),
-    stage: &mut Stage,
+    source: &Source,
+    parent: &Parent,
     writers: &mut dyn Writers,
 ) -> Result<Cut> {
-    let mut longest_pause = None;
+    let (mut stage, mut longest_pause) = (Stage::new(save.stage.clone()), None);
     for attempt in 1..=MAX_PAUSES {
         for _ in 0..MAX_PASSES {
             let (begun, entries) = (Instant::now(), source.list()?);
@@ -245,7 +242,7 @@ fn cut(
         })?;
         longest_pause = longest_pause.max(pause.length);
         if let Some((time, entries)) = pause.result.flatten() {
-            return Ok(Cut { entries, time, longest_pause });
+            return Ok(Cut { stage, entries, time, longest_pause });
         }
     }
     Err(Error::local(format_args!(

@@ -4,8 +4,7 @@
 //! to be the regular file that was listed, so no device or pipe is ever opened.
 
 use std::{
-    ffi::{CStr, CString},
-    fs::{self, File, Metadata},
+    fs::{self, DirEntry, File},
     io::{self, ErrorKind},
     os::{
         fd::{AsRawFd as _, FromRawFd as _},
@@ -187,10 +186,7 @@ impl Source {
         for child in fs::read_dir(path_of(&dir))? {
             let child = child?;
             let name = child.file_name();
-            let found = child
-                .metadata()
-                .and_then(|meta| entry(path.join(&name), &child.path(), &meta, listing.begun));
-            let found = match found {
+            let found = match entry(path.join(&name), &child, listing.begun) {
                 Err(why) if is_gone(&why) => None,
                 found => found?,
             };
@@ -213,8 +209,9 @@ fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// `at`: its name in a directory that is given by descriptor. That last part is never followed.
-fn entry(path: PathBuf, at: &Path, meta: &Metadata, now: Duration) -> io::Result<Option<Entry>> {
+/// `child`: in a directory that is given by descriptor. The last part of its path is never followed.
+fn entry(path: PathBuf, child: &DirEntry, now: Duration) -> io::Result<Option<Entry>> {
+    let (at, meta) = (&child.path(), child.metadata()?);
     let (kind, attributes) = match meta.file_type() {
         kind if kind.is_dir() => (Kind::Directory, attributes(at)?),
         kind if kind.is_file() => (Kind::File, attributes(at)?),
@@ -244,33 +241,10 @@ fn entry(path: PathBuf, at: &Path, meta: &Metadata, now: Duration) -> io::Result
 }
 
 fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the path ends with a zero, and the buffer has that length.
-    let names = match sized(|to| unsafe { libc::llistxattr(path.as_ptr(), to.as_mut_ptr().cast(), to.len()) })
-    {
-        Err(why) if why.raw_os_error() == Some(libc::ENOTSUP) => Vec::new(),
+    let names = match xattr::list(path) {
+        Err(why) if why.raw_os_error() == Some(libc::ENOTSUP) => return Ok(Vec::new()),
         names => names?,
     };
-    let mut all = Vec::new();
-    for name in names.split_inclusive(|byte| *byte == 0).flat_map(CStr::from_bytes_with_nul) {
-        let Some(text) = name.to_str().ok().filter(|name| is_kept_attribute(name)) else { continue };
-        // SAFETY: as above.
-        let get = |to: &mut [u8]| unsafe {
-            libc::lgetxattr(path.as_ptr(), name.as_ptr(), to.as_mut_ptr().cast(), to.len())
-        };
-        all.push((text.to_owned(), sized(get)?));
-    }
-    Ok(all)
-}
-
-/// Makes a system call that tells the length of its result when it gets an empty buffer.
-fn sized(call: impl Fn(&mut [u8]) -> isize) -> io::Result<Vec<u8>> {
-    /// The limit of Linux.
-    const MAX_BYTES: usize = 64 << 10;
-    let length = |buffer: &mut [u8]| usize::try_from(call(buffer)).map_err(|_| io::Error::last_os_error());
-    if length(&mut [])? == 0 {
-        return Ok(Vec::new());
-    }
-    let mut buffer = vec![0; MAX_BYTES];
-    length(&mut buffer).map(|length| buffer[..length].to_vec())
+    let kept = names.filter_map(|name| name.into_string().ok()).filter(|name| is_kept_attribute(name));
+    kept.map(|name| Ok((name.clone(), xattr::get(path, name)?.ok_or(ErrorKind::NotFound)?))).collect()
 }

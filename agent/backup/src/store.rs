@@ -3,11 +3,7 @@
 mod directory;
 mod s3;
 
-use std::{
-    io,
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{io, path::Path, sync::OnceLock};
 
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
@@ -36,7 +32,7 @@ pub(crate) struct Backend {
     files: Box<dyn Files>,
     url: String,
     /// The first failure. rustic often reports only what has followed from it.
-    failure: Mutex<Option<String>>,
+    failure: OnceLock<String>,
 }
 
 /// Refuses a directory that is not the store: backups must not go to the disk below a missing mount.
@@ -61,31 +57,30 @@ impl Backend {
             None => Err(io::Error::other("a store is an absolute path, or s3:https://HOST/BUCKET")),
         };
         let unusable = |why| Error::new(Fault::Settings, format_args!("cannot use the store {url}: {why}"));
-        Ok(Backend { files: files.map_err(unusable)?, url: url.clone(), failure: Mutex::default() })
+        Ok(Backend { files: files.map_err(unusable)?, url: url.clone(), failure: OnceLock::new() })
     }
 
-    /// For people.
-    pub(crate) fn explain(&self, error: &RusticError) -> Error {
+    /// Converts rustic's errors for people.
+    pub(crate) fn checked<T>(&self, result: RusticResult<T>) -> Result<T> {
         let url = &self.url;
-        match self.failure() {
+        result.map_err(|error| match self.failure() {
             Some(failure) => failure,
             None if error.is_incorrect_password() => {
                 Error::new(Fault::Settings, format_args!("the store {url} has another password"))
             }
             None => Error::new(Fault::Store, format_args!("the store {url}: {}", error.display_log())),
-        }
+        })
     }
 
     /// The first read or write that has failed.
     pub(crate) fn failure(&self) -> Option<Error> {
-        let failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
-        failure.as_ref().map(|text| Error::new(Fault::Store, text))
+        self.failure.get().map(|text| Error::new(Fault::Store, text))
     }
 
     fn noted<T>(&self, what: &str, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|why| {
             let text = format!("cannot {what} the store {}: {why}", self.url);
-            self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| text.clone());
+            self.failure.get_or_init(|| text.clone());
             RusticError::new(ErrorKind::Backend, text)
         })
     }

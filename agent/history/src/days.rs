@@ -1,7 +1,7 @@
 //! The daily sums, in `days.db`. A node computes them from all its files, also from copies, and other nodes send it older ones. So
 //! several nodes have each sum, perhaps in several versions. The file is open only while it is used.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::collections::BTreeMap;
 
 use host::private_files;
 use placement::{fnv::fnv1a, ids::NodeId, job::Band};
@@ -15,7 +15,7 @@ use wire::{
 use crate::{
     directory::Directory,
     error::{Error, Result},
-    file::{self, File},
+    file::{self, File, MAX_NAME_BYTES},
     number::{int, uint},
     usage,
 };
@@ -27,8 +27,6 @@ const RETENTION_DAYS: u64 = 366;
 pub const MAX_BATCH_SUMS: usize = 2_000;
 /// With so many sums, about 60 MiB, a node takes none from others.
 const MAX_SUMS: u64 = 500_000;
-/// Bytes of the name of an owner or a node.
-const MAX_NAME_BYTES: usize = 63;
 
 const SCHEMA: &str = "
     PRAGMA temp_store = MEMORY; PRAGMA cache_size = 48;
@@ -38,13 +36,9 @@ const SCHEMA: &str = "
         memory_reserved_gib_hours REAL, memory_limit_gib_hours REAL, PRIMARY KEY (time_s, id)) WITHOUT ROWID;";
 
 impl Directory {
-    fn days_path(&self) -> PathBuf {
-        self.path.join("days.db")
-    }
-
     /// Uses the sums in one transaction. A damaged file is deleted: the last week is summed again, and others have the rest.
     pub(crate) fn with_days<T>(&mut self, work: impl FnOnce(&Connection, &Self) -> Result<T>) -> Result<T> {
-        let path = self.days_path();
+        let path = self.path.join("days.db");
         let attempt = || -> Result<T> {
             private_files::create_directory(&self.path)?;
             drop(private_files::open_file(&path)?);
@@ -146,15 +140,14 @@ impl Directory {
 /// The sums of the day of the first minute after the number `summed`, and the number up to which all minutes are summed then.
 fn next_day(id: FileId, file: &File, summed: u64) -> Result<Option<(Vec<DailySum>, u64)>> {
     let first = "SELECT time_s FROM minutes WHERE seq > ? ORDER BY seq LIMIT 1";
-    let first = file.db().query_row(first, [int(summed)], |row| uint(row, 0)).optional()?;
+    let first = file.db.query_row(first, [int(summed)], |row| uint(row, 0)).optional()?;
     let Some(time_s) = first.map(|minute| minute / DAY_S * DAY_S) else { return Ok(None) };
     let last = "SELECT coalesce(
         (SELECT seq - 1 FROM minutes WHERE seq > ? AND +time_s NOT BETWEEN ? AND ? ORDER BY seq LIMIT 1),
         (SELECT max(seq) FROM minutes))";
-    let last =
-        file.db().query_row(last, [summed, time_s, time_s + DAY_S - 1].map(int), |row| uint(row, 0))?;
+    let last = file.db.query_row(last, [summed, time_s, time_s + DAY_S - 1].map(int), |row| uint(row, 0))?;
     let mut totals = BTreeMap::<(String, Band), PastUsageItem>::new();
-    usage::by_subject(file.db(), time_s..time_s + DAY_S, |subject, item| {
+    usage::by_subject(&file.db, time_s..time_s + DAY_S, |subject, item| {
         if !subject.in_alloc {
             crate::answer::add_item(totals.entry((subject.owner, subject.band)).or_default(), &item);
         }

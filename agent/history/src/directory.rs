@@ -213,12 +213,11 @@ impl Directory {
     pub fn next_batch(&mut self, known: &BTreeMap<u64, Position>) -> Option<Batch> {
         let lacking = self.of(self.me).filter(|(id, file)| known.get(&id.number) != Some(&file.position));
         lacking.map(|(id, _)| id).collect::<Vec<_>>().into_iter().rev().find_map(|id| {
-            match known.get(&id.number) {
-                None => Some(Batch { file: id.number, ..Batch::default() }),
-                Some(after) => {
-                    self.with(id, |file| file.batch(id.number, *after)).ok().filter(|batch| !is_empty(batch))
-                }
-            }
+            let Some(after) = known.get(&id.number) else {
+                return Some(Batch { file: id.number, ..Batch::default() });
+            };
+            let batch = self.with(id, |file| file.batch(id.number, *after)).ok();
+            batch.filter(|batch| !batch.events.is_empty() || !batch.minutes.is_empty())
         })
     }
 
@@ -277,10 +276,6 @@ impl Directory {
         }
         all
     }
-}
-
-fn is_empty(batch: &Batch) -> bool {
-    batch.events.is_empty() && batch.minutes.is_empty()
 }
 
 fn bytes_of<'a>(files: impl Iterator<Item = (FileId, &'a File)>) -> u64 {

@@ -21,15 +21,16 @@ use crate::{
 pub(crate) const LOG_BYTES: u64 = 512 << 10;
 const MAX_BATCH_EVENTS: usize = 500;
 const MAX_BATCH_ROWS: usize = 4_000;
-/// Bytes of the name of an owner or a job.
-const MAX_NAME_BYTES: usize = 63;
+/// Bytes of the name of an owner, a job or a node.
+pub(crate) const MAX_NAME_BYTES: usize = 63;
 /// The most events in a file. Many events must not displace the usage.
 const MAX_EVENTS: usize = 100_000;
 /// So many events are written between two checks of their number.
 const EVENTS_PER_CHECK: usize = 1_000;
 
 pub(crate) struct File {
-    db: Connection,
+    /// Others only read it.
+    pub(crate) db: Connection,
     /// The name of the node that has recorded it.
     pub(crate) node: String,
     pub(crate) position: Position,
@@ -62,14 +63,10 @@ impl File {
         db.pragma_update(None, "journal_mode", "WAL")?;
         db.pragma_update(None, "synchronous", if durable { "FULL" } else { "NORMAL" })?;
         db.pragma_update(None, "temp_store", "MEMORY")?;
-        for (name, value) in [
-            ("cache_size", 48),
-            ("wal_autocheckpoint", 100),
-            ("journal_size_limit", int(LOG_BYTES)),
-            ("busy_timeout", 0),
-        ] {
-            db.pragma_update(None, name, value)?;
-        }
+        db.pragma_update(None, "cache_size", 48)?;
+        db.pragma_update(None, "wal_autocheckpoint", 100)?;
+        db.pragma_update(None, "journal_size_limit", int(LOG_BYTES))?;
+        db.pragma_update(None, "busy_timeout", 0)?;
         File::new(db, false)
     }
 
@@ -171,11 +168,6 @@ impl File {
             Query::Files => {}
         }
         Ok(answer)
-    }
-
-    /// For reading.
-    pub(crate) fn db(&self) -> &Connection {
-        &self.db
     }
 
     /// The latest time of an event, in milliseconds since 1970.

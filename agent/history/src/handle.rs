@@ -85,10 +85,8 @@ impl History {
         let (events, slots, due, expired) = Default::default();
         let writer = Writer { directory, events, slots, due, expired, pending: pending.clone(), wrote };
         thread::Builder::new().name("history".into()).spawn(move || writer.run(&inbox))?;
-        Ok((
-            History { jobs, pending, queries: Arc::new(Semaphore::new(1)), senders: Arc::default(), written },
-            last,
-        ))
+        let (queries, senders) = (Arc::new(Semaphore::new(1)), Arc::default());
+        Ok((History { jobs, pending, queries, senders, written }, last))
     }
 
     /// Records an event. Drops it if too many wait for the disk.

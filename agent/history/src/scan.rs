@@ -85,7 +85,7 @@ impl Directory {
     pub fn page(&mut self, request: &PageRequest) -> Result<Page> {
         match (Table::of(&request.scan), request.file) {
             (Some(table), Some(id)) if table.newest_by.is_none() => {
-                self.with(id, |file| read(file.db(), &file.node, table, request))
+                self.with(id, |file| read(&file.db, &file.node, table, request))
             }
             (Some(table), None) if table.newest_by.is_some() => {
                 self.with_days(|db, _| read(db, "", table, request))
@@ -173,12 +173,10 @@ fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Re
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let mut cells = vec![page.cell(0, ValueRef::Null); columns.len() + 1];
-                let found = find.as_mut().map(|find| {
-                    find.query_row([new.key()], |subject| {
-                        fill(&mut cells, &mut page, subject, 1, &of_subject)
-                    })
-                });
-                found.map(OptionalExtension::optional).transpose()?;
+                if let Some(find) = &mut find {
+                    let fill = |subject: &Row<'_>| fill(&mut cells, &mut page, subject, 1, &of_subject);
+                    find.query_row([new.key()], fill).optional()?;
+                }
                 new.insert(cells)
             }
         };

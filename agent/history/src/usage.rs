@@ -236,21 +236,18 @@ pub(crate) fn totals(
     call: &UsageSinceCall,
 ) -> Result<BTreeMap<String, PastUsageItem>> {
     let mut totals = BTreeMap::new();
-    by_subject(
-        db,
-        call.since_ms / 60_000 * 60..u64::MAX,
-        |Subject { owner, job, index, band, in_alloc }, item| {
-            let name = match call.by {
-                UsageBy::Band | UsageBy::Owner | UsageBy::Node if in_alloc => return,
-                UsageBy::Band => band.to_string(),
-                UsageBy::Owner => owner,
-                UsageBy::Job => format!("{owner}/{}", base_name(&job)),
-                UsageBy::Node => node.to_owned(),
-                UsageBy::Task => format!("{owner}/{job}/{index}"),
-            };
-            add_total(&mut totals, name, &item);
-        },
-    )?;
+    let period = call.since_ms / 60_000 * 60..u64::MAX;
+    by_subject(db, period, |Subject { owner, job, index, band, in_alloc }, item| {
+        let name = match call.by {
+            UsageBy::Band | UsageBy::Owner | UsageBy::Node if in_alloc => return,
+            UsageBy::Band => band.to_string(),
+            UsageBy::Owner => owner,
+            UsageBy::Job => format!("{owner}/{}", base_name(&job)),
+            UsageBy::Node => node.to_owned(),
+            UsageBy::Task => format!("{owner}/{job}/{index}"),
+        };
+        add_total(&mut totals, name, &item);
+    })?;
     Ok(totals)
 }
 

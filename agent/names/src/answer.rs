@@ -6,7 +6,7 @@ use domain::{
     base::{
         Message, MessageBuilder, Name, Record, Rtype, Serial, StaticCompressor, ToName, Ttl,
         iana::{Class, Opcode, Rcode},
-        message_builder::{AnswerBuilder, PushError},
+        message_builder::AnswerBuilder,
         name::ToLabelIter as _,
     },
     rdata::{A, Ptr, Soa, Srv},
@@ -96,37 +96,29 @@ pub(crate) fn reply(
     let meaning = Meaning::of(&labels, domain, task.map(|task| task.owner));
     let aliased = task.and_then(|task| meaning.in_stack(&labels, task.owner, task.stack?));
     let (meaning, address) = aliased.map_or((meaning, None), |(name, at)| (Meaning::Job(name), at));
-    let by_name = |name: &JobName| -> io::Result<Option<JobEntry>> {
+    let about_job = |name: &JobName| -> io::Result<Option<Vec<u8>>> {
         let job = find(Wanted::Name { owner: &name.owner, job: &name.job })?;
-        Ok(job.map(|job| JobEntry { address: address.unwrap_or(job.address), ..job }))
+        let job = job.map(|job| JobEntry { address: address.unwrap_or(job.address), ..job });
+        Ok(job.map(|job| writer.job(&job, name, kind)))
     };
     let unknown = || writer.write(Rcode::NXDOMAIN, Records::None);
+    let exists = |records: Records<'_>| Reply::Answer(writer.write(Rcode::NOERROR, records));
+    let world_or = |answer| Reply::Forward(Fallback { answer, replaces_unknown: true });
     let found = match meaning {
         Meaning::World => return world(),
         Meaning::Nothing => Ok(Reply::Answer(unknown())),
-        Meaning::Domain if kind == Rtype::SOA => {
-            Ok(Reply::Answer(writer.write(Rcode::NOERROR, Records::Soa)))
-        }
-        Meaning::Domain => Ok(Reply::Answer(writer.write(Rcode::NOERROR, Records::None))),
+        Meaning::Domain if kind == Rtype::SOA => Ok(exists(Records::Soa)),
+        Meaning::Domain => Ok(exists(Records::None)),
         Meaning::Address(address) => find(Wanted::Address(address)).map(|job| match job {
-            Some(job) if kind == Rtype::PTR => {
-                Reply::Answer(writer.write(Rcode::NOERROR, Records::Pointer(&job)))
-            }
-            Some(_) => Reply::Answer(writer.write(Rcode::NOERROR, Records::None)),
+            Some(job) if kind == Rtype::PTR => exists(Records::Pointer(&job)),
+            Some(_) => exists(Records::None),
             None => world(),
         }),
-        Meaning::Job(name) => by_name(&name)
-            .map(|job| Reply::Answer(job.map_or_else(unknown, |job| writer.job(&job, &name, kind)))),
-        Meaning::OwnJob(name) => by_name(&name).map(|job| match job {
-            Some(job) => Reply::Answer(writer.job(&job, &name, kind)),
-            None => Reply::Forward(Fallback { answer: unknown(), replaces_unknown: true }),
-        }),
-        Meaning::WorldOrJob(name) => by_name(&name).map(|job| match job {
-            Some(job) => {
-                Reply::Forward(Fallback { answer: writer.job(&job, &name, kind), replaces_unknown: true })
-            }
-            None => world(),
-        }),
+        Meaning::Job(name) => about_job(&name).map(|answer| Reply::Answer(answer.unwrap_or_else(unknown))),
+        Meaning::OwnJob(name) => {
+            about_job(&name).map(|answer| answer.map_or_else(|| world_or(unknown()), Reply::Answer))
+        }
+        Meaning::WorldOrJob(name) => about_job(&name).map(|answer| answer.map_or_else(world, world_or)),
     };
     found.unwrap_or_else(|_| Reply::Answer(writer.error(Rcode::SERVFAIL)))
 }
@@ -146,18 +138,14 @@ struct Writer<'a> {
     domain: Domain<'a>,
 }
 
-type Answer = AnswerBuilder<StaticCompressor<Vec<u8>>>;
-
 impl Writer<'_> {
     /// The answer about a job that exists.
     fn job(&self, job: &JobEntry, name: &JobName, kind: Rtype) -> Vec<u8> {
         let tasks = || job.tasks.iter().filter(|task| name.index.is_none_or(|index| task.index == index));
-        let address = match name.index {
-            None => job.address,
-            Some(_) => match tasks().next() {
-                Some(task) => task.node,
-                None => return self.write(Rcode::NXDOMAIN, Records::None),
-            },
+        let address = match (name.index, tasks().next()) {
+            (None, _) => job.address,
+            (Some(_), Some(task)) => task.node,
+            (Some(_), None) => return self.write(Rcode::NXDOMAIN, Records::None),
         };
         let records = match kind {
             Rtype::A | Rtype::ANY if name.port.is_none() => Records::Address(address),
@@ -183,55 +171,41 @@ impl Writer<'_> {
     }
 
     fn write(&self, code: Rcode, records: Records<'_>) -> Vec<u8> {
-        self.try_write(code, records).unwrap_or_else(|_| self.error(Rcode::SERVFAIL))
+        self.try_write(code, records).unwrap_or_else(|| self.error(Rcode::SERVFAIL))
     }
 
-    fn try_write(&self, code: Rcode, records: Records<'_>) -> Result<Vec<u8>, WriteError> {
+    /// None: a name is too long, or the answer does not fit at all.
+    fn try_write(&self, code: Rcode, records: Records<'_>) -> Option<Vec<u8>> {
         let Ok(mut builder) = MessageBuilder::from_target(StaticCompressor::new(Vec::with_capacity(512)));
         builder.set_push_limit(self.max_bytes() - OPT_BYTES);
-        let mut answer = builder.start_answer(self.query, code)?;
+        let mut answer = builder.start_answer(self.query, code).ok()?;
         answer.header_mut().set_aa(true);
         answer.header_mut().set_ra(true);
-        let name = self.query.sole_question().map_err(|_| WriteError)?.into_qname();
+        let name = self.query.sole_question().ok()?.into_qname();
         match records {
-            Records::None => return Ok(self.finish(answer, Some(self.soa(&name)?))),
-            Records::Ports(_, ports) if ports.is_empty() => {
-                return Ok(self.finish(answer, Some(self.soa(&name)?)));
+            Records::Soa => answer.push(self.soa(&name)).ok()?,
+            Records::Address(address) => answer.push((name, TTL, A::new(address))).ok()?,
+            Records::Pointer(job) => answer.push((name, TTL, Ptr::new(self.job_domain(job)?))).ok()?,
+            // As many as fit. Each target has an address: it is a name of its own.
+            Records::Ports(job, mut ports) if !ports.is_empty() => {
+                let domain = self.job_domain(job)?;
+                // If not all fit, not always the same are missing.
+                let first = usize::from(self.query.header().id()) % ports.len();
+                ports.rotate_left(first);
+                for (task, port) in ports {
+                    let target: Name<Vec<u8>> = format!("{}.{domain}", task.index).parse().ok()?;
+                    if answer.push((name, TTL, Srv::new(0, 1, port, target))).is_err() {
+                        answer.header_mut().set_tc(self.transport == Transport::Udp);
+                        break;
+                    }
+                }
             }
-            Records::Soa => answer.push(self.soa(&name)?)?,
-            Records::Address(address) => answer.push(Record::new(name, Class::IN, TTL, A::new(address)))?,
-            Records::Pointer(job) => {
-                let target = Ptr::new(self.job_domain(job)?);
-                answer.push(Record::new(name, Class::IN, TTL, target))?;
-            }
-            Records::Ports(job, ports) => self.ports(&mut answer, name, job, ports)?,
+            Records::None | Records::Ports(..) => return Some(self.finish(answer, Some(self.soa(&name)))),
         }
-        Ok(self.finish(answer, None))
+        Some(self.finish(answer, None))
     }
 
-    /// As many as fit. Each target has an address: it is a name of its own.
-    fn ports(
-        &self,
-        answer: &mut Answer,
-        name: impl ToName,
-        job: &JobEntry,
-        mut ports: Vec<(&TaskEntry, u16)>,
-    ) -> Result<(), WriteError> {
-        let domain = self.job_domain(job)?;
-        // If not all fit, not always the same are missing.
-        let first = usize::from(self.query.header().id()) % ports.len();
-        ports.rotate_left(first);
-        for (task, port) in ports {
-            let target: Name<Vec<u8>> = format!("{}.{domain}", task.index).parse().map_err(|_| WriteError)?;
-            if answer.push(Record::new(&name, Class::IN, TTL, Srv::new(0, 1, port, target))).is_err() {
-                answer.header_mut().set_tc(self.transport == Transport::Udp);
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(&self, answer: Answer, soa: Option<SoaRecord>) -> Vec<u8> {
+    fn finish(&self, answer: AnswerBuilder<StaticCompressor<Vec<u8>>>, soa: Option<SoaRecord>) -> Vec<u8> {
         let mut authority = answer.authority();
         if let Some(soa) = soa {
             // Without it the client only asks again sooner.
@@ -260,34 +234,24 @@ impl Writer<'_> {
     }
 
     /// `web.ann.prod.covey.internal`
-    fn job_domain(&self, job: &JobEntry) -> Result<Name<Vec<u8>>, WriteError> {
+    fn job_domain(&self, job: &JobEntry) -> Option<Name<Vec<u8>>> {
         let Domain { cell, suffix } = self.domain;
-        format!("{}.{}.{cell}.{suffix}", job.name, job.owner).parse().map_err(|_| WriteError)
+        format!("{}.{}.{cell}.{suffix}", job.name, job.owner).parse().ok()
     }
 
     /// Says how long clients may remember that something does not exist. Its name must be one that `name` ends with.
-    fn soa(&self, name: &impl ToName) -> Result<SoaRecord, WriteError> {
+    fn soa(&self, name: &impl ToName) -> SoaRecord {
         let Domain { cell, suffix } = self.domain;
         let domains = [format!("{cell}.{suffix}"), suffix.to_string()];
         let mut domains = domains.iter().filter_map(|text| text.parse::<Name<Vec<u8>>>().ok());
         let zone = domains.find(|domain| name.ends_with(domain)).unwrap_or_else(Name::root_vec);
-        let seconds = [Ttl::from_secs(3600), Ttl::from_secs(600), Ttl::from_secs(86400)];
-        let data =
-            Soa::new(zone.clone(), zone.clone(), Serial(1), seconds[0], seconds[1], seconds[2], NEGATIVE_TTL);
-        Ok(Record::new(zone, Class::IN, NEGATIVE_TTL, data))
+        let [refresh, retry, expire] = [3600, 600, 86400].map(Ttl::from_secs);
+        let data = Soa::new(zone.clone(), zone.clone(), Serial(1), refresh, retry, expire, NEGATIVE_TTL);
+        Record::new(zone, Class::IN, NEGATIVE_TTL, data)
     }
 }
 
 type SoaRecord = Record<Name<Vec<u8>>, Soa<Name<Vec<u8>>>>;
-
-/// A name that is too long, or an answer that does not fit at all.
-struct WriteError;
-
-impl From<PushError> for WriteError {
-    fn from(_: PushError) -> WriteError {
-        WriteError
-    }
-}
 
 #[cfg(test)]
 mod tests;

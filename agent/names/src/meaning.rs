@@ -78,10 +78,7 @@ impl Meaning {
 fn in_cell(labels: &[&str]) -> Meaning {
     match labels {
         [] | [_] => Meaning::Domain,
-        [start @ .., job, owner] => match job_name(start, job, owner) {
-            Some(name) => Meaning::Job(name),
-            None => Meaning::Nothing,
-        },
+        [start @ .., job, owner] => job_name(start, job, owner).map_or(Meaning::Nothing, Meaning::Job),
     }
 }
 

@@ -169,22 +169,15 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     };
     // The agent waits for this process only; the responder itself is a child of init.
     // SAFETY: there is one thread.
-    match unsafe { fork() } {
-        Ok(ForkResult::Parent { .. }) => return ExitCode::SUCCESS,
-        Ok(ForkResult::Child) => {}
-        Err(error) => {
-            eprintln!("cannot start another process: {error}");
-            return ExitCode::FAILURE;
+    let served = match unsafe { fork() } {
+        Ok(ForkResult::Parent { .. }) => Ok(()),
+        Ok(ForkResult::Child) => {
+            detach(cgroups);
+            serve(dir).map_err(|error| format!("{}: {error}", dir.display()))
         }
-    }
-    detach(cgroups);
-    match serve(dir) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{}: {error}", dir.display());
-            ExitCode::FAILURE
-        }
-    }
+        Err(error) => Err(format!("cannot start another process: {error}")),
+    };
+    served.inspect_err(|why| eprintln!("{why}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Leave what belongs to the agent.
@@ -205,8 +198,7 @@ fn detach(cgroups: &[PathBuf]) {
 
 fn serve(dir: &Path) -> io::Result<()> {
     let zone = ZoneFile::open(dir)?;
-    let mut terminate = SigSet::empty();
-    terminate.add(Signal::SIGTERM);
+    let terminate = SigSet::from(Signal::SIGTERM);
     terminate.thread_block()?;
     let signals = SignalFd::with_flags(&terminate, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
 

@@ -6,18 +6,17 @@ mod stream;
 
 use std::{
     fs, io,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     os::fd::{AsFd, BorrowedFd},
-    path::Path,
     time::{Duration, Instant},
 };
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 pub(crate) use self::sockets::Sockets;
-use self::{forward::Forward, sockets::Datagram, stream::Stream};
+use self::{forward::Forward, sockets::Asker, stream::Stream};
 use crate::{
-    answer::{Fallback, Reply, Task, Transport, Wanted, reply},
+    answer::{Fallback, Reply, Task, Wanted, reply},
     meaning::Domain,
     resolv_conf,
     zone::Header,
@@ -51,10 +50,8 @@ pub(crate) struct Server {
 }
 
 struct Connection {
-    number: u64,
     stream: Stream,
-    asked: Ipv4Addr,
-    client: Ipv4Addr,
+    from: Asker,
     /// Also those that are ignored: who sends such has to connect again.
     open_questions: usize,
     last_used: Instant,
@@ -64,21 +61,7 @@ struct Connection {
 struct Forwarded {
     forward: Forward,
     from: Asker,
-    client: Ipv4Addr,
     ready: bool,
-}
-
-/// Where an answer goes.
-#[derive(Clone, Copy)]
-enum Asker {
-    /// `asked`: the answer must come from the address that was asked.
-    Udp {
-        client: SocketAddr,
-        asked: Ipv4Addr,
-    },
-    Tcp {
-        connection: u64,
-    },
 }
 
 /// What a descriptor in the list of `poll` belongs to.
@@ -168,11 +151,8 @@ impl Server {
         for (index, connection) in self.connections.iter().enumerate() {
             add(Source::Connection(index), connection.stream.as_fd(), connection.stream.interest());
         }
-        for (index, forwarded) in self.forwards.iter().enumerate() {
-            forwarded
-                .forward
-                .sockets()
-                .for_each(|(socket, flags)| add(Source::Forward(index), socket, flags));
+        for (index, Forwarded { forward, .. }) in self.forwards.iter().enumerate() {
+            forward.sockets().for_each(|(socket, flags)| add(Source::Forward(index), socket, flags));
         }
         let deadlines = self.forwards.iter().map(|forwarded| forwarded.forward.deadline());
         let deadlines = deadlines.chain(self.connections.iter().map(|c| c.last_used + CONNECTION_TIMEOUT));
@@ -191,15 +171,9 @@ impl Server {
     fn serve_datagrams(&mut self, now: Instant) {
         // Not without end: others wait too.
         for _ in 0..64 {
-            match self.sockets.receive(&mut self.buffer) {
-                Ok(Datagram { length, client, asked }) if length <= MAX_QUESTION_BYTES => {
-                    let message = self.buffer[..length].to_vec();
-                    let SocketAddr::V4(address) = client else { continue };
-                    let from = Asker::Udp { client, asked };
-                    self.answer(message, from, asked, *address.ip(), now);
-                }
-                Ok(_) => {}
-                Err(_) => return,
+            let Ok((length, from)) = self.sockets.receive(&mut self.buffer) else { return };
+            if length <= MAX_QUESTION_BYTES {
+                self.answer(self.buffer[..length].to_vec(), from, now);
             }
         }
     }
@@ -215,20 +189,17 @@ impl Server {
             let (Ok(SocketAddr::V4(asked)), SocketAddr::V4(client)) = (socket.local_addr(), client) else {
                 continue;
             };
-            let (asked, client) = (*asked.ip(), *client.ip());
-            if !may_ask(&self.zone.current().header, asked, client) {
+            let from = Asker { client, asked: *asked.ip(), connection: Some(self.random.number()) };
+            if !may_ask(&self.zone.current().header, from) {
                 continue;
             }
             let Ok(stream) = Stream::new(socket, MAX_QUESTION_BYTES) else { continue };
             if self.connections.len() >= MAX_CONNECTIONS {
                 self.close_quietest_connection();
             }
-            let number = self.random.number();
             self.connections.push(Connection {
-                number,
                 stream,
-                asked,
-                client,
+                from,
                 open_questions: 0,
                 last_used: now,
                 ready: true,
@@ -267,9 +238,8 @@ impl Server {
             }
             let Some(question) = connection.stream.receive()? else { break };
             connection.open_questions += 1;
-            let from = Asker::Tcp { connection: connection.number };
-            let (asked, client) = (connection.asked, connection.client);
-            self.answer(question, from, asked, client, now);
+            let from = connection.from;
+            self.answer(question, from, now);
         }
         let connection = &self.connections[index];
         let done = connection.stream.ended && connection.open_questions == 0 && connection.stream.is_idle();
@@ -278,13 +248,14 @@ impl Server {
     }
 
     /// Answer a question now or later.
-    fn answer(&mut self, question: Vec<u8>, from: Asker, asked: Ipv4Addr, client: Ipv4Addr, now: Instant) {
+    fn answer(&mut self, question: Vec<u8>, from: Asker, now: Instant) {
         let zone = self.zone.current();
         let header = &zone.header;
-        if !may_ask(header, asked, client) {
+        if !may_ask(header, from) {
             return;
         }
-        let known = header.clients.get_key_value(&client).or_else(|| header.clients.get_key_value(&asked));
+        let known =
+            [from.client.ip(), &from.asked].into_iter().find_map(|at| header.clients.get_key_value(at));
         let task = known.map(|(address, owner)| Task {
             owner,
             stack: header.stacks.iter().find(|stack| stack.clients.contains(address)),
@@ -294,29 +265,17 @@ impl Server {
             Wanted::Name { owner, job } => zone.job(owner, job),
             Wanted::Address(address) => zone.job_at(address),
         };
-        let transport = match from {
-            Asker::Udp { .. } => Transport::Udp,
-            Asker::Tcp { .. } => Transport::Tcp,
-        };
-        match reply(&question, transport, task, domain, find) {
+        match reply(&question, from.transport(), task, domain, find) {
             Reply::Answer(answer) => self.send(from, &answer),
-            Reply::Forward(fallback) => self.forward(question, transport, fallback, from, client, now),
+            Reply::Forward(fallback) => self.forward(question, fallback, from, now),
             Reply::Nothing => {}
         }
     }
 
-    fn forward(
-        &mut self,
-        question: Vec<u8>,
-        transport: Transport,
-        fallback: Fallback,
-        from: Asker,
-        client: Ipv4Addr,
-        now: Instant,
-    ) {
-        let of_client = self.forwards.iter().filter(|forwarded| forwarded.client == client).count();
-        let oldest = if of_client >= MAX_CLIENT_FORWARDS {
-            self.forwards.iter().position(|forwarded| forwarded.client == client)
+    fn forward(&mut self, question: Vec<u8>, fallback: Fallback, from: Asker, now: Instant) {
+        let is_of_client = |forwarded: &Forwarded| forwarded.from.client.ip() == from.client.ip();
+        let oldest = if self.forwards.iter().filter(|it| is_of_client(it)).count() >= MAX_CLIENT_FORWARDS {
+            self.forwards.iter().position(is_of_client)
         } else {
             (self.forwards.len() >= MAX_FORWARDS).then_some(0)
         };
@@ -325,11 +284,11 @@ impl Server {
             self.send(given_up.from, &given_up.forward.give_up());
         }
         let id = (self.random.number() as u16).to_ne_bytes();
-        let servers = resolv_conf::servers(&read_resolv_conf(Path::new(RESOLV_CONF)));
-        let mut forward = Forward::new(question, id, transport, fallback, servers, now);
+        let servers = resolv_conf::servers(&read_resolv_conf());
+        let mut forward = Forward::new(question, id, from.transport(), fallback, servers, now);
         match forward.progress(now, &mut self.buffer) {
             Some(answer) => self.send(from, &answer),
-            None => self.forwards.push(Forwarded { forward, from, client, ready: false }),
+            None => self.forwards.push(Forwarded { forward, from, ready: false }),
         }
     }
 
@@ -349,30 +308,27 @@ impl Server {
     }
 
     fn send(&mut self, to: Asker, answer: &[u8]) {
-        match to {
-            Asker::Udp { client, asked } => self.sockets.send(answer, client, asked),
-            Asker::Tcp { connection: number } => {
-                // It may have been closed.
-                if let Some(connection) = self.connections.iter_mut().find(|c| c.number == number) {
-                    connection.open_questions = connection.open_questions.saturating_sub(1);
-                    connection.stream.send(answer);
-                    connection.ready = true;
-                }
-            }
+        if to.connection.is_none() {
+            return self.sockets.send(answer, to);
+        }
+        // It may have been closed.
+        if let Some(connection) = self.connections.iter_mut().find(|c| c.from.connection == to.connection) {
+            connection.open_questions = connection.open_questions.saturating_sub(1);
+            connection.stream.send(answer);
+            connection.ready = true;
         }
     }
 }
 
 /// The socket has all addresses of the node, but answers only its tasks and its own programs: what anybody can ask is
 /// used to flood others with answers.
-fn may_ask(header: &Header, asked: Ipv4Addr, client: Ipv4Addr) -> bool {
+fn may_ask(header: &Header, Asker { asked, client, .. }: Asker) -> bool {
     // Packets for the loopback may come from elsewhere, where `route_localnet` is set.
-    (asked.is_loopback() && client.is_loopback()) || header.clients.contains_key(&client)
+    (asked.is_loopback() && client.ip().is_loopback()) || header.clients.contains_key(client.ip())
 }
 
 /// Empty if there is none, or if it is no such file.
-fn read_resolv_conf(path: &Path) -> String {
-    let usable = |meta: &fs::Metadata| meta.is_file() && meta.len() <= MAX_RESOLV_CONF_BYTES;
-    let usable = fs::metadata(path).is_ok_and(|meta| usable(&meta));
-    if usable { fs::read_to_string(path).unwrap_or_default() } else { String::new() }
+fn read_resolv_conf() -> String {
+    let usable = fs::metadata(RESOLV_CONF).is_ok_and(|it| it.is_file() && it.len() <= MAX_RESOLV_CONF_BYTES);
+    if usable { fs::read_to_string(RESOLV_CONF).unwrap_or_default() } else { String::new() }
 }

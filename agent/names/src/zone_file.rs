@@ -25,12 +25,8 @@ pub(crate) struct ZoneFile {
     zone: OpenZone,
 }
 
-#[derive(PartialEq, Eq)]
-struct FileId {
-    inode: u64,
-    size: u64,
-    modified: (i64, i64),
-}
+/// The inode, the size, and the time of the last change.
+type FileId = (u64, u64, (i64, i64));
 
 /// A complete zone. The agent never writes into it: it replaces the file.
 pub(crate) struct OpenZone {
@@ -67,12 +63,12 @@ impl Zone {
 impl ZoneFile {
     pub(crate) fn open(dir: &Path) -> io::Result<ZoneFile> {
         let path = dir.join(ZONE_FILE);
-        Ok(ZoneFile { read: FileId::of(&path)?, zone: OpenZone::open(&path)?, path })
+        Ok(ZoneFile { read: file_id(&path)?, zone: OpenZone::open(&path)?, path })
     }
 
     /// The newest complete zone: if the file is missing or damaged, the one before.
     pub(crate) fn current(&mut self) -> &OpenZone {
-        if let Ok(id) = FileId::of(&self.path)
+        if let Ok(id) = file_id(&self.path)
             && id != self.read
         {
             if let Ok(zone) = OpenZone::open(&self.path) {
@@ -84,11 +80,8 @@ impl ZoneFile {
     }
 }
 
-impl FileId {
-    fn of(path: &Path) -> io::Result<FileId> {
-        let meta = fs::metadata(path)?;
-        Ok(FileId { inode: meta.ino(), size: meta.size(), modified: (meta.mtime(), meta.mtime_nsec()) })
-    }
+fn file_id(path: &Path) -> io::Result<FileId> {
+    fs::metadata(path).map(|meta| (meta.ino(), meta.size(), (meta.mtime(), meta.mtime_nsec())))
 }
 
 impl OpenZone {
@@ -109,10 +102,7 @@ impl OpenZone {
         let mut addresses = Vec::with_capacity(expected);
         loop {
             line.clear();
-            let length = reader.read_until(b'\n', &mut line)?;
-            if length == 0 {
-                break;
-            }
+            let length @ 1.. = reader.read_until(b'\n', &mut line)? else { break };
             let key: Key = serde_json::from_slice(&line)?;
             let hash = hasher.hash_one((key.owner, key.name));
             addresses.push((key.address, hash));

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::{self, BufRead, Write},
+    io::{self, Write},
     process::{self, ExitCode},
     sync::Arc,
 };
@@ -76,9 +76,8 @@ fn confine(start: &Start) -> io::Result<()> {
 
 /// Reads a message of the agent. Ends the process if the agent has gone.
 fn receive<T: DeserializeOwned>() -> T {
-    let mut line = String::new();
-    let read = io::stdin().lock().read_line(&mut line).ok();
-    read.and_then(|_| serde_json::from_str(&line).ok()).unwrap_or_else(|| process::exit(1))
+    let line = io::stdin().lines().next().and_then(Result::ok);
+    line.and_then(|line| serde_json::from_str(&line).ok()).unwrap_or_else(|| process::exit(1))
 }
 
 /// The agent, at the other end of standard input and output.

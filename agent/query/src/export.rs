@@ -34,9 +34,7 @@ impl FromStr for Format {
 }
 
 /// Turns rows into the bytes of a file.
-pub struct Encoder(Inner);
-
-enum Inner {
+pub enum Encoder {
     Csv,
     /// The names of the columns, as JSON.
     JsonLines(Vec<String>),
@@ -51,13 +49,13 @@ impl Encoder {
     pub fn new(format: Format, columns: &[String], table: Option<&Table>) -> io::Result<(Encoder, Vec<u8>)> {
         let names: Vec<Value> = columns.iter().map(|name| json!(name)).collect();
         Ok(match format {
-            Format::Csv => (Encoder(Inner::Csv), csv_line(&names).into_bytes()),
+            Format::Csv => (Encoder::Csv, csv_line(&names).into_bytes()),
             Format::JsonLines => {
-                (Encoder(Inner::JsonLines(names.iter().map(Value::to_string).collect())), Vec::new())
+                (Encoder::JsonLines(names.iter().map(Value::to_string).collect()), Vec::new())
             }
             Format::Avro => {
                 let (avro, header) = Avro::new(columns, table).map_err(io::Error::other)?;
-                (Encoder(Inner::Avro(Box::new(avro))), header)
+                (Encoder::Avro(Box::new(avro)), header)
             }
         })
     }
@@ -67,16 +65,16 @@ impl Encoder {
     /// # Errors
     /// For Avro, a value has another type than its column.
     pub fn rows(&self, rows: &[Vec<Value>]) -> io::Result<Vec<u8>> {
-        match &self.0 {
-            Inner::Csv => Ok(rows.iter().map(|row| csv_line(row)).collect::<String>().into_bytes()),
-            Inner::JsonLines(names) => {
+        match self {
+            Encoder::Csv => Ok(rows.iter().map(|row| csv_line(row)).collect::<String>().into_bytes()),
+            Encoder::JsonLines(names) => {
                 let line = |row: &Vec<Value>| {
                     let fields = names.iter().zip(row).map(|(name, value)| format!("{name}:{value}"));
                     format!("{{{}}}\n", fields.collect::<Vec<_>>().join(","))
                 };
                 Ok(rows.iter().map(line).collect::<String>().into_bytes())
             }
-            Inner::Avro(avro) => avro.blocks(rows),
+            Encoder::Avro(avro) => avro.blocks(rows),
         }
     }
 }
@@ -94,7 +92,8 @@ fn csv_line(values: &[Value]) -> String {
     values.iter().map(field).collect::<Vec<_>>().join(",") + "\n"
 }
 
-struct Avro {
+/// The state of an Avro file.
+pub struct Avro {
     schema: Schema,
     /// The name of each field, and the types of its union after null.
     fields: Vec<(String, Vec<Kind>)>,

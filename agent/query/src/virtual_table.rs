@@ -219,12 +219,9 @@ impl VirtualTable {
             (Kind::Real, _) => return None,
             _ if is_list => return None,
             (_, Op::SQLITE_INDEX_CONSTRAINT_EQ) => Comparison::Equal,
-            (Kind::Integer, Op::SQLITE_INDEX_CONSTRAINT_GE | Op::SQLITE_INDEX_CONSTRAINT_GT) => {
-                Comparison::AtLeast
-            }
-            (Kind::Integer, Op::SQLITE_INDEX_CONSTRAINT_LE | Op::SQLITE_INDEX_CONSTRAINT_LT) => {
-                Comparison::AtMost
-            }
+            (Kind::Text, _) => return None,
+            (_, Op::SQLITE_INDEX_CONSTRAINT_GE | Op::SQLITE_INDEX_CONSTRAINT_GT) => Comparison::AtLeast,
+            (_, Op::SQLITE_INDEX_CONSTRAINT_LE | Op::SQLITE_INDEX_CONSTRAINT_LT) => Comparison::AtMost,
             _ => return None,
         };
         info.collation(number).ok()?.eq_ignore_ascii_case("binary").then_some((column, comparison))
@@ -281,8 +278,7 @@ unsafe impl VTab for VirtualTable {
             info.order_bys().map(|it| Some((usize::try_from(it.column()).ok()?, it.is_order_by_desc())));
         let order: Option<Vec<SortKey>> = order.collect();
         if let Some(order) = order.filter(|order| sorts && !order.is_empty()) {
-            let keys = order.into_iter().map(|(column, descends)| (plan.fetch(column), descends)).collect();
-            plan.order = keys;
+            plan.order = order.into_iter().map(|(column, descends)| (plan.fetch(column), descends)).collect();
             info.set_order_by_consumed(true);
         }
         info.set_estimated_rows(rows.max(2.0) as i64);
@@ -394,10 +390,7 @@ unsafe impl VTabCursor for Cursor<'_> {
     }
 
     fn rowid(&self) -> Result<i64> {
-        if self.eof() {
-            Err(failure("SQLite reads beyond the last row"))
-        } else {
-            Ok(self.rows.cell(self.row(), 0))
-        }
+        let id = (!self.eof()).then(|| self.rows.cell(self.row(), 0));
+        id.ok_or_else(|| failure("SQLite reads beyond the last row"))
     }
 }

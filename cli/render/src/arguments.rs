@@ -4,21 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::message::Problem;
+use crate::message::{Problem, problem};
 
 /// The arguments of one evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct Arguments {
-    given: BTreeMap<String, String>,
+    pub(crate) given: BTreeMap<String, String>,
     pub(crate) asked: BTreeMap<String, Value>,
     pub(crate) selectors: BTreeSet<String>,
 }
 
 impl Arguments {
-    pub(crate) fn new(given: BTreeMap<String, String>) -> Self {
-        Arguments { given, ..Arguments::default() }
-    }
-
     /// The value of an argument: what was given, as the type of `default` or of the first of `among`; else the default.
     ///
     /// # Errors
@@ -30,22 +26,18 @@ impl Arguments {
         among: Option<Vec<Value>>,
     ) -> Result<Value, String> {
         let like = default.as_ref().or(among.as_ref().and_then(|among| among.first()));
-        let value = match (self.given.get(name), default.clone()) {
-            (Some(text), _) => parse(text, like)
+        let value = match self.given.get(name) {
+            Some(text) => parse(text, like)
                 .ok_or_else(|| format!("the argument {name} must be {}, not `{text}`", kind(like)))?,
-            (None, Some(default)) => default,
-            (None, None) => {
-                return Err(format!("the argument {name} is missing: add --set {name}=VALUE"));
+            None => {
+                default.ok_or_else(|| format!("the argument {name} is missing: add --set {name}=VALUE"))?
             }
         };
         if let Some(among) = &among {
             if !among.contains(&value) {
-                let known: Vec<String> = among.iter().map(text_of).collect();
-                return Err(format!(
-                    "the argument {name} must be one of {}, not `{}`",
-                    known.join(", "),
-                    text_of(&value)
-                ));
+                let (known, value) =
+                    (among.iter().map(text_of).collect::<Vec<_>>().join(", "), text_of(&value));
+                return Err(format!("the argument {name} must be one of {known}, not `{value}`"));
             }
             self.selectors.insert(name.to_owned());
         }
@@ -61,10 +53,8 @@ impl Arguments {
             false => format!("the file asks for: {}", known.join(", ")),
         };
         self.given.keys().filter(|name| !self.asked.contains_key(*name)).map(move |name| Problem {
-            message: format!("--set {name}=…: no file asks for the argument {name}"),
             hint: Some(known.clone()),
-            place: None,
-            calls: Vec::new(),
+            ..problem(format!("--set {name}=…: no file asks for the argument {name}"), None)
         })
     }
 }
@@ -90,8 +80,5 @@ fn kind(value: Option<&Value>) -> &'static str {
 
 /// As one would write it after `--set NAME=`.
 pub(crate) fn text_of(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -1,11 +1,6 @@
 //! The process that evaluates. It may do nothing but compute: no environment, no files, little memory and time.
 
-use std::{
-    cell::RefCell,
-    io::{self, BufRead, StdinLock},
-    num::NonZeroUsize,
-    process::ExitCode,
-};
+use std::{io, num::NonZeroUsize, process::ExitCode};
 
 use nix::sys::{
     mman::{MapFlags, ProtFlags, mmap},
@@ -16,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     evaluate::{Context, Host, evaluate},
-    message::{Answer, CellFacts, Question, Request, Source, send},
+    message::{CellFacts, Question, Request, Source, send},
     position::Position,
 };
 
@@ -39,14 +34,10 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let parent = Parent(RefCell::new(io::stdin().lock()));
-    let Some(Request { file, arguments, test }) = parent.receive() else { return ExitCode::FAILURE };
-    let context = Context::new(&parent, position);
+    let Some(Request { file, arguments, test }) = receive() else { return ExitCode::FAILURE };
+    let context = Context::new(&Parent, position);
     let rendered = evaluate(&context, file, arguments, None, test);
-    match send(&mut io::stdout().lock(), &Question::Done(rendered)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(_) => ExitCode::FAILURE,
-    }
+    send(&mut io::stdout(), &Question::Done(rendered)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Gives up all rights, and returns the memory that the parent can read.
@@ -75,43 +66,29 @@ fn confine() -> io::Result<&'static Position> {
     Ok(position)
 }
 
-/// The parent, at the other end of standard input and output.
-struct Parent(RefCell<StdinLock<'static>>);
-
-impl Parent {
-    fn receive<T: DeserializeOwned>(&self) -> Option<T> {
-        let mut line = String::new();
-        self.0.borrow_mut().read_line(&mut line).ok()?;
-        serde_json::from_str(&line).ok()
-    }
-
-    fn ask(&self, question: &Question) -> Result<Answer, String> {
-        send(&mut io::stdout().lock(), question).map_err(|error| error.to_string())?;
-        match self.receive() {
-            Some(Answer::Failed(why)) => Err(why),
-            Some(answer) => Ok(answer),
-            None => Err("covey has ended".to_owned()),
-        }
-    }
+fn receive<T: DeserializeOwned>() -> Option<T> {
+    serde_json::from_str(&io::stdin().lines().next()?.ok()?).ok()
 }
+
+fn ask<T: DeserializeOwned>(question: &Question) -> Result<T, String> {
+    send(&mut io::stdout(), question).map_err(|error| error.to_string())?;
+    receive().unwrap_or_else(|| Err("covey has ended".to_owned()))
+}
+
+/// The parent, at the other end of standard input and output.
+struct Parent;
 
 impl Host for Parent {
     fn read(&self, path: &str, from: &str) -> Result<Source, String> {
-        match self.ask(&Question::Read { path: path.to_owned(), from: from.to_owned() })? {
-            Answer::File(source) => Ok(source),
-            _ => Err("covey answers something else".to_owned()),
-        }
+        ask(&Question::Read { path: path.to_owned(), from: from.to_owned() })
     }
 
     fn cell(&self) -> Result<CellFacts, String> {
-        match self.ask(&Question::Cell)? {
-            Answer::Cell(facts) => Ok(facts),
-            _ => Err("covey answers something else".to_owned()),
-        }
+        ask(&Question::Cell)
     }
 
     fn print(&self, text: &str) {
         // If covey has ended, the next request fails.
-        let _ = send(&mut io::stdout().lock(), &Question::Print(text.to_owned()));
+        let _ = send(&mut io::stdout(), &Question::Print(text.to_owned()));
     }
 }

@@ -8,20 +8,21 @@ use std::{
 };
 
 use placement::job::Job;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 use starlark::{
     PrintHandler,
     any::ProvidesStaticType,
     codemap::{CodeMapId, FileSpan, FileSpanRef},
     environment::{FrozenModule, Globals, GlobalsBuilder, LibraryExtension, Module},
     eval::{BeforeStmtFunc, BeforeStmtFuncDyn, Evaluator, ReturnFileLoader},
-    syntax::{AstModule, Dialect, DialectTypes},
+    syntax::{AstModule, Dialect, DialectTypes, ast::AstIdentP},
+    values::structs::AllocStruct,
 };
 
 use crate::{
     arguments::Arguments,
     locate::{locate, place},
-    message::{CellFacts, Place, Problem, Rendered, Source, TestResult},
+    message::{CellFacts, Place, Problem, Rendered, Source, TestResult, problem},
     position::Position,
 };
 
@@ -45,7 +46,8 @@ pub(crate) trait Host {
 pub(crate) struct Context<'h> {
     pub(crate) host: &'h dyn Host,
     position: &'h Position,
-    files: RefCell<Vec<Source>>,
+    /// Their names.
+    files: RefCell<Vec<String>>,
     cell: OnceCell<CellFacts>,
     /// The last result of `number`.
     last: Cell<Option<(CodeMapId, u32)>>,
@@ -57,16 +59,12 @@ impl<'h> Context<'h> {
         Context { host, position, files, cell, last }
     }
 
-    fn add(&self, file: &Source) {
+    fn add(&self, name: String) {
         let mut files = self.files.borrow_mut();
-        if !files.iter().any(|known| known.name == file.name) {
+        if !files.contains(&name) {
             self.position.set(u32::try_from(files.len()).unwrap_or(u32::MAX), 0);
-            files.push(file.clone());
+            files.push(name);
         }
-    }
-
-    fn text(&self, file: &str) -> Option<String> {
-        self.files.borrow().iter().find(|known| known.name == file).map(|file| file.text.clone())
     }
 
     /// Notes that the statement runs now.
@@ -76,7 +74,7 @@ impl<'h> Context<'h> {
             Some((last, number)) if last == id => number,
             _ => {
                 let files = self.files.borrow();
-                let found = files.iter().position(|file| file.name == statement.file.filename());
+                let found = files.iter().position(|name| name == statement.file.filename());
                 let number = found.and_then(|at| u32::try_from(at).ok()).unwrap_or_default();
                 self.last.set(Some((id, number)));
                 number
@@ -87,8 +85,7 @@ impl<'h> Context<'h> {
 
     fn here(&self) -> Option<Place> {
         let (file, start) = self.position.get();
-        let name = self.files.borrow().get(file)?.name.clone();
-        Some(Place { file: name, start, end: start })
+        Some(Place { file: self.files.borrow().get(file)?.clone(), start, end: start })
     }
 
     fn cell(&self) -> Result<&CellFacts, Problem> {
@@ -123,29 +120,21 @@ pub(crate) struct State {
 pub(crate) fn evaluate(
     context: &Context<'_>,
     file: Source,
-    arguments: BTreeMap<String, String>,
+    given: BTreeMap<String, String>,
     cell: Option<CellFacts>,
     test: bool,
 ) -> Rendered {
-    let state = State { arguments: Arguments::new(arguments), ..State::default() };
+    let state = State { arguments: Arguments { given, ..Arguments::default() }, ..State::default() };
     let run = Run { context, state: RefCell::new(state), is_first: Cell::new(false) };
     let result = run.all(file, cell, test);
     let State { arguments, jobs, mut problems } = run.state.into_inner();
-    let tests = result.unwrap_or_else(|problem| {
-        problems.push(*problem);
-        Vec::new()
-    });
+    let tests = result.map_err(|problem| problems.push(problem)).unwrap_or_default();
     // After an error a file may not have come to its arguments.
     if problems.is_empty() && !test {
         problems.extend(arguments.unknown());
     }
-    Rendered {
-        jobs,
-        problems,
-        tests,
-        selectors: arguments.selectors.into_iter().collect(),
-        arguments: arguments.asked,
-    }
+    let selectors = arguments.selectors.into_iter().collect();
+    Rendered { jobs, problems, tests, selectors, arguments: arguments.asked }
 }
 
 /// A parsed file with the files that it loads: as written, and their names.
@@ -156,26 +145,15 @@ struct Parsed {
 }
 
 impl Run<'_> {
-    fn all(
-        &self,
-        first: Source,
-        cell: Option<CellFacts>,
-        test: bool,
-    ) -> Result<Vec<TestResult>, Box<Problem>> {
+    fn all(&self, first: Source, cell: Option<CellFacts>, test: bool) -> Result<Vec<TestResult>, Problem> {
         let mut parsed = Vec::new();
         self.parse(first, &mut Vec::new(), &mut parsed)?;
         // Only then is the cell asked: most files work without one.
-        let names_cell = |file: &Parsed| {
-            let found = |ident: &starlark::syntax::ast::AstIdentP<_>| match ident.ident == "cell" {
-                true => Err(()),
-                false => Ok(()),
-            };
-            file.module.statement().visit_ident(found).is_err()
-        };
+        let stop_at_cell = |ident: &AstIdentP<_>| if ident.ident == "cell" { Err(()) } else { Ok(()) };
+        let names_cell = |file: &Parsed| file.module.statement().visit_ident(stop_at_cell).is_err();
         let facts = match cell {
-            Some(facts) => Some(facts),
             None if parsed.iter().any(names_cell) => Some(self.context.cell()?.clone()),
-            None => None,
+            given => given,
         };
         let globals = globals(facts);
         let mut modules: HashMap<String, FrozenModule> = HashMap::new();
@@ -194,13 +172,8 @@ impl Run<'_> {
     }
 
     /// Parses the file after those that it loads.
-    fn parse(
-        &self,
-        file: Source,
-        open: &mut Vec<String>,
-        parsed: &mut Vec<Parsed>,
-    ) -> Result<(), Box<Problem>> {
-        self.context.add(&file);
+    fn parse(&self, file: Source, open: &mut Vec<String>, parsed: &mut Vec<Parsed>) -> Result<(), Problem> {
+        self.context.add(file.name.clone());
         let dialect = Dialect {
             enable_keyword_only_arguments: true,
             enable_types: DialectTypes::Enable,
@@ -208,17 +181,14 @@ impl Run<'_> {
             enable_top_level_stmt: true,
             ..Dialect::Standard
         };
-        let module = AstModule::parse(&file.name, file.text, &dialect)
-            .map_err(|error| Box::new(self.problem(&error)))?;
+        let module =
+            AstModule::parse(&file.name, file.text, &dialect).map_err(|error| self.problem(&error))?;
         open.push(file.name.clone());
         let mut loads = Vec::new();
         for load in module.loads() {
-            let failed = |message| Box::new(problem(message, Some(place(&load.span))));
-            let source = self
-                .context
-                .host
-                .read(load.module_id, &file.name)
-                .map_err(|why| failed(format!("cannot read `{}`: {why}", load.module_id)))?;
+            let failed = |message| problem(message, Some(place(&load.span)));
+            let source = self.context.host.read(load.module_id, &file.name);
+            let source = source.map_err(|why| failed(format!("cannot read `{}`: {why}", load.module_id)))?;
             if open.contains(&source.name) {
                 return Err(failed(format!(
                     "{} is being loaded already: files load each other",
@@ -240,7 +210,7 @@ impl Run<'_> {
         file: Parsed,
         globals: &Globals,
         known: &HashMap<String, FrozenModule>,
-    ) -> Result<FrozenModule, Box<Problem>> {
+    ) -> Result<FrozenModule, Problem> {
         let loaded = file.loads.iter().filter_map(|(path, name)| Some((path.as_str(), known.get(name)?)));
         let modules = loaded.collect();
         let loader = ReturnFileLoader { modules: &modules };
@@ -253,7 +223,6 @@ impl Run<'_> {
             }
             module.freeze().map_err(|error| problem(format!("{error:?}"), None))
         })
-        .map_err(Box::new)
     }
 
     fn tests(&self, module: &FrozenModule) -> Vec<TestResult> {
@@ -273,10 +242,7 @@ impl Run<'_> {
         names.into_iter().map(run).collect()
     }
 
-    fn prepare<'a, 'e>(&'e self, evaluator: &mut Evaluator<'_, 'a, 'e>) -> Result<(), Problem>
-    where
-        'e: 'a,
-    {
+    fn prepare<'a, 'e: 'a>(&'e self, evaluator: &mut Evaluator<'_, 'a, 'e>) -> Result<(), Problem> {
         evaluator.extra = Some(self);
         evaluator.set_print_handler(self);
         evaluator.before_stmt_for_dap(BeforeStmtFunc::from_dyn(Box::new(Enter)));
@@ -292,17 +258,15 @@ impl Run<'_> {
         let name = document.get("name").and_then(Json::as_str).unwrap_or("?").to_owned();
         let is_known = state.jobs.iter().any(|job| job.get("name").and_then(Json::as_str) == Some(&name));
         let value = Json::Object(document);
-        let error = match Job::from_submission(&value) {
-            Err(error) => Some((locate(calls, &error, |file| self.context.text(file)), error)),
-            Ok(_) if is_known => return Err(format!("there are two jobs with the name {name}")),
-            Ok(_) => None,
-        };
-        if let Some(((place, calls), error)) = error {
+        if let Err(error) = Job::from_submission(&value) {
+            let (place, calls) = locate(calls, &error);
             let message = format!("job `{name}`: {}", error.message);
             state.problems.push(Problem { message, hint: error.hint, place, calls });
             if state.problems.len() >= MAX_PROBLEMS {
                 return Err("more errors are not shown".into());
             }
+        } else if is_known {
+            return Err(format!("there are two jobs with the name {name}"));
         }
         if let Json::Object(document) = value {
             state.jobs.push(document);
@@ -356,12 +320,8 @@ impl<'e> BeforeStmtFuncDyn<'e> for Enter {
 fn globals(cell: Option<CellFacts>) -> Globals {
     let library = [LibraryExtension::Print, LibraryExtension::Json];
     let mut globals = GlobalsBuilder::extended_by(&library).with(builtins::functions);
-    if let Some(facts) = cell {
-        builtins::set_cell(&mut globals, facts);
+    if let Some(CellFacts { name, labels }) = cell {
+        globals.set("cell", AllocStruct([("name", json!(name)), ("labels", json!(labels))]));
     }
     globals.build()
-}
-
-pub(crate) fn problem(message: String, place: Option<Place>) -> Problem {
-    Problem { message, hint: None, place, calls: Vec::new() }
 }

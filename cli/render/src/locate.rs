@@ -22,39 +22,29 @@ struct Entry {
 ///
 /// The entry whose trail ends like the path of the error: within the innermost call that has one, else in its file, else the call
 /// itself. Values that are computed can have another place; then it is that of the nearest key.
-pub(crate) fn locate(
-    calls: &[FileSpan],
-    error: &DocumentError,
-    text: impl Fn(&str) -> Option<String>,
-) -> (Option<Place>, Vec<Place>) {
+pub(crate) fn locate(calls: &[FileSpan], error: &DocumentError) -> (Option<Place>, Vec<Place>) {
     let Some(job) = calls.first() else { return (None, Vec::new()) };
     let places = || calls.iter().map(place);
     for (number, call) in calls.iter().enumerate() {
-        if let Some(found) = find(call, Some(call.span), error, &text) {
+        if let Some(found) = find(call, Some(call.span), error) {
             return (Some(found), places().skip(number + 1).collect());
         }
     }
-    let found = find(job, None, error, &text).unwrap_or_else(|| place(job));
+    let found = find(job, None, error).unwrap_or_else(|| place(job));
     (Some(found), places().skip(1).collect())
 }
 
-fn find(
-    call: &FileSpan,
-    within: Option<Span>,
-    error: &DocumentError,
-    text: impl Fn(&str) -> Option<String>,
-) -> Option<Place> {
-    let file = call.filename();
+fn find(call: &FileSpan, within: Option<Span>, error: &DocumentError) -> Option<Place> {
     // Its text was parsed before.
-    let module = AstModule::parse(file, text(file)?, &Dialect::Extended).ok()?;
+    let module = AstModule::parse(call.filename(), call.file.source().to_owned(), &Dialect::Extended).ok()?;
     let mut entries = Vec::new();
     module.statement().visit_expr(|expr| collect(expr, &mut Vec::new(), &mut entries));
-    let is_inside = |entry: &Entry| within.is_none_or(|call| call.intersects(entry.key));
+    entries.retain(|entry| within.is_none_or(|call| call.intersects(entry.key)));
     let common = |entry: &Entry| {
         entry.trail.iter().rev().zip(error.path.iter().rev()).take_while(|(a, b)| a == b).count()
     };
-    let longest = entries.iter().filter(|entry| is_inside(entry)).map(common).max().filter(|len| *len > 0)?;
-    let entry = entries.iter().filter(|entry| is_inside(entry)).find(|entry| common(entry) == longest)?;
+    let longest = entries.iter().map(common).max().filter(|len| *len > 0)?;
+    let entry = entries.iter().find(|entry| common(entry) == longest)?;
     let span = if error.about_key { entry.key } else { entry.value };
     Some(place(&module.file_span(span)))
 }
@@ -68,9 +58,7 @@ fn collect(expr: &AstExpr, trail: &mut Vec<PathSegment>, entries: &mut Vec<Entry
                     ArgumentP::Named(name, value) => {
                         add(PathSegment::Key(name.node.clone()), name.span, value, trail, entries);
                     }
-                    ArgumentP::Positional(value) | ArgumentP::Args(value) | ArgumentP::KwArgs(value) => {
-                        collect(value, trail, entries);
-                    }
+                    other => collect(other.expr(), trail, entries),
                 }
             }
             collect(function, trail, entries);

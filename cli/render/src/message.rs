@@ -34,7 +34,7 @@ pub struct CellFacts {
     pub labels: BTreeMap<String, BTreeMap<String, u32>>,
 }
 
-/// A message of the child.
+/// A message of the child. The parent answers with the result of the same method of `Host`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
@@ -48,16 +48,6 @@ pub(crate) enum Question {
     Print(String),
     /// The last message.
     Done(Rendered),
-}
-
-/// An answer of the parent.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
-    File(Source),
-    Cell(CellFacts),
-    /// The text continues after "cannot read FILE" or "cannot ask the cell".
-    Failed(String),
 }
 
 /// The result of an evaluation. If there are problems, the jobs are not complete.
@@ -89,6 +79,10 @@ pub struct Problem {
     pub place: Option<Place>,
     /// The calls that led there, the innermost first.
     pub calls: Vec<Place>,
+}
+
+pub(crate) fn problem(message: String, place: Option<Place>) -> Problem {
+    Problem { message, hint: None, place, calls: Vec::new() }
 }
 
 /// A part of a file, in bytes.

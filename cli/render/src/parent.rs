@@ -3,8 +3,8 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, BufRead, BufReader, Read, Seek, SeekFrom},
-    os::{fd::OwnedFd, unix::process::ExitStatusExt},
+    io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom},
+    os::unix::process::ExitStatusExt,
     path::Path,
     process::{Child, Command, ExitStatus, Stdio},
     sync::mpsc::{RecvTimeoutError, channel},
@@ -22,8 +22,7 @@ use nix::{
 
 use crate::{
     child::{MAX_CPU_S, MAX_MEMORY_GIB, PAGE_BYTES, SUBCOMMAND},
-    evaluate::problem,
-    message::{Answer, CellFacts, Place, Question, Rendered, Request, Source, send},
+    message::{CellFacts, Place, Question, Rendered, Request, Source, problem, send},
     position::Position,
     sources::Sources,
 };
@@ -82,26 +81,21 @@ pub fn render(
     // It has nothing more to do.
     let _ = child.kill();
     let status = child.wait().map_err(Failed::Start)?;
-    let rendered = match result {
-        Ok(rendered) => rendered,
-        Err(error) => {
-            let (file, start, text) = last_words(&mut errors);
-            let place =
-                sources.files.get(file).map(|file| Place { file: file.name.clone(), start, end: start });
-            let message = match error {
-                ServeError::TooMuch => format!("this prints more than {} MiB", MAX_OUTPUT_BYTES >> 20),
-                _ if is_late => format!("this takes more than {} s", MAX_TIME.as_secs()),
-                _ => cause(status, &text),
-            };
-            Rendered { problems: vec![problem(message, place)], ..Rendered::default() }
-        }
-    };
+    let rendered = result.unwrap_or_else(|error| {
+        let (file, start, text) = last_words(&mut errors);
+        let place = sources.files.get(file).map(|file| Place { file: file.name.clone(), start, end: start });
+        let message = match error.kind() {
+            ErrorKind::QuotaExceeded => format!("this prints more than {} MiB", MAX_OUTPUT_BYTES >> 20),
+            _ if is_late => format!("this takes more than {} s", MAX_TIME.as_secs()),
+            _ => cause(status, &text),
+        };
+        Rendered { problems: vec![problem(message, place)], ..Rendered::default() }
+    });
     Ok(Found { rendered, digest: sources.digest(), files: sources.files })
 }
 
 fn start(program: &Path) -> io::Result<(Child, File)> {
-    let errors: OwnedFd = memfd_create(c"covey-evaluation", MemFdCreateFlag::MFD_CLOEXEC)?;
-    let mut errors = File::from(errors);
+    let mut errors = File::from(memfd_create(c"covey-evaluation", MemFdCreateFlag::MFD_CLOEXEC)?);
     errors.set_len(PAGE_BYTES)?;
     // What the child writes comes behind its position.
     errors.seek(SeekFrom::Start(PAGE_BYTES))?;
@@ -116,27 +110,16 @@ fn start(program: &Path) -> io::Result<(Child, File)> {
     Ok((child, errors))
 }
 
-enum ServeError {
-    TooMuch,
-    /// The child has ended, or says something else than expected.
-    Broken,
-}
-
-impl From<io::Error> for ServeError {
-    fn from(_: io::Error) -> Self {
-        ServeError::Broken
-    }
-}
-
-/// Answers the child until it has a result.
+/// Answers the child until it has a result. `QuotaExceeded`: it has written too much. Other errors: it has ended, or says
+/// something else than expected.
 fn serve(
     child: &mut Child,
     request: &Request,
     sources: &mut Sources,
     cell: &mut dyn FnMut() -> Result<CellFacts, String>,
     print: &mut dyn FnMut(&str),
-) -> Result<Rendered, ServeError> {
-    let (mut to, from) = child.stdin.take().zip(child.stdout.take()).ok_or(ServeError::Broken)?;
+) -> io::Result<Rendered> {
+    let (mut to, from) = child.stdin.take().zip(child.stdout.take()).ok_or(ErrorKind::BrokenPipe)?;
     send(&mut to, request)?;
     let mut from = BufReader::new(from.take(MAX_OUTPUT_BYTES));
     let mut line = String::new();
@@ -145,14 +128,12 @@ fn serve(
         // At the end of the output the line is empty, and so not valid.
         from.read_line(&mut line)?;
         let question = serde_json::from_str(&line).map_err(|_| match from.get_ref().limit() {
-            0 => ServeError::TooMuch,
-            _ => ServeError::Broken,
+            0 => ErrorKind::QuotaExceeded,
+            _ => ErrorKind::InvalidData,
         })?;
         match question {
-            Question::Read { path, from } => {
-                send(&mut to, &sources.read(&path, &from).map_or_else(Answer::Failed, Answer::File))?;
-            }
-            Question::Cell => send(&mut to, &cell().map_or_else(Answer::Failed, Answer::Cell))?,
+            Question::Read { path, from } => send(&mut to, &sources.read(&path, &from))?,
+            Question::Cell => send(&mut to, &cell())?,
             Question::Print(text) => print(&text),
             Question::Done(rendered) => return Ok(rendered),
         }

@@ -102,8 +102,5 @@ impl Sources {
 }
 
 fn folder(file: &Path) -> &Path {
-    match file.parent() {
-        Some(folder) if folder != Path::new("") => folder,
-        _ => Path::new("."),
-    }
+    file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."))
 }

@@ -5,8 +5,9 @@ use std::fs;
 
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
-use test_vms::lab::{self, Lab};
+use test_vms::lab::Lab;
 use test_vms::node::Node;
+use test_vms::threads::joined;
 use test_vms::{Error, Result};
 
 use crate::band;
@@ -27,9 +28,9 @@ pub(crate) fn pin_agent(node: &Node) -> Result<()> {
 
 /// Pins this thread and the agents of a lab to one core. The agents' other processes get the other core, and so do all
 /// tasks from their start: they are children of each agent's fork server, which exists already.
-pub(crate) fn pin_hosts(lab: &Lab) -> lab::Result<()> {
+pub(crate) fn pin_hosts(lab: &Lab) -> Result<()> {
     require_two_cpus()?;
-    set_affinity(0, CLIENT_CPU).map_err(|why| Error::Missing(format!("cannot pin this thread: {why}")))?;
+    set_affinity(0, CLIENT_CPU).map_err(Error::context("pin this thread"))?;
     for host in lab.hosts()? {
         let agent = lab.agent_pid(&host)?;
         for pid in lab.processes(&host)? {
@@ -65,11 +66,14 @@ fn pin(pid: i32, core: usize) -> Result<()> {
     })
 }
 
-/// Pins the calling thread to the clients' core and gives it real-time priority, so that the results do not include its
+/// Calls `act` in a thread on the clients' core with real-time priority, so that the results do not include its
 /// own scheduling delays. If the kernel refuses the priority, the thread runs with the normal one.
-pub(crate) fn pin_client() -> Result<()> {
-    set_affinity(0, CLIENT_CPU)
-        .map_err(|why| Error::Missing(format!("cannot pin the client to CPU {CLIENT_CPU}: {why}")))?;
+pub(crate) fn as_client<T: Send>(act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    joined(std::thread::scope(|scope| scope.spawn(|| pin_client().and_then(|()| act())).join()))
+}
+
+fn pin_client() -> Result<()> {
+    set_affinity(0, CLIENT_CPU).map_err(Error::context(format!("pin the client to CPU {CLIENT_CPU}")))?;
     let priority = libc::sched_param { sched_priority: 1 };
     // SAFETY: the parameter is valid for the call.
     let _ = unsafe {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use test_vms::node::Node;
 use test_vms::{Error, Result};
 
-use crate::memory::ticking_job;
+use crate::many::small_job;
 use crate::random::Random;
 use crate::report::{millis, show_check};
 
@@ -20,7 +20,7 @@ pub(crate) type ContainerIds = BTreeMap<String, (u64, u64)>;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let mut node = Node::start()?;
-    node.run("many", &ticking_job(TASKS))?;
+    node.run("many", &small_job("many", TASKS, "20m", Some(50)))?;
     let before = container_ids(&node, "many")?;
     let mut random = Random(0x5eed);
     let mut slowest = Duration::ZERO;
@@ -56,20 +56,19 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             }
         }
     }
-    let mut lines = 0;
-    let mut gaps = Vec::new();
-    for index in 0..TASKS {
-        match count_ticks(&node, &format!("many/{index}"))? {
+    Ok(held & show_logs_whole("no log line lost", &node, &["many"], TASKS)?)
+}
+
+/// Prints and returns whether all tasks of these jobs have logged their ticks without a gap.
+pub(crate) fn show_logs_whole(what: &str, node: &Node, jobs: &[&str], tasks: usize) -> Result<bool> {
+    let (mut lines, mut gaps) = (0, Vec::new());
+    for task in jobs.iter().flat_map(|job| (0..tasks).map(move |index| format!("{job}/{index}"))) {
+        match count_ticks(node, &task)? {
             Ok(number) => lines += number,
-            Err(gap) => gaps.push(format!("many/{index}: {gap}")),
+            Err(gap) => gaps.push(format!("{task}: {gap}")),
         }
     }
-    let whole = show_check(
-        "no log line lost",
-        gaps.is_empty() && lines > 0,
-        &format!("{lines} lines {}", gaps.join("; ")),
-    );
-    Ok(held & whole)
+    Ok(show_check(what, gaps.is_empty() && lines > 0, &format!("{lines} lines {}", gaps.join("; "))))
 }
 
 /// The running tasks of a job.
@@ -106,11 +105,8 @@ pub(crate) fn wait_all_running(node: &Node, job: &str, before: &ContainerIds) ->
 }
 
 /// The number of `tick` lines in a task's log, or a description of the first gap.
-pub(crate) fn count_ticks(node: &Node, task: &str) -> Result<std::result::Result<u64, String>> {
-    let output = node
-        .covey(&["logs", task])
-        .output()
-        .map_err(|why| Error::Missing(format!("cannot run covey logs: {why}")))?;
+fn count_ticks(node: &Node, task: &str) -> Result<std::result::Result<u64, String>> {
+    let output = node.covey(&["logs", task]).output().map_err(Error::context("run covey logs"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let mut last = 0;
     for number in text.lines().filter_map(|line| line.rsplit_once("tick ")?.1.parse::<u64>().ok()) {

@@ -6,10 +6,9 @@ use std::time::Duration;
 use test_vms::Result;
 use test_vms::node::Node;
 
-use crate::http_load::HttpRequest;
 use crate::paired_samples::{PairedSamples, Window, window_order};
-use crate::report::{show_check, show_none_failed};
-use crate::service::{Service, address, job, restarts, running_tasks, without_overcommit};
+use crate::report::{show_check, show_none};
+use crate::service::{Service, get, job, restarts, running_tasks, without_overcommit};
 use crate::{affinity, band};
 
 /// Minimum throughput, relative to the service alone.
@@ -33,13 +32,12 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let mut met = true;
     for (name, asks) in ANTAGONISTS {
         let node = Node::start_with(without_overcommit())?;
-        affinity::pin_agent(&node)?;
         let mut service = Service::start(&node, "64MiB")?;
         for band in ["batch", "free"] {
             node.run(band, &job(band, band, 1, "500m", "128MiB"))?;
             affinity::pin_tasks(&node)?;
             for task in running_tasks(&node, band)? {
-                HttpRequest { at: address(&task)?, path: asks(service.addr().port()) }.send_once()?;
+                get(&task, &asks(service.request.at.port()))?;
             }
         }
         println!(
@@ -83,5 +81,5 @@ fn beside(node: &Node, service: &mut Service, count: usize) -> Result<bool> {
     );
     Ok(p99.show_at_most("p99", MAX_P99_RATIO, "ms")
         & throughput.show_at_least("maximum throughput", MIN_THROUGHPUT_RATIO, "a second")
-        & show_none_failed(&failed))
+        & show_none("no request failed", &failed))
 }

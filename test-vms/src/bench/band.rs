@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use test_vms::cgroups::processes_in;
 use test_vms::node::Node;
 use test_vms::{Error, Result};
 
@@ -22,13 +23,7 @@ pub(crate) fn cgroups(node: &Node, band: &str) -> Vec<PathBuf> {
 pub(crate) fn pids(node: &Node, band: &str) -> Vec<i32> {
     let runs =
         cgroups(node, band).into_iter().flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
-    let mut pids: Vec<i32> = runs
-        .filter_map(|run| fs::read_to_string(run.path().join("cgroup.procs")).ok())
-        .flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<_>>())
-        .collect();
-    pids.sort_unstable();
-    pids.dedup();
-    pids
+    processes_in(runs.map(|run| run.path()))
 }
 
 /// The CPU time that the band has used so far.
@@ -44,6 +39,5 @@ pub(crate) fn set_running(node: &Node, band: &str, on: bool) -> Result<()> {
     let freezes =
         cgroups(node, band).into_iter().map(|dir| dir.join("cgroup.freeze")).find(|file| file.exists());
     let file = freezes.ok_or_else(|| Error::Missing(format!("no cgroup of band {band} can be frozen")))?;
-    fs::write(&file, if on { "0" } else { "1" })
-        .map_err(|why| Error::Missing(format!("cannot write {}: {why}", file.display())))
+    fs::write(&file, if on { "0" } else { "1" }).map_err(Error::file("write", &file))
 }

@@ -4,14 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use test_vms::Result;
 use test_vms::node::Node;
 
-use crate::http_load::HttpRequest;
+use crate::http_load::LoadResult;
 use crate::paired_samples::{PairedSamples, Window, quantile, window_order};
-use crate::report::{show_at_least, show_none_failed};
-use crate::service::{Service, address, job, running_tasks, with_overcommit, without_overcommit};
+use crate::report::{show_at_least, show_none};
+use crate::service::{Service, burn, job, running_tasks, with_overcommit, without_overcommit};
 use crate::{affinity, band};
 
 /// Maximum p99 latency, relative to the service alone.
@@ -36,7 +35,6 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 /// priority of bands. Returns the service's requests a second, too.
 fn capacity_for_all(count: usize) -> Result<(bool, f64)> {
     let node = Node::start_with(without_overcommit())?;
-    affinity::pin_agent(&node)?;
     let mut service = Service::start(&node, "64MiB")?;
     node.run("burn", &job("burn", "batch", TASKS, "100m", "16MiB"))?;
     let batch = running_tasks(&node, "burn")?;
@@ -55,16 +53,11 @@ fn capacity_for_all(count: usize) -> Result<(bool, f64)> {
         for window in window_order(round) {
             band::set_running(&node, "batch", window == Window::Beside)?;
             std::thread::sleep(SETTLE_TIME);
-            let before =
-                (Instant::now(), band::cpu_time(&node, "production")?, band::cpu_time(&node, "batch")?);
-            let answered = service.load(WINDOW)?;
-            let (took, after) =
-                (before.0.elapsed(), (band::cpu_time(&node, "production")?, band::cpu_time(&node, "batch")?));
+            let (answered, percent) = load_window(&node, &mut service)?;
             p99.record(window, answered.p99().as_secs_f64() * 1e3);
             median.record(window, answered.quantile(0.5).as_secs_f64() * 1e3);
             if window == Window::Beside {
-                let left = took.saturating_sub(after.0 - before.1);
-                shares.push((after.1 - before.2).as_secs_f64() * 100.0 / left.as_secs_f64());
+                shares.push(percent);
             }
             failed.extend(answered.failed);
         }
@@ -73,7 +66,7 @@ fn capacity_for_all(count: usize) -> Result<(bool, f64)> {
     median.show("the service's median", "ms", "");
     let met = p99.show_at_most("the service's p99", MAX_P99_RATIO, "ms")
         & show_at_least("batch, of the remaining CPU", quantile(&shares, 0.5), MIN_CPU_PERCENT, "%")
-        & show_none_failed(&failed);
+        & show_none("no request failed", &failed);
     Ok((met, service.per_second))
 }
 
@@ -81,7 +74,6 @@ fn capacity_for_all(count: usize) -> Result<(bool, f64)> {
 /// service's load, measured elsewhere: a peak here would count for the whole horizon.
 fn capacity_for_service(per_second: f64) -> Result<bool> {
     let node = Node::start_with(with_overcommit())?;
-    affinity::pin_agent(&node)?;
     let mut service = Service::start_with_load(&node, "64MiB", per_second)?;
     let file = node.job_file("burn", &job("burn", "batch", TASKS, "100m", "16MiB"))?;
     node.json(&["run", &file.display().to_string()])?;
@@ -95,10 +87,7 @@ fn capacity_for_service(per_second: f64) -> Result<bool> {
             }
         }
     }
-    let before = (Instant::now(), band::cpu_time(&node, "production")?, band::cpu_time(&node, "batch")?);
-    service.load(WINDOW)?;
-    let left = before.0.elapsed().saturating_sub(band::cpu_time(&node, "production")? - before.1);
-    let percent = (band::cpu_time(&node, "batch")? - before.2).as_secs_f64() * 100.0 / left.as_secs_f64();
+    let (_, percent) = load_window(&node, &mut service)?;
     println!(
         "  {} of the {TASKS} batch tasks run after {} s on a node that the limits fill",
         running_tasks(&node, "burn")?.len(),
@@ -107,6 +96,10 @@ fn capacity_for_service(per_second: f64) -> Result<bool> {
     Ok(show_at_least("batch with estimates, of that", percent, MIN_CPU_PERCENT, "%"))
 }
 
-fn burn(task: &Value) -> Result<()> {
-    HttpRequest { at: address(task)?, path: "/burn?cpu=1&seconds=86400".to_owned() }.send_once()
+/// The service's answers in one window, and the CPU time of batch tasks in percent of what the service has left.
+fn load_window(node: &Node, service: &mut Service) -> Result<(LoadResult, f64)> {
+    let before = (Instant::now(), band::cpu_time(node, "production")?, band::cpu_time(node, "batch")?);
+    let answered = service.load(WINDOW)?;
+    let left = before.0.elapsed().saturating_sub(band::cpu_time(node, "production")? - before.1);
+    Ok((answered, (band::cpu_time(node, "batch")? - before.2).as_secs_f64() * 100.0 / left.as_secs_f64()))
 }

@@ -33,15 +33,16 @@ use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_vms::lab::{FormationTimes, Lab, LabConfig, Result};
-use test_vms::{Error, binary};
+use test_vms::lab::{FormationTimes, Lab, LabConfig};
+use test_vms::node::is_live;
+use test_vms::wait::{Polled, until};
+use test_vms::{Error, Result, binary, scratch};
 
-use crate::peers::Swarm;
+use crate::peers::{Swarm, available};
 use crate::report::Series;
 
 /// Prefix of the lab's name; the process ID follows.
@@ -87,12 +88,16 @@ impl Cell {
 
     /// Five hosts with a memory limit in bytes for each host, and a configuration file for all agents.
     pub(crate) fn up_with(memory: u64, config: &str) -> Result<Self> {
-        let (mut lab_config, files) = (lab_config()?, scratch()?);
+        let mut lab_config = lab_config()?;
+        lab_config.limits.memory_bytes = memory;
+        Self::configured(lab_config, config)
+    }
+
+    fn configured(lab_config: LabConfig, config: &str) -> Result<Self> {
+        let files = scratch()?;
         let path = files.path().join("agent.toml");
         fs::write(&path, config).map_err(Error::file("write", &path))?;
-        lab_config.limits.memory_bytes = memory;
-        lab_config.agent_config = Some(path);
-        Ok(Self::create(lab_config, files)?.0)
+        Ok(Self::create(LabConfig { agent_config: Some(path), ..lab_config }, files)?.0)
     }
 
     fn create(lab_config: LabConfig, files: TempDir) -> Result<(Self, FormationTimes)> {
@@ -118,7 +123,7 @@ impl Cell {
     /// The name of the placer, as a host sees it.
     pub(crate) fn placer(&self, seen_by: &str) -> Result<String> {
         wait(&format!("`{seen_by}` knows the placer"), || {
-            let nodes = self.nodes(seen_by).map_err(|why| why.to_string())?;
+            let nodes = self.nodes(seen_by)?;
             let placer = nodes.iter().find(|node| node["placer"] == true && node["state"] == "alive");
             placer.and_then(|node| node["name"].as_str()).map(str::to_owned).ok_or(format!("{nodes:?}"))
         })
@@ -141,11 +146,17 @@ impl Cell {
         Ok(path)
     }
 
+    /// Submits the text of a job file through a host. `options`: of `covey run`.
+    pub(crate) fn submit(&self, through: &str, name: &str, text: &str, options: &[&str]) -> Result<()> {
+        let file = self.file(name, text)?.display().to_string();
+        self.covey(through, &[&["run", &file], options].concat()).map(drop)
+    }
+
     /// Submits a job through a host and waits until it is settled; returns the duration of the command.
     pub(crate) fn run(&self, through: &str, name: &str, tasks: usize) -> Result<Duration> {
         let mut covey = self.exec(through, "covey")?;
         covey.arg("run").arg(self.job(name, tasks)?).args(["--wait", "--timeout", "60s"]);
-        Ok(timed(&mut covey)?)
+        timed(&mut covey)
     }
 
     /// The tasks of a job, as a host lists them.
@@ -158,15 +169,8 @@ impl Cell {
         let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for host in &self.hosts {
             for pid in self.processes(host)? {
-                let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-                let program = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-                let mut job = environment
-                    .split(|byte| *byte == 0)
-                    .filter_map(|entry| entry.strip_prefix(b"COVEY_JOB="));
-                if let Some(job) = job.next()
-                    && program.starts_with(b"/hello")
-                {
-                    copies.entry(String::from_utf8_lossy(job).into_owned()).or_default().push(host.clone());
+                if let Some(job) = variable(pid, "COVEY_JOB").filter(|_| is_hello(pid)) {
+                    copies.entry(job).or_default().push(host.clone());
                 }
             }
         }
@@ -177,13 +181,8 @@ impl Cell {
     pub(crate) fn stop(&self, through: &str, job: &str) -> Result<()> {
         self.covey(through, &["stop", job])?;
         wait(&format!("all tasks of {job} have ended"), || {
-            let left = self.tasks(through, job).map_err(|why| why.to_string())?;
-            let live: Vec<_> = left
-                .iter()
-                .filter(|task| {
-                    matches!(task["state"].as_str(), Some("starting" | "running" | "stopping" | "unknown"))
-                })
-                .collect();
+            let left = self.tasks(through, job)?;
+            let live: Vec<_> = left.iter().filter(|task| is_live(task)).collect();
             if live.is_empty() { Ok(()) } else { Err(format!("{live:?}")) }
         })
     }
@@ -193,14 +192,9 @@ fn lab_config() -> Result<LabConfig> {
     Ok(LabConfig::new(&format!("{LAB_PREFIX}-{}", std::process::id()), HOSTS, binary::covey()?))
 }
 
-fn scratch() -> Result<TempDir> {
-    let made = tempfile::tempdir();
-    Ok(made.map_err(|why| Error::Missing(format!("cannot create a temporary directory: {why}")))?)
-}
-
 /// Docker Swarm on the same number of hosts; none if it is not available here.
 pub(crate) fn swarm() -> Option<Swarm> {
-    Swarm::up(HOSTS).map_err(|why| println!("  docker swarm: not measured here ({why})")).ok()
+    available("docker swarm", Swarm::up(HOSTS))
 }
 
 /// Swarm takes a minute to recover from a power loss, so it takes part only in so many rounds of those.
@@ -223,7 +217,7 @@ pub(crate) fn items(mut list: Value) -> Vec<Value> {
 }
 
 /// Runs a command; returns its duration if it succeeds.
-pub(crate) fn timed(command: &mut Command) -> test_vms::Result<Duration> {
+pub(crate) fn timed(command: &mut Command) -> Result<Duration> {
     command.stdin(Stdio::null());
     let begun = Instant::now();
     let output = command.output().map_err(|why| Error::Missing(format!("cannot run {command:?}: {why}")))?;
@@ -236,18 +230,17 @@ pub(crate) fn timed(command: &mut Command) -> test_vms::Result<Duration> {
 }
 
 /// Polls until `look` returns a value; `look` returns the current state as an error while the condition is false.
-pub(crate) fn wait<T>(what: &str, mut look: impl FnMut() -> std::result::Result<T, String>) -> Result<T> {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        match look() {
-            Ok(there) => return Ok(there),
-            Err(seen) if Instant::now() > until => {
-                return Err(Error::Missing(format!(
-                    "timed out after {TIMEOUT:?} waiting for: {what}; last state: {seen}"
-                ))
-                .into());
-            }
-            Err(_) => sleep(POLL_INTERVAL),
-        }
-    }
+pub(crate) fn wait<T>(what: &str, mut look: impl FnMut() -> Polled<T>) -> Result<T> {
+    until(what, TIMEOUT, POLL_INTERVAL, || Ok(look()))
+}
+
+/// Whether a process runs the program of the image `hello:1`.
+fn is_hello(pid: i32) -> bool {
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"/hello"))
+}
+
+/// A variable in the environment of a process.
+fn variable(pid: i32, name: &str) -> Option<String> {
+    let all = fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
+    all.split('\0').find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
 }

@@ -9,6 +9,7 @@ use std::time::Instant;
 use test_vms::Result;
 use test_vms::node::Node;
 
+use crate::many::server_job;
 use crate::report::{show_at_most, show_check};
 use crate::usage::{anon_rss_mib, rss_mib};
 
@@ -21,8 +22,6 @@ const KEPT_RUNS: [(&str, usize); 2] = [("logs", 200), ("left", 20)];
 /// reached its bound: 10,000 events, 4,096 entries of the ledger, a snapshot each 5,000 entries, and database caches.
 const FIRST_MEASUREMENT: usize = 3000;
 const MAX_GROWTH_MIB: f64 = 4.0;
-const JOB: &str = "name = \"cycle\"\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\nports = [\"http\"]\n\
-                   command = [\"/hello\", \"--listen\", \":${PORT_http}\"]\n";
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let node = Node::start()?;
@@ -30,7 +29,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         cycle(&node)?;
     }
     let before = NodeResources::of(&node);
-    node.run("cycle", JOB)?;
+    node.run("cycle", &server_job("cycle", None))?;
     let running = NodeResources::of(&node);
     node.stop("cycle")?;
     let begun = Instant::now();
@@ -48,19 +47,12 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     println!("  {} per cycle, including the commands", crate::report::millis(each));
     // Otherwise the comparison below would prove nothing.
     let sees = running.processes > before.processes && running.cgroups.len() > before.cgroups.len();
+    let no_more = |what, was: usize, is: usize| show_check(what, is <= was, &format!("{was} → {is}"));
     let holds = show_check("a running task is seen in the cgroups", sees, "")
         & show_same("mounts", &before.mounts, &after.mounts)
         & show_same("cgroups", &before.cgroups, &after.cgroups)
-        & show_check(
-            "no process remains",
-            after.processes <= before.processes,
-            &format!("{} → {}", before.processes, after.processes),
-        )
-        & show_check(
-            "no descriptor of the agent remains",
-            after.descriptors <= before.descriptors,
-            &format!("{} → {}", before.descriptors, after.descriptors),
-        )
+        & no_more("no process remains", before.processes, after.processes)
+        & no_more("no descriptor of the agent remains", before.descriptors, after.descriptors)
         & show_same("files in the data directory", &before.files, &after.files)
         & KEPT_RUNS.iter().enumerate().fold(true, |so_far, (n, (what, most))| {
             let detail = format!("{} → {}, at most {most}", before.kept[n], after.kept[n]);
@@ -74,7 +66,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 }
 
 fn cycle(node: &Node) -> Result<()> {
-    node.run("cycle", JOB)?;
+    node.run("cycle", &server_job("cycle", None))?;
     node.stop("cycle")
 }
 
@@ -98,10 +90,7 @@ impl NodeResources {
         files.retain(|path| !path.ends_with("/history/days.db"));
         let agent = node.agent_pid();
         Self {
-            mounts: mounts("/proc/self/mounts", node)
-                .union(&mounts(&format!("/proc/{agent}/mounts"), node))
-                .cloned()
-                .collect(),
+            mounts: &mounts("/proc/self/mounts", node) | &mounts(&format!("/proc/{agent}/mounts"), node),
             cgroups: node.cgroups.descendants().iter().map(|path| path.display().to_string()).collect(),
             files,
             kept: kept.map(|kept| fs::read_dir(kept).map_or(0, Iterator::count)),

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
+use test_vms::Result;
 use test_vms::domains::{ACME_HOST, Pebble, address, load_caddy};
 use test_vms::https::{Client, Stream, request};
-use test_vms::lab::Result;
-use test_vms::steady_load::enter_network;
+use test_vms::threads::{in_background, in_network, joined};
 
 use crate::cell::{Cell, wait};
 use crate::names::{network_of, release_with};
@@ -52,28 +52,21 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         cell.covey(ACME_HOST, &["label", host, "public=true"])?;
     }
     let servers = PUBLIC.iter().map(|host| address(&cell, host, 443)).collect::<Result<Vec<_>>>()?;
-    let (inside, dead, end) =
-        (network_of(&cell, ACME_HOST)?, address(&cell, CRASHED, 443)?, AtomicBool::new(false));
+    let (inside, dead) = (network_of(&cell, ACME_HOST)?, address(&cell, CRASHED, 443)?);
     let submitted = Instant::now();
     release_with(&cell, "app", KEYS, 0)?;
-    enter_and(inside, || {
+    in_network(inside, || {
         let answers = |at: &SocketAddr| client.get(*at, NAME, "/").map(drop).map_err(|why| why.to_string());
         wait("the domain answers on all public nodes", || servers.iter().try_for_each(answers))
     })?;
     println!("  from `covey run` to HTTPS on {} nodes: {:.1?}", servers.len(), submitted.elapsed());
 
     let begun = Instant::now();
-    let (crashed, outcomes) = scope(|scope| {
-        let (client, servers, end) = (&client, &servers, &end);
-        let start =
-            |number| scope.spawn(move || enter_and(inside, || Ok(send(client, servers, number, end))));
-        let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-        let crashed = update(&cell, count);
-        end.store(true, Ordering::Relaxed);
-        (crashed, clients.into_iter().flat_map(|client| client.join()).collect::<Result<Vec<Outcome>>>())
-    });
+    let user = |number, end: &AtomicBool| in_network(inside, || Ok(send(&client, &servers, number, end)));
+    let (outcomes, crashed) = in_background(0..CLIENTS, user, || update(&cell, count));
     let (crashed, took, mut all) = (crashed?, begun.elapsed(), Outcome::default());
-    for one in outcomes? {
+    for one in outcomes {
+        let one = one?;
         all.latencies.extend(one.latencies);
         all.failed.extend(one.failed);
     }
@@ -99,13 +92,6 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         & show_check("the clients kept their rate", is_fast, &format!("{rate:.0} a second")))
 }
 
-/// Runs `act` in a thread that has the network of this process.
-fn enter_and<T: Send>(pid: i32, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    let done =
-        scope(|scope| scope.spawn(|| enter_network(pid).map_err(Into::into).and_then(|()| act())).join());
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
 /// Updates the job, and crashes a host during the update in the middle. Returns when the crash began and ended.
 fn update(cell: &Cell, count: usize) -> Result<(Instant, Instant)> {
     let release = |version| release_with(cell, "app", KEYS, version);
@@ -118,7 +104,7 @@ fn update(cell: &Cell, count: usize) -> Result<(Instant, Instant)> {
             let begun = Instant::now();
             cell.crash(CRASHED).map(|_| (begun, Instant::now()))
         });
-        release(middle).and(crash.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        release(middle).and(joined(crash.join()))
     })?;
     (middle + 1..=count).try_for_each(release).map(|()| crashed)
 }

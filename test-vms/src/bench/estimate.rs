@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use test_vms::Result;
 use test_vms::node::{Node, NodeOptions};
 
+use crate::many::small_job;
 use crate::report::show_at_most;
 use crate::usage::{process_cpu, rss_mib};
 
@@ -21,7 +22,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let off = NodeOptions { config: "[estimate]\npreset = \"off\"\n".to_owned(), ..NodeOptions::default() };
     let nodes = [Node::start()?, Node::start_with(off)?];
     for node in &nodes {
-        node.run("ticks", &nearly_idle_job(count))?;
+        node.run("ticks", &small_job("ticks", count, "3m", Some(1000)))?;
     }
     sleep(SETTLE_TIME);
     let used = || -> Result<[Duration; 2]> {
@@ -42,12 +43,4 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let each = (percent(0) - percent(1)).max(0.0) / hundreds;
     Ok(show_at_most("estimates, per 100 tasks", each, MAX_ESTIMATES_PERCENT, "%")
         & show_at_most("whole agent, per 100 tasks", percent(0) / hundreds, MAX_AGENT_PERCENT, "%"))
-}
-
-/// A job whose tasks write a log line each second.
-fn nearly_idle_job(count: usize) -> String {
-    format!(
-        "name = \"ticks\"\ncount = {count}\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\ncpu = \"3m\"\nmemory = \"16MiB\"\n\
-         ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\", \"--tick\", \"1000\"]\n"
-    )
 }

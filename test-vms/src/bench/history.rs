@@ -5,8 +5,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result};
 
 use crate::cell::{Cell, items, wait};
 use crate::many::idle_job;
@@ -41,8 +40,7 @@ fn in_a_cell() -> Result<bool> {
     let cell = Cell::up_with_hosts(3)?;
     let lost = cell.placer("h1")?;
     let other = cell.others(&lost)[0];
-    let job = cell.file("many.toml", &idle_job(3 * TASKS))?;
-    cell.covey(&lost, &["run", &job.to_string_lossy(), "--wait"])?;
+    cell.submit(&lost, "many.toml", &idle_job(3 * TASKS), &["--wait"])?;
     let running = Instant::now();
     let tasks = cell.tasks(&lost, "many")?.iter().filter(|task| task["node"] == *lost).count();
     println!("  a node with {tasks} tasks in a cell of three:");
@@ -83,5 +81,5 @@ fn thread_seconds(pid: u32) -> Result<f64> {
             read("comm").filter(|name| name.trim() == "history")?;
             Some(read("schedstat")?.split(' ').next()?.parse::<f64>().ok()? / 1e9)
         });
-    Ok(seconds.ok_or_else(|| Error::Missing(format!("the agent {pid} has no thread `history`")))?)
+    seconds.ok_or_else(|| Error::Missing(format!("the agent {pid} has no thread `history`")))
 }

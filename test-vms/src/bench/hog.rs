@@ -7,15 +7,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use test_vms::Result;
 use test_vms::node::{Node, NodeOptions};
-use test_vms::{Error, Result};
+use test_vms::wait::within;
 
 use crate::affinity;
 use crate::agent_kills::container_ids;
 use crate::http_load::HttpRequest;
 use crate::oom::OomKills;
-use crate::report::{Series, millis, show_at_most, show_check, show_none_failed};
-use crate::service::{Service, address, job, running_tasks, without_overcommit};
+use crate::report::{Series, millis, show_at_most, show_check, show_none};
+use crate::service::{Service, address, job, running_task, without_overcommit};
 
 const MIB: u64 = 1 << 20;
 const NODE_MIB: u64 = 512;
@@ -33,20 +34,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let node = Node::start_with(NodeOptions { memory: Some(NODE_MIB * MIB), ..without_overcommit() })?;
-    affinity::pin_agent(&node)?;
     let mut service = Service::start(&node, &format!("{SERVICE_LIMIT_MIB}MiB"))?;
-    HttpRequest { at: service.addr(), path: format!("/alloc?mib={SERVICE_MIB}") }.send_once()?;
+    HttpRequest { at: service.request.at, path: format!("/alloc?mib={SERVICE_MIB}") }.send_once()?;
     let before = container_ids(&node, "service")?;
     let alone = service.load(GOAL * 2)?;
     let (mut kills, mut gone, mut causes) =
-        (OomKills::since_now(&node)?, Series::new("antagonist gone".to_owned()), BTreeMap::new());
-    let (mut stayed, mut failed, mut p99) =
-        (0, Vec::new(), Series::new("service's p99 during evictions".to_owned()));
+        (OomKills::since_now(&node)?, Series::new("antagonist gone"), BTreeMap::new());
+    let (mut stayed, mut failed, mut p99) = (0, Vec::new(), Series::new("service's p99 during evictions"));
     for _ in 0..count {
         node.run("hog", &job("hog", "free", 1, "500m", &format!("{HOG_LIMIT_MIB}MiB")))?;
         affinity::pin_tasks(&node)?;
-        let hog =
-            running_tasks(&node, "hog")?.pop().ok_or_else(|| Error::Missing("no hog runs".to_owned()))?;
+        let hog = running_task(&node, "hog")?;
         let request = HttpRequest { at: address(&hog)?, path: format!("/alloc?mib={HOG_MIB}") };
         // No response is expected: the task is evicted first.
         thread::spawn(move || request.send_once());
@@ -88,22 +86,12 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             container_ids(&node, "service")? == before,
             "",
         )
-        & show_none_failed(&failed)
-        & show_check(
-            "no kernel OOM kill except at a task's own limit",
-            kills.others.is_empty(),
-            &format!("{} {}", kills.others.len(), kills.others.first().map_or("", String::as_str)),
-        ))
+        & show_none("no request failed", &failed)
+        & show_none("no kernel OOM kill except at a task's own limit", &kills.others))
 }
 
 /// Waits until a process has ended; returns how long that took, or `None` after the timeout.
 fn wait_exit(process: &str) -> Option<Duration> {
     let begun = Instant::now();
-    while Path::new(process).exists() {
-        if begun.elapsed() > TIMEOUT {
-            return None;
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    Some(begun.elapsed())
+    within(TIMEOUT, POLL_INTERVAL, || !Path::new(process).exists()).then(|| begun.elapsed())
 }

@@ -14,6 +14,7 @@ use test_vms::{Error, Result};
 
 use crate::affinity;
 use crate::random::Random;
+use crate::report::at_share;
 
 /// How long to wait for the last responses.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,13 +49,8 @@ impl HttpRequest {
         };
         let exchange = || {
             let mut connection = open()?.send(self, Instant::now())?;
-            loop {
-                match connection.read_response()? {
-                    Some(true) => return Ok(()),
-                    Some(false) => return Err(io::Error::other("the status is not 200")),
-                    None => {}
-                }
-            }
+            while !connection.read_response()? {}
+            Ok(())
         };
         exchange().map_err(|why: io::Error| {
             Error::Missing(format!("request to {} for {} failed: {why}", self.at, self.path))
@@ -77,7 +73,7 @@ pub(crate) struct LoadResult {
 
 impl LoadResult {
     pub(crate) fn quantile(&self, share: f64) -> Duration {
-        quantile(&self.latencies, share)
+        at_share(&self.latencies, share).unwrap_or_default()
     }
 
     pub(crate) fn p99(&self) -> Duration {
@@ -86,7 +82,7 @@ impl LoadResult {
 
     /// The p99 of the client's own delays.
     pub(crate) fn p99_delay(&self) -> Duration {
-        quantile(&self.delays, 0.99)
+        at_share(&self.delays, 0.99).unwrap_or_default()
     }
 
     fn fail(&mut self, after: Duration, why: &io::Error) {
@@ -94,18 +90,8 @@ impl LoadResult {
     }
 }
 
-/// Sends requests at random times (a Poisson process) with the given mean rate.
+/// Sends requests at random times (a Poisson process). Their mean rate may change over time.
 pub(crate) fn poisson(
-    request: &HttpRequest,
-    per_second: f64,
-    length: Duration,
-    random: &mut Random,
-) -> Result<LoadResult> {
-    poisson_varying(request, |_| per_second, length, random)
-}
-
-/// The same with a rate that changes over time.
-pub(crate) fn poisson_varying(
     request: &HttpRequest,
     per_second: impl Fn(Duration) -> f64,
     length: Duration,
@@ -138,13 +124,7 @@ pub(crate) fn closed_loop(request: &HttpRequest, clients: usize, length: Duratio
 }
 
 fn run_pinned(run: impl FnOnce() -> io::Result<LoadResult> + Send) -> Result<LoadResult> {
-    thread::scope(|scope| {
-        let client = scope.spawn(|| {
-            affinity::pin_client()?;
-            run().map_err(|why| Error::Missing(format!("cannot send requests to the service: {why}")))
-        });
-        client.join().unwrap_or_else(|_| Err(Error::Missing("the client panicked".to_owned())))
-    })
+    affinity::as_client(|| run().map_err(Error::context("send requests to the service")))
 }
 
 fn open_loop(request: &HttpRequest, moments: &[Duration], length: Duration) -> io::Result<LoadResult> {
@@ -212,20 +192,23 @@ impl Connection {
         Ok(self)
     }
 
-    /// Reads available data; returns whether the status is 200 once the response is complete.
-    fn read_response(&mut self) -> io::Result<Option<bool>> {
+    /// Reads available data; returns whether the response is complete. Another status than 200 is an error.
+    fn read_response(&mut self) -> io::Result<bool> {
         let mut buffer = [0; 4096];
         let length = self.stream.read(&mut buffer)?;
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.read.extend_from_slice(&buffer[..length]);
-        let Some(end) = self.read.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
+        let Some(end) = self.read.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(false) };
         let head = String::from_utf8_lossy(&self.read[..end]).to_ascii_lowercase();
         let body =
             head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse::<usize>().ok());
         let whole = self.read.len() >= end + 4 + body.unwrap_or(0);
-        Ok(whole.then(|| head.starts_with("http/1.1 200 ")))
+        if whole && !head.starts_with("http/1.1 200 ") {
+            return Err(io::Error::other("the status is not 200"));
+        }
+        Ok(whole)
     }
 }
 
@@ -241,25 +224,19 @@ fn collect_responses(
     let ready: Vec<bool> = fds.iter().map(|fd| fd.any().unwrap_or(true)).collect();
     let mut idle = Vec::new();
     for place in (0..busy.len()).rev().filter(|place| ready[*place]) {
-        let why = match busy[place].read_response() {
-            Ok(None) => continue,
-            Ok(Some(true)) => {
+        match busy[place].read_response() {
+            Ok(false) => {}
+            Ok(true) => {
                 let mut done = busy.swap_remove(place);
                 done.answered = Instant::now();
                 all.latencies.push(done.answered - done.due);
                 idle.push(done);
-                continue;
             }
-            Ok(Some(false)) => io::Error::other("the status is not 200"),
-            Err(why) => why,
-        };
-        all.fail(begun.elapsed(), &why);
-        busy.swap_remove(place);
+            Err(why) => {
+                all.fail(begun.elapsed(), &why);
+                busy.swap_remove(place);
+            }
+        }
     }
     Ok(idle)
-}
-
-fn quantile(times: &[Duration], share: f64) -> Duration {
-    let place = (share * times.len().saturating_sub(1) as f64).round() as usize;
-    times.get(place).copied().unwrap_or_default()
 }

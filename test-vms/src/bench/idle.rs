@@ -20,10 +20,7 @@ const DURATION: Duration = Duration::from_secs(60);
 pub(crate) fn run(count: usize) -> Result<bool> {
     let node = Node::start()?;
     node.run("many", &idle_job(count))?;
-    let docker = Docker::start().and_then(|docker| {
-        docker.run_many(count)?;
-        Ok(docker)
-    });
+    let docker = Docker::start().and_then(|docker| docker.run_many(count).map(|()| docker));
     sleep(SETTLE_TIME);
     let (begun, ours) = (Instant::now(), agent_and_shims_cpu(&node)?);
     let theirs = docker.as_ref().ok().map(Docker::cpu).transpose()?;
@@ -47,8 +44,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
                 println!("  {:28} {used:>7.3} s a minute", format!("{}: {name}", docker.name));
             }
             println!("  {:28} {all:>7.3} s a minute   covey/peer {:.2}", docker.name, (agent + shims) / all);
-            let resident: Result<Vec<f64>> = docker.daemons().into_iter().map(rss_mib).collect();
-            let resident: f64 = resident?.iter().sum();
+            let resident = docker.rss_mib()?;
             println!("  {:28} {resident:>7.1} MiB   covey/peer {:.2}", "both daemons", rss / resident);
         }
         (Err(why), ..) => println!("  docker: not measured here ({why})"),

@@ -1,17 +1,19 @@
 //! A service that has used a tenth of its limit suddenly claims all of it within a second. Compares a node without
 //! other tasks and one whose batch tasks have used the rest.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+use test_vms::Result;
 use test_vms::node::{Node, NodeOptions};
-use test_vms::{Error, Result};
+use test_vms::threads::joined;
 
 use crate::http_load::HttpRequest;
 use crate::paired_samples::{PairedSamples, Window};
 use crate::report::{Series, millis, show_at_most, show_check};
-use crate::service::{address, job, restarts, running_tasks, with_overcommit};
+use crate::service::{address, get, job, restarts, running_task, running_tasks, with_overcommit};
 use crate::{affinity, band};
 
 const MIB: u64 = 1 << 20;
@@ -42,8 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 const BURN_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(count: usize) -> Result<bool> {
-    let (mut memory, mut cpu, mut alone) =
-        (PairedSamples::default(), Series::new(String::new()), Series::new(String::new()));
+    let (mut memory, mut cpu, mut alone) = (PairedSamples::default(), Series::default(), Series::default());
     let (mut taken, mut restarted) = (u64::MAX, 0);
     for _ in 0..count {
         memory.begin_round();
@@ -53,7 +54,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             let jump = jump(&node, &service)?;
             memory.record(window, jump.slowest.as_secs_f64() * 1e3);
             alone.push(jump.cpu);
-            service.get("/reveal")?;
+            get(&service, "/reveal")?;
         }
         drop(node);
         let node = Node::start_with(NodeOptions { memory: Some(NODE_MIB * MIB), ..with_overcommit() })?;
@@ -76,17 +77,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         & show_check("the service was never restarted", restarted == 0, ""))
 }
 
-impl HttpRequest {
-    fn of(task: &serde_json::Value) -> Result<Self> {
-        Ok(Self { at: address(task)?, path: String::new() })
-    }
-
-    fn get(&self, path: &str) -> Result<()> {
-        Self { path: path.to_owned(), ..*self }.send_once()
-    }
-}
-
-fn service(node: &Node) -> Result<HttpRequest> {
+fn service(node: &Node) -> Result<Value> {
     affinity::pin_agent(node)?;
     let scratch = format!("volumes = [{{ tmpfs = \"{SERVICE_LIMIT_MIB}MiB\", path = \"/scratch\" }}]\n");
     node.run(
@@ -94,10 +85,9 @@ fn service(node: &Node) -> Result<HttpRequest> {
         &(job("service", "production", 1, "1", &format!("{SERVICE_LIMIT_MIB}MiB")) + &scratch),
     )?;
     affinity::pin_tasks(node)?;
-    let task = running_tasks(node, "service")?.pop();
-    let service = HttpRequest::of(&task.ok_or_else(|| Error::Missing("no service runs".to_owned()))?)?;
-    service.get(&format!("/alloc?mib={SERVICE_MIB}"))?;
-    service.get("/burn?cpu=0.1&seconds=86400")?;
+    let service = running_task(node, "service")?;
+    get(&service, &format!("/alloc?mib={SERVICE_MIB}"))?;
+    get(&service, "/burn?cpu=0.1&seconds=86400")?;
     Ok(service)
 }
 
@@ -118,7 +108,7 @@ fn fill(node: &Node) -> Result<u64> {
             for task in running_tasks(node, name)? {
                 if kept.insert(task["pid"].as_u64()) {
                     affinity::pin_tasks(node)?;
-                    HttpRequest::of(&task)?.get(&path)?;
+                    get(&task, &path)?;
                     taken += memory;
                 }
             }
@@ -134,29 +124,21 @@ struct Jump {
     slowest: Duration,
 }
 
-fn jump(node: &Node, service: &HttpRequest) -> Result<Jump> {
-    let taking = {
-        let service = HttpRequest { path: format!("/hide?mib={STEP_MIB}&at=/scratch"), ..service.clone() };
-        thread::spawn(move || {
-            let mut slowest = Duration::ZERO;
-            for _ in 0..STEPS {
-                let begun = Instant::now();
-                service.send_once()?;
-                slowest = slowest.max(begun.elapsed());
-                thread::sleep((Duration::from_secs(1) / STEPS).saturating_sub(begun.elapsed()));
-            }
-            Ok(slowest)
-        })
-    };
-    service.get(&format!("/burn?cpu=1&seconds={}", BURN_TIME.as_secs()))?;
-    let cpu = thread::scope(|scope| {
-        let watch = scope.spawn(|| {
-            affinity::pin_client()?;
-            cpu_delay(node)
-        });
-        watch.join().unwrap_or_else(|_| Err(Error::Missing("the watcher panicked".to_owned())))
-    })?;
-    let slowest = taking.join().unwrap_or_else(|_| Err(Error::Missing("the taker panicked".to_owned())))?;
+fn jump(node: &Node, service: &Value) -> Result<Jump> {
+    let step = HttpRequest { at: address(service)?, path: format!("/hide?mib={STEP_MIB}&at=/scratch") };
+    let taking = thread::spawn(move || {
+        let mut slowest = Duration::ZERO;
+        for _ in 0..STEPS {
+            let begun = Instant::now();
+            step.send_once()?;
+            slowest = slowest.max(begun.elapsed());
+            thread::sleep((Duration::from_secs(1) / STEPS).saturating_sub(begun.elapsed()));
+        }
+        Result::Ok(slowest)
+    });
+    get(service, &format!("/burn?cpu=1&seconds={}", BURN_TIME.as_secs()))?;
+    let cpu = affinity::as_client(|| cpu_delay(node))?;
+    let slowest = joined(taking.join())?;
     thread::sleep(BURN_TIME);
     Ok(Jump { cpu, slowest })
 }
@@ -164,17 +146,12 @@ fn jump(node: &Node, service: &HttpRequest) -> Result<Jump> {
 /// Measures until the production band has used its share of the core for long enough.
 fn cpu_delay(node: &Node) -> Result<Duration> {
     let begun = Instant::now();
-    let mut looks = VecDeque::new();
+    let mut looks = Vec::<(Duration, Duration)>::new();
     while begun.elapsed() < BURN_TIME {
         let now = (begun.elapsed(), band::cpu_time(node, "production")?);
-        looks.push_back(now);
-        while looks
-            .front()
-            .is_some_and(|first: &(Duration, Duration)| now.0 - first.0 > CPU_SHARE_TIME + POLL_INTERVAL)
-        {
-            looks.pop_front();
-        }
-        if let Some(first) = looks.front().filter(|first| now.0 - first.0 >= CPU_SHARE_TIME)
+        looks.push(now);
+        looks.retain(|look| now.0 - look.0 <= CPU_SHARE_TIME + POLL_INTERVAL);
+        if let Some(first) = looks.first().filter(|first| now.0 - first.0 >= CPU_SHARE_TIME)
             && (now.1 - first.1).as_secs_f64() >= CPU_SHARE * (now.0 - first.0).as_secs_f64()
         {
             return Ok(first.0);

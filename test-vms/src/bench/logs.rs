@@ -30,8 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) fn run(gib: usize) -> Result<bool> {
     let node = Node::start()?;
-    let me = std::env::current_exe()
-        .map_err(|why| Error::Missing(format!("cannot find the path of this program: {why}")))?;
+    let me = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
     let name = me.file_name().unwrap_or_default().to_string_lossy();
     let job = format!(
         "name = \"loud\"\nkind = \"batch\"\n[task]\nimage = \"file://{}\"\ncpu = 1\nlogs = {LOG_LIMIT}\n\
@@ -59,10 +58,7 @@ pub(crate) fn run(gib: usize) -> Result<bool> {
             }
         }
     }
-    let output = node
-        .covey(&["logs", "loud/0"])
-        .output()
-        .map_err(|why| Error::Missing(format!("cannot run covey logs: {why}")))?;
+    let output = node.covey(&["logs", "loud/0"]).output().map_err(Error::context("run covey logs"))?;
     let took = String::from_utf8_lossy(&output.stderr);
     let took: Duration = took
         .lines()

@@ -48,7 +48,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 /// The benchmark's name, what it measures, its default count and that of a short run, and its function, which
 /// returns whether the goal was met.
@@ -56,8 +56,8 @@ type Bench = (&'static str, &'static str, [usize; 2], fn(usize) -> Result<bool>)
 
 const BENCHES: &[Bench] = &[
     // Counts and sizes: other work on the machine hardly changes them.
-    ("package", "sizes of the binary and the package of `make deb`", [1, 1], |_| Ok(package::run()?)),
-    ("shim-memory", "memory of a waiting shim", [50, 50], |count| Ok(starts::memory(count)?)),
+    ("package", "sizes of the binary and the package of `make deb`", [1, 1], |_| package::run()),
+    ("shim-memory", "memory of a waiting shim", [50, 50], starts::memory),
     ("closed", "a stranger asks for the ports of N tasks while they start", [20, 20], cell::closed::run),
     (
         "schedule",
@@ -86,10 +86,8 @@ const BENCHES: &[Bench] = &[
         cell::replay::on_hosts,
     ),
     ("replay-sim", "the same for N hours in the simulation", [24, 1], cell::replay::in_simulation),
-    ("agent-kills", "kills and restarts of the agent under 20 running tasks", [1000, 100], |count| {
-        Ok(agent_kills::run(count)?)
-    }),
-    ("cycles", "start/stop cycles, and leftovers on the node", [1000, 200], |count| Ok(cycles::run(count)?)),
+    ("agent-kills", "kills and restarts of the agent under 20 running tasks", [1000, 100], agent_kills::run),
+    ("cycles", "start/stop cycles, and leftovers on the node", [1000, 200], cycles::run),
     (
         "placer-kills",
         "kills of the placer while clients on all nodes submit jobs",
@@ -124,9 +122,7 @@ const BENCHES: &[Bench] = &[
         [2, 1],
         cell::upgrade::run,
     ),
-    ("upgrades", "upgrades of the agent while tasks serve 500 requests a second", [100, 20], |count| {
-        Ok(upgrades::run(count)?)
-    }),
+    ("upgrades", "upgrades of the agent while tasks serve 500 requests a second", [100, 20], upgrades::run),
     ("pull", "five nodes pull an image of N MiB from a registry at 100 Mbit/s", [1024, 512], cell::pull::run),
     (
         "cell-crash",
@@ -142,12 +138,8 @@ const BENCHES: &[Bench] = &[
         membership::failure_detection,
     ),
     ("history", "cost of N days of history of 50 tasks, and what a lost node loses", [8, 2], history::run),
-    ("scrape", "cost of reading 200 series of each of N tasks every 10 s", [50, 50], |count| {
-        Ok(scrape::run(count)?)
-    }),
-    ("page", "CPU of the agent for one reader of the page, three times N seconds", [45, 15], |count| {
-        Ok(page::run(count)?)
-    }),
+    ("scrape", "cost of reading 200 series of each of N tasks every 10 s", [50, 50], scrape::run),
+    ("page", "CPU of the agent for one reader of the page, three times N seconds", [45, 15], page::run),
     ("soak", "N minutes of updates, drains and batch jobs, with a fault in each", [10, 3], soak::run),
     ("domain", "requests over HTTPS during N updates of a job and a power loss", [100, 100], domain::run),
     ("updates", "requests during N updates of ten jobs at once, half of them broken", [10, 2], updates::run),
@@ -158,36 +150,29 @@ const BENCHES: &[Bench] = &[
         cell::reclaimed::run,
     ),
     // Speed, CPU time and latency: these need a quiet machine.
-    ("valley", "batch tasks beside a service with periodic load, N periods", [2, 1], |count| {
-        Ok(valley::run(count)?)
-    }),
-    ("hog", "eviction of a free task that takes all memory beside a service", [100, 10], |count| {
-        Ok(hog::run(count)?)
-    }),
-    ("render", "evaluation of a configuration of 10,000 lines", [20, 20], |count| Ok(render::run(count)?)),
+    ("valley", "batch tasks beside a service with periodic load, N periods", [2, 1], valley::run),
+    ("hog", "eviction of a free task that takes all memory beside a service", [100, 10], hog::run),
+    ("render", "evaluation of a configuration of 10,000 lines", [20, 20], render::run),
     (
         "compose",
         "a Compose file to all services healthy, beside docker-compose; 12 published files",
         [10, 3],
         cell::compose::run,
     ),
-    ("many", "agent and shims with N idle tasks, for one minute", [500, 500], |count| Ok(many::run(count)?)),
-    ("memory", "VmRSS of the agent, idle and with 50 tasks", [1, 1], |count| Ok(memory::run(count)?)),
-    ("idle", "CPU and memory with N idle tasks, compared with docker", [50, 50], |count| {
-        Ok(idle::run(count)?)
-    }),
-    ("estimate", "cost of measuring and estimating N nearly idle tasks", [100, 100], |count| {
-        Ok(estimate::run(count)?)
-    }),
-    ("start", "agent start to first task running", [20, 20], |count| Ok(start::run(count)?)),
-    ("submit", "submit to running, one task, image present", [50, 50], |count| Ok(submit::run(count)?)),
-    ("start-cycle", "start, exit and removal of one container by the runtime alone", [60, 60], |count| {
-        Ok(start_cycle::run(count)?)
-    }),
-    ("starts", "starts of long-running containers, two at a time", [200, 200], |count| {
-        Ok(starts::run(count)?)
-    }),
-    ("logs", "a task that logs N GiB, far more than its log limit", [4, 1], |count| Ok(logs::run(count)?)),
+    ("many", "agent and shims with N idle tasks, for one minute", [500, 500], many::run),
+    ("memory", "VmRSS of the agent, idle and with 50 tasks", [1, 1], memory::run),
+    ("idle", "CPU and memory with N idle tasks, compared with docker", [50, 50], idle::run),
+    ("estimate", "cost of measuring and estimating N nearly idle tasks", [100, 100], estimate::run),
+    ("start", "agent start to first task running", [20, 20], start::run),
+    ("submit", "submit to running, one task, image present", [50, 50], submit::run),
+    (
+        "start-cycle",
+        "start, exit and removal of one container by the runtime alone",
+        [60, 60],
+        start_cycle::run,
+    ),
+    ("starts", "starts of long-running containers, two at a time", [200, 200], starts::run),
+    ("logs", "a task that logs N GiB, far more than its log limit", [4, 1], logs::run),
     ("cell-up", "create five hosts and form a cell", [5, 3], cell::up::run),
     ("cell-submit", "submit to all tasks healthy, five hosts, image present", [10, 10], cell::submit::run),
     ("system", "N nodes join, to the task of a system job running on each", [10, 10], cell::system::run),
@@ -208,13 +193,13 @@ const BENCHES: &[Bench] = &[
         "agents",
         "sessions of N agents with one placer: steady, fail-over, a tenth lost",
         [10_000, 10_000],
-        |count| Ok(agents::run(count)?),
+        agents::run,
     ),
     (
         "placement",
         "speed and packing of the planner, on N generated cells and a public trace",
         [3, 1],
-        |count| Ok(placement::run(count)?),
+        placement::run,
     ),
     (
         "sql",
@@ -234,21 +219,15 @@ const BENCHES: &[Bench] = &[
         [1024, 1024],
         cell::backup::run,
     ),
-    ("page-render", "the page: size, first paint, and one render of 2,000 nodes", [15, 5], |count| {
-        Ok(page_render::run(count)?)
-    }),
-    ("beside", "latency of a service, alone and beside batch tasks on the same core", [10, 3], |count| {
-        Ok(beside::run(count)?)
-    }),
+    ("page-render", "the page: size, first paint, and one render of 2,000 nodes", [15, 5], page_render::run),
+    ("beside", "latency of a service, alone and beside batch tasks on the same core", [10, 3], beside::run),
     (
         "antagonists",
         "latency of a service beside antagonists (CPU, disk, forks, packets) of lower bands",
         [5, 2],
-        |count| Ok(antagonists::run(count)?),
+        antagonists::run,
     ),
-    ("jump", "a service claims its full limit within a second from batch tasks", [3, 1], |count| {
-        Ok(jump::run(count)?)
-    }),
+    ("jump", "a service claims its full limit within a second from batch tasks", [3, 1], jump::run),
     (
         "false-deaths",
         "N minutes of 20 hosts with overcommitted CPUs and packet loss",
@@ -268,13 +247,7 @@ enum Count {
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let Some(ended) = helper(&args) {
-        return ended.map_or_else(
-            |why| {
-                eprintln!("{why}");
-                ExitCode::FAILURE
-            },
-            |()| ExitCode::SUCCESS,
-        );
+        return ended.inspect_err(|why| eprintln!("{why}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let (names, count) = match arguments(args.into_iter()) {
         Ok(arguments) => arguments,
@@ -305,13 +278,9 @@ fn main() -> ExitCode {
         let begun = Instant::now();
         // A benchmark may bind its thread to one CPU, which the next one must not inherit.
         let ended = std::thread::spawn(move || run(count).map_err(|why| why.to_string())).join();
-        match ended.unwrap_or_else(|_| Err("it panicked".to_owned())) {
-            Ok(true) => {}
-            Ok(false) => missed.push(name),
-            Err(why) => {
-                println!("  not measured: {why}");
-                missed.push(name);
-            }
+        let met = ended.unwrap_or_else(|_| Err("it panicked".to_owned()));
+        if !met.inspect_err(|why| println!("  not measured: {why}")).unwrap_or(false) {
+            missed.push(name);
         }
         println!("  (it took {} s)", begun.elapsed().as_secs());
     }
@@ -340,10 +309,9 @@ fn helper(args: &[String]) -> Option<std::result::Result<(), String>> {
 }
 
 /// Parses the names of the benchmarks to run (none: all) and the option `--count`.
-fn arguments(args: impl Iterator<Item = String>) -> std::result::Result<(Vec<String>, Count), String> {
+fn arguments(mut args: impl Iterator<Item = String>) -> std::result::Result<(Vec<String>, Count), String> {
     let mut names = Vec::new();
     let mut count = Count::Usual;
-    let mut args = args;
     while let Some(arg) = args.next() {
         if arg == "--count" {
             let value = args.next().unwrap_or_default();

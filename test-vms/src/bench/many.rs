@@ -45,8 +45,19 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 
 /// A job with `count` idle servers.
 pub(crate) fn idle_job(count: usize) -> String {
+    small_job("many", count, "3m", None)
+}
+
+/// A job with `count` servers of 16 MiB. `tick_ms`: how often each one logs a line.
+pub(crate) fn small_job(name: &str, count: usize, cpu: &str, tick_ms: Option<u32>) -> String {
+    format!("count = {count}\n{}cpu = \"{cpu}\"\nmemory = \"16MiB\"\n", server_job(name, tick_ms))
+}
+
+/// A job with one server and the default limits. Further keys of the task can follow.
+pub(crate) fn server_job(name: &str, tick_ms: Option<u32>) -> String {
+    let tick = tick_ms.map(|ms| format!(", '--tick', '{ms}'")).unwrap_or_default();
     format!(
-        "name = \"many\"\ncount = {count}\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\ncpu = \"3m\"\nmemory = \"16MiB\"\n\
-         ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n"
+        "name = '{name}'\n[task]\nimage = 'hello:1'\nsettle = '0s'\nports = ['http']\n\
+         command = ['/hello', '--listen', ':${{PORT_http}}'{tick}]\n"
     )
 }

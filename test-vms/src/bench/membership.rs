@@ -1,10 +1,8 @@
 //! Membership without agents: runs the example program `figures` of the crate `gossip`.
 
-use std::process::Command;
 use std::time::Duration;
 
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result};
 
 use crate::report::{Series, show, show_at_most, show_check};
 
@@ -47,14 +45,10 @@ pub(crate) fn traffic(_: usize) -> Result<bool> {
 
 /// Runs gossip's program in its own network namespace and returns the numbers that it prints, one a line.
 fn figures(args: &[&str]) -> Result<Vec<f64>> {
-    let program = crate::peers::example("figures")?;
-    let script = r#"ip link set lo up && exec "$@""#;
-    let mut command = Command::new("unshare");
-    command.args(["--net", "/bin/sh", "-c", script, "sh"]).arg(program).args(args);
-    let stdout = crate::peers::output(&mut command)?;
+    let stdout = crate::peers::in_own_network("figures", args)?;
     Ok(stdout.lines().filter_map(|line| line.trim().parse().ok()).collect())
 }
 
-fn invalid_output() -> test_vms::lab::Error {
-    Error::Missing("gossip's example `figures` did not print a number".to_owned()).into()
+fn invalid_output() -> Error {
+    Error::Missing("gossip's example `figures` did not print a number".to_owned())
 }

@@ -5,7 +5,8 @@ use std::{thread::sleep, time::Duration};
 use test_vms::Result;
 use test_vms::node::Node;
 
-use crate::peers::Docker;
+use crate::many::small_job;
+use crate::peers::{Docker, available};
 use crate::report::show_at_most;
 use crate::usage::{Memory, anon_rss_mib, process_cpu, rss_mib, shim_memory};
 
@@ -25,7 +26,7 @@ pub(crate) fn run(_: usize) -> Result<bool> {
     sleep(SETTLE_TIME);
     let idle_cpu = process_cpu(node.agent_pid())?.saturating_sub(before).div_duration_f64(SETTLE_TIME);
     let idle = rss_mib(node.agent_pid())?;
-    node.run("many", &ticking_job(TASKS))?;
+    node.run("many", &small_job("many", TASKS, "20m", Some(50)))?;
     let busy = rss_mib(node.agent_pid())?;
     sleep(SETTLE_TIME);
     let later = rss_mib(node.agent_pid())?;
@@ -37,26 +38,9 @@ pub(crate) fn run(_: usize) -> Result<bool> {
     println!("  {:28} {started:>7.1} MiB", "right after its own start");
     let Memory { pss_mib, .. } = shim_memory(&node)?;
     println!("  {:28} {pss_mib:>7.1} MiB   PSS of all {TASKS}", "covey shims");
-    match Docker::start() {
-        Ok(docker) => {
-            let resident: Result<Vec<f64>> = docker.daemons().into_iter().map(rss_mib).collect();
-            let resident = resident?;
-            let sum: f64 = resident.iter().sum();
-            println!(
-                "  {:28} {sum:>7.1} MiB   covey/peer {:.2}",
-                format!("{}, idle", docker.name),
-                idle / sum
-            );
-        }
-        Err(why) => println!("  docker: not measured here ({why})"),
+    if let Some(docker) = available("docker", Docker::start()) {
+        let (name, sum) = (format!("{}, idle", docker.name), docker.rss_mib()?);
+        println!("  {name:28} {sum:>7.1} MiB   covey/peer {:.2}", idle / sum);
     }
     Ok(met)
-}
-
-/// A job with `count` small tasks that log a line every 50 ms.
-pub(crate) fn ticking_job(count: usize) -> String {
-    format!(
-        "name = \"many\"\ncount = {count}\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\ncpu = \"20m\"\nmemory = \"16MiB\"\n\
-         ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\", \"--tick\", \"50\"]\n"
-    )
 }

@@ -12,9 +12,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 
 use serde_json::Value;
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::process::KillOnDrop;
 use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad};
+use test_vms::{Error, Result};
 
 use crate::cell::{Cell, timed};
 use crate::report::{millis, show_check};
@@ -64,17 +64,22 @@ pub(crate) fn address(cell: &Cell, job: &str) -> Result<SocketAddr> {
     let mut line = String::new();
     let read = covey.stdout.take().map(|output| BufReader::new(output).read_line(&mut line));
     // It would follow the list without end.
-    let _ = covey.kill();
-    let _ = covey.wait();
+    drop(KillOnDrop(covey));
     read.transpose().map_err(|why| failed(&why))?;
     let list: Value = serde_json::from_str(&line).map_err(|why| failed(&why))?;
     let address = list["address"].as_str().and_then(|text| text.parse::<Ipv4Addr>().ok());
-    Ok(address.map(|address| SocketAddr::from((address, 80))).ok_or_else(|| failed(&line))?)
+    address.map(|address| SocketAddr::from((address, 80))).ok_or_else(|| failed(&line))
 }
 
 /// The PID of an agent, in whose network clients run.
 pub(crate) fn network_of(cell: &Cell, host: &str) -> Result<i32> {
-    Ok(cell.agent_pid(host)?.ok_or_else(|| Error::Missing(format!("no agent runs on {host}")))?)
+    cell.agent_pid(host)?.ok_or_else(|| Error::Missing(format!("no agent runs on {host}")))
+}
+
+/// Clients on a host that open a connection for each request.
+pub(crate) fn steady_load(cell: &Cell, host: &str, to: &[SocketAddr], per_second: u32) -> Result<SteadyLoad> {
+    let (inside, servers) = (Some(network_of(cell, host)?), to.to_vec());
+    Ok(SteadyLoad::start(&Load { inside, servers, per_second, connections: Connections::New }))
 }
 
 fn start_load(cell: &Cell, host: &str, server: SocketAddr, connections: Connections) -> Result<SteadyLoad> {
@@ -96,4 +101,10 @@ fn show_lost(who: &str, load: &Outcome) -> bool {
     );
     let fast = load.per_second >= f64::from(REQUESTS_PER_SECOND) * MIN_RATE_SHARE;
     show_check(who, load.failed.is_empty() && fast, &detail)
+}
+
+/// The host of a task, and the address of its port `http` there.
+fn place_of<'a>(cell: &Cell, task: &'a Value) -> Result<(&'a str, SocketAddr)> {
+    let host = task["node"].as_str().unwrap_or_default();
+    Ok((host, test_vms::domains::address(cell, host, crate::service::address(task)?.port())?))
 }

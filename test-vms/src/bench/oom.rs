@@ -30,7 +30,7 @@ impl OomKills {
     /// Reads new kills. The kernel's log is a ring buffer, so this must be called often.
     pub(crate) fn read_new(&mut self) -> Result<()> {
         let dmesg = Command::new("dmesg").output();
-        let dmesg = dmesg.map_err(|why| Error::Missing(format!("cannot run dmesg: {why}")))?;
+        let dmesg = dmesg.map_err(Error::context("run dmesg"))?;
         for line in String::from_utf8_lossy(&dmesg.stdout).lines().filter(|line| line.contains("oom-kill:")) {
             let field = |key| line.split(',').find_map(|field: &str| field.strip_prefix(key));
             let (Some(limit), Some(victim)) = (field("oom_memcg="), field("task_memcg=")) else { continue };

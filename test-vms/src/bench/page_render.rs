@@ -32,8 +32,8 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     output(Command::new(example("large_cell")?).args(["2000", "20000", "--summary"]).arg(&summary))?;
     let printed =
         output(browser::script("measure.py")?.arg(node.socket()).arg(&summary).arg(count.to_string()))?;
-    let mut all: BTreeMap<String, Vec<f64>> = serde_json::from_str(&printed)
-        .map_err(|why| Error::Missing(format!("cannot read the output of measure.py: {why}")))?;
+    let mut all: BTreeMap<String, Vec<f64>> =
+        serde_json::from_str(&printed).map_err(Error::context("read the output of measure.py"))?;
     let mut met = true;
     for (name, title, unit, goal) in FIGURES {
         let mut samples = all.remove(name).unwrap_or_default();

@@ -2,6 +2,8 @@
 //! beside the other tasks. The result is the median of the ratios within each round; the ratios of the two windows
 //! alone show the noise.
 
+use crate::report::{at_share, verdict};
+
 /// The windows of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Window {
@@ -54,7 +56,7 @@ impl PairedSamples {
         let (beside, alone) = (self.ratios(Beside, Alone), self.ratios(AloneAgain, Alone));
         let goal = goal.max(quantile(&alone, 0.9));
         let met = quantile(&beside, 0.5) <= goal;
-        self.show(what, unit, &format!("goal ≤ {goal:.2}: {}", if met { "met" } else { "MISSED" }));
+        self.show(what, unit, &format!("goal ≤ {goal:.2}: {}", verdict(met)));
         met
     }
 
@@ -64,7 +66,7 @@ impl PairedSamples {
         let (beside, alone) = (self.ratios(Beside, Alone), self.ratios(AloneAgain, Alone));
         let goal = goal * quantile(&alone, 0.5).min(1.0);
         let met = quantile(&beside, 0.5) >= goal;
-        self.show(what, unit, &format!("goal ≥ {goal:.2}: {}", if met { "met" } else { "MISSED" }));
+        self.show(what, unit, &format!("goal ≥ {goal:.2}: {}", verdict(met)));
         met
     }
 
@@ -97,8 +99,7 @@ pub(crate) fn correlation(pairs: &[[f64; 2]]) -> f64 {
 
 /// The quantile of sorted values.
 pub(crate) fn quantile(sorted: &[f64], share: f64) -> f64 {
-    let place = (share * sorted.len().saturating_sub(1) as f64).round() as usize;
-    sorted.get(place).copied().unwrap_or(f64::NAN)
+    at_share(sorted, share).unwrap_or(f64::NAN)
 }
 
 #[cfg(test)]

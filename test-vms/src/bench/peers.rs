@@ -42,3 +42,14 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     let text = String::from_utf8_lossy(&output.stderr);
     Err(Error::Missing(format!("{command:?} ended with {}: {}", output.status, text.trim())))
 }
+
+/// The peer, or none after a line that says why it is not measured.
+pub(crate) fn available<T>(name: &str, peer: Result<T>) -> Option<T> {
+    peer.map_err(|why| println!("  {name}: not measured here ({why})")).ok()
+}
+
+/// Runs an example program in its own network namespace, and returns its stdout.
+pub(crate) fn in_own_network(name: &str, args: &[&str]) -> Result<String> {
+    let shell = ["--net", "/bin/sh", "-c", r#"ip link set lo up && exec "$0" "$@""#];
+    output(Command::new("unshare").args(shell).arg(example(name)?).args(args))
+}

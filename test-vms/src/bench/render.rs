@@ -5,7 +5,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use test_vms::{Error, Result, binary};
+use test_vms::{Error, Result, binary, scratch};
 
 use crate::report::{Series, millis, show_at_most};
 
@@ -15,7 +15,7 @@ const LINES: usize = 10_000;
 const MAX_MS: f64 = 1000.0;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
-    let dir = tempfile::tempdir().map_err(|why| Error::Missing(format!("no temporary directory: {why}")))?;
+    let dir = scratch()?;
     let mut first = String::new();
     for file in 1..FILES {
         // Each function has 13 lines.
@@ -39,7 +39,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             writeln!(first, "job(service_{file}_{n}(\"7\"), name = \"job-{job}\", count = {})", job % 5 + 1);
     }
     write(dir.path(), "all.star", &first)?;
-    let mut series = Series::new("covey render".to_owned());
+    let mut series = Series::new("covey render");
     for _ in 0..count.max(1) {
         let begun = Instant::now();
         let output = Command::new(binary::covey()?)

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 /// The samples of one program.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Series {
     name: String,
     samples: Vec<Duration>,
 }
 
 impl Series {
-    pub(crate) fn new(name: String) -> Self {
-        Self { name, samples: Vec::new() }
+    pub(crate) fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), samples: Vec::new() }
     }
 
     /// A peer's known result, for machines on which the peer cannot be measured.
@@ -37,9 +37,7 @@ impl Series {
     pub(crate) fn quantile(&self, share: f64) -> Duration {
         let mut sorted = self.samples.clone();
         sorted.sort_unstable();
-        let last = sorted.len().saturating_sub(1);
-        let place = (share * last as f64).round() as usize;
-        sorted.get(place).copied().unwrap_or_default()
+        at_share(&sorted, share).unwrap_or_default()
     }
 }
 
@@ -51,18 +49,12 @@ pub(crate) fn show(series: &[Series], goal: Duration) -> bool {
     println!("  {:28} {:>10} {:>10} {:>10} {:>10}   covey/peer", "", "median", "p10", "p90", "worst");
     for one in series {
         let ratio = if std::ptr::eq(one, covey) {
-            format!("goal ≤ {} ms: {}", goal.as_millis(), if met { "met" } else { "MISSED" })
+            format!("goal ≤ {} ms: {}", goal.as_millis(), verdict(met))
         } else {
             format!("{:.2}", covey.median().as_secs_f64() / one.median().as_secs_f64())
         };
-        println!(
-            "  {:28} {:>10} {:>10} {:>10} {:>10}   {ratio}",
-            one.name,
-            millis(one.median()),
-            millis(one.quantile(0.1)),
-            millis(one.quantile(0.9)),
-            millis(one.worst())
-        );
+        let [median, p10, p90, worst] = [0.5, 0.1, 0.9, 1.0].map(|share| millis(one.quantile(share)));
+        println!("  {:28} {median:>10} {p10:>10} {p90:>10} {worst:>10}   {ratio}", one.name);
     }
     met
 }
@@ -81,16 +73,16 @@ pub(crate) fn show_ratio(series: &[Series], goal: f64) -> bool {
     let mut met = false;
     for (place, one) in series.iter().enumerate() {
         let ratio = covey.median().as_secs_f64() / one.median().as_secs_f64();
-        let verdict = match place {
+        let comparison = match place {
             0 => String::new(),
             1 => {
                 met = ratio <= goal;
-                format!("{ratio:.2}   goal ≤ {goal} ×: {}", if met { "met" } else { "MISSED" })
+                format!("{ratio:.2}   goal ≤ {goal} ×: {}", verdict(met))
             }
             _ => format!("{ratio:.2}"),
         };
         let [p10, p90] = [0.1, 0.9].map(|share| millis(one.quantile(share)));
-        println!("  {:28} {:>10} {p10:>10} {p90:>10}   {verdict}", one.name, millis(one.median()));
+        println!("  {:28} {:>10} {p10:>10} {p90:>10}   {comparison}", one.name, millis(one.median()));
     }
     met
 }
@@ -104,20 +96,14 @@ pub(crate) fn millis(duration: Duration) -> String {
 pub(crate) fn show_at_most(what: &str, value: f64, goal: f64, unit: &str) -> bool {
     let met = value <= goal;
     let places = if goal < 1.0 { 3 } else { 1 };
-    println!(
-        "  {what:28} {value:>7.places$} {unit}   goal ≤ {goal} {unit}: {}",
-        if met { "met" } else { "MISSED" }
-    );
+    println!("  {what:28} {value:>7.places$} {unit}   goal ≤ {goal} {unit}: {}", verdict(met));
     met
 }
 
 /// Prints a value with its lower limit; returns whether it is met.
 pub(crate) fn show_at_least(what: &str, value: f64, goal: f64, unit: &str) -> bool {
     let met = value >= goal;
-    println!(
-        "  {what:28} {value:>7.1} {unit}   goal ≥ {goal} {unit}: {}",
-        if met { "met" } else { "MISSED" }
-    );
+    println!("  {what:28} {value:>7.1} {unit}   goal ≥ {goal} {unit}: {}", verdict(met));
     met
 }
 
@@ -127,10 +113,19 @@ pub(crate) fn show_check(what: &str, holds: bool, detail: &str) -> bool {
     holds
 }
 
-/// Prints the number of failed requests and the first error; returns whether none failed.
-pub(crate) fn show_none_failed(failed: &[impl ToString]) -> bool {
-    let detail = format!("{} {}", failed.len(), failed.first().map(ToString::to_string).unwrap_or_default());
-    show_check("no request failed", failed.is_empty(), &detail)
+/// Prints the number of things that should not be, and the first one; returns whether there is none.
+pub(crate) fn show_none(what: &str, found: &[impl ToString]) -> bool {
+    let detail = format!("{} {}", found.len(), found.first().map(ToString::to_string).unwrap_or_default());
+    show_check(what, found.is_empty(), &detail)
+}
+
+pub(crate) fn verdict(met: bool) -> &'static str {
+    if met { "met" } else { "MISSED" }
+}
+
+/// The quantile of sorted values.
+pub(crate) fn at_share<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
+    sorted.get((share * sorted.len().saturating_sub(1) as f64).round() as usize).copied()
 }
 
 #[cfg(test)]
@@ -139,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_median_is_the_middle_one() {
-        let mut series = Series::new("x".to_owned());
+        let mut series = Series::new("x");
         assert_eq!(series.median(), Duration::ZERO);
         for millis in [9, 1, 5, 7, 3] {
             series.push(Duration::from_millis(millis));

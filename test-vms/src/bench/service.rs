@@ -34,7 +34,7 @@ pub(crate) fn with_overcommit() -> NodeOptions {
 
 /// A service on the measured core, and its clients.
 pub(crate) struct Service {
-    request: HttpRequest,
+    pub(crate) request: HttpRequest,
     pub(crate) per_second: f64,
     random: Random,
 }
@@ -55,8 +55,9 @@ impl Service {
         Ok(service)
     }
 
-    /// Starts the service, whose load is known.
+    /// Pins the agent, and starts the service, whose load is known.
     pub(crate) fn start_with_load(node: &Node, memory: &str, per_second: f64) -> Result<Self> {
+        affinity::pin_agent(node)?;
         node.run("service", &job("service", "production", 1, "1", memory))?;
         affinity::pin_tasks(node)?;
         let request =
@@ -64,22 +65,14 @@ impl Service {
         Ok(Self { request, per_second, random: Random(0x5eed) })
     }
 
-    pub(crate) fn request(&self) -> &HttpRequest {
-        &self.request
-    }
-
     /// The number of requests a second that use this share of a core.
     pub(crate) fn rate_for_share(&self, share: f64) -> f64 {
         self.per_second * share / LOAD_SHARE
     }
 
-    pub(crate) fn addr(&self) -> SocketAddr {
-        self.request.at
-    }
-
     /// Applies the normal load for a while.
     pub(crate) fn load(&mut self, length: Duration) -> Result<LoadResult> {
-        poisson(&self.request, self.per_second, length, &mut self.random)
+        poisson(&self.request, |_| self.per_second, length, &mut self.random)
     }
 
     /// Applies maximum load for a while.
@@ -104,7 +97,7 @@ pub(crate) fn running_tasks(node: &Node, job: &str) -> Result<Vec<Value>> {
     Ok(tasks)
 }
 
-fn running_task(node: &Node, job: &str) -> Result<Value> {
+pub(crate) fn running_task(node: &Node, job: &str) -> Result<Value> {
     running_tasks(node, job)?.pop().ok_or_else(|| Error::Missing(format!("no task of {job} runs")))
 }
 
@@ -119,4 +112,14 @@ pub(crate) fn address(task: &Value) -> Result<SocketAddr> {
 pub(crate) fn restarts(node: &Node, job: &str) -> Result<u64> {
     let tasks = node.items(&["tasks", job])?;
     Ok(tasks.iter().filter_map(|task| task["restarts"].as_u64()).sum())
+}
+
+/// Sends one request to a task, and waits for the response.
+pub(crate) fn get(task: &Value, path: &str) -> Result<()> {
+    HttpRequest { at: address(task)?, path: path.to_owned() }.send_once()
+}
+
+/// Makes a task use as much CPU as it can get.
+pub(crate) fn burn(task: &Value) -> Result<()> {
+    get(task, "/burn?cpu=1&seconds=86400")
 }

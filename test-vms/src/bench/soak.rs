@@ -10,11 +10,10 @@ use std::net::SocketAddr;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use test_vms::lab::Result;
-use test_vms::steady_load::{Connections, Load, SteadyLoad};
+use test_vms::Result;
 
 use crate::cell::Cell;
-use crate::names::{address, network_of};
+use crate::names::{address, steady_load};
 use crate::random::Random;
 use crate::report::{millis, show_check};
 use fault::Fault;
@@ -102,9 +101,7 @@ fn minute(
 ) -> Result<()> {
     let mut clients = Vec::new();
     for host in cell.hosts()?.into_iter().filter(|host| !fault.disconnects(host)) {
-        let (inside, servers) = (Some(network_of(cell, &host)?), servers.to_vec());
-        let load = Load { inside, servers, per_second: REQUESTS_PER_SECOND, connections: Connections::New };
-        clients.push((host, SteadyLoad::start(&load)));
+        clients.push((steady_load(cell, &host, servers, REQUESTS_PER_SECOND)?, host));
     }
     sleep(Duration::from_secs(2));
     let from = Instant::now() - IN_FLIGHT;
@@ -114,7 +111,7 @@ fn minute(
     fault.end(cell)?;
     cell.wait_whole()?;
     sleep(end.saturating_duration_since(Instant::now()));
-    for (host, load) in clients {
+    for (load, host) in clients {
         let outcome = load.stop();
         let (interrupted, lost): (Vec<_>, Vec<_>) = outcome.failed.iter().partition(|request| {
             fault.disconnects(&fault.host) && request.connected && failing.contains(&request.sent)

@@ -3,9 +3,9 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use test_vms::{Error, Result};
+use test_vms::{Result, scratch};
 
-use crate::peers::ContainerStarter;
+use crate::peers::{ContainerStarter, available};
 use crate::report::{Series, show_ratio};
 
 const IDLE_TIME: Duration = Duration::from_millis(100);
@@ -20,14 +20,10 @@ const SETTLE_TIME: Duration = Duration::from_secs(40);
 const WARM_UP: usize = 5;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
-    let scratch = tempfile::tempdir()
-        .map_err(|why| Error::Missing(format!("cannot create a temporary directory: {why}")))?;
+    let scratch = scratch()?;
     let mut starters = vec![ContainerStarter::covey(scratch.path())?];
     for program in ["crun", "runc"] {
-        match ContainerStarter::peer(program, scratch.path()) {
-            Ok(peer) => starters.push(peer),
-            Err(why) => println!("  {program}: not measured here ({why})"),
-        }
+        starters.extend(available(program, ContainerStarter::peer(program, scratch.path())));
     }
     println!(
         "  (/bin/true, limits, a network namespace, no user namespace, no seccomp filter; peers: `run`)"

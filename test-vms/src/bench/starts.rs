@@ -1,6 +1,6 @@
 //! Starts of many long-running containers, two at a time, and the memory of their shims.
 
-use test_vms::{Error, Result};
+use test_vms::{Result, scratch};
 
 use crate::peers::ContainerStarter;
 use crate::report::{show_at_least, show_at_most};
@@ -35,8 +35,4 @@ pub(crate) fn memory(count: usize) -> Result<bool> {
     let each = |kib: u64| kib as f64 / 1024.0 / count as f64;
     println!("  {:28} {:>7.3} MiB", "page tables of each", each(tables));
     Ok(show_at_most("PSS of each", each(pss), MAX_SHIM_MIB, "MiB"))
-}
-
-fn scratch() -> Result<tempfile::TempDir> {
-    tempfile::tempdir().map_err(|why| Error::Missing(format!("cannot create a temporary directory: {why}")))
 }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use test_vms::Result;
 use test_vms::node::Node;
 
-use crate::peers::{Docker, Runtime, run_silent};
+use crate::many::server_job;
+use crate::peers::{Docker, Runtime, available, run_silent};
 use crate::report::{Series, show};
 
 const GOAL: Duration = Duration::from_millis(15);
@@ -17,17 +18,9 @@ const DOCKER_MS: u64 = 127;
 pub(crate) fn run(count: usize) -> Result<bool> {
     let node = Node::start()?;
     let docker = Docker::start();
-    let runtimes: Vec<Runtime> = ["crun", "runc"]
-        .into_iter()
-        .filter_map(|program| match Runtime::new(program, node.scratch()) {
-            Ok(runtime) => Some(runtime),
-            Err(why) => {
-                println!("  {program}: not measured here ({why})");
-                None
-            }
-        })
-        .collect();
-    let mut all = vec![Series::new("covey run --wait".to_owned())];
+    let runtimes = ["crun", "runc"].map(|program| available(program, Runtime::new(program, node.scratch())));
+    let runtimes: Vec<Runtime> = runtimes.into_iter().flatten().collect();
+    let mut all = vec![Series::new("covey run --wait")];
     match &docker {
         Ok(docker) => all.push(Series::new(format!("{} run -d", docker.name))),
         Err(why) => println!("  docker: not measured here ({why}); known result: {DOCKER_MS} ms"),
@@ -53,11 +46,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 }
 
 fn covey(node: &Node, name: &str) -> Result<Duration> {
-    let text = format!(
-        "name = \"{name}\"\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\nports = [\"http\"]\n\
-         command = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n"
-    );
-    let file = node.job_file(name, &text)?.display().to_string();
+    let file = node.job_file(name, &server_job(name, None))?.display().to_string();
     let took = timed(&mut node.covey(&["run", &file, "--wait"]))?;
     node.stop(name)?;
     Ok(took)

@@ -7,14 +7,14 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::unistd::Pid;
-use test_vms::lab::{self, Lab, Result};
-use test_vms::{Error, node};
+use test_vms::lab::Lab;
+use test_vms::wait::within;
+use test_vms::{Error, Result, node};
 
 use crate::{cell, peers};
 
@@ -42,10 +42,10 @@ pub(crate) fn supervise() -> Option<ExitCode> {
 fn run_child() -> Result<ExitCode> {
     let signals: SigSet =
         [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().collect();
-    signals.thread_block().map_err(|why| failed("block signals", why))?;
+    signals.thread_block().map_err(Error::context("block signals"))?;
     let scratch = tempfile::Builder::new().prefix("covey-bench-").tempdir();
-    let scratch = scratch.map_err(|why| failed("create a temporary directory", why))?;
-    let own = env::current_exe().map_err(|why| failed("find this program", why))?;
+    let scratch = scratch.map_err(Error::context("create a temporary directory"))?;
+    let own = env::current_exe().map_err(Error::context("find this program"))?;
     // All temporary files are in one directory. The process group keeps Ctrl-C away from the child.
     let mut runs = Command::new(own)
         .args(env::args_os().skip(1))
@@ -54,12 +54,12 @@ fn run_child() -> Result<ExitCode> {
         .stdin(Stdio::null())
         .process_group(0)
         .spawn()
-        .map_err(|why| failed("run the benchmarks", why))?;
+        .map_err(Error::context("run the benchmarks"))?;
     let group = Pid::from_raw(runs.id().cast_signed());
     let received = loop {
-        match signals.wait().map_err(|why| failed("wait for signals", why))? {
+        match signals.wait().map_err(Error::context("wait for signals"))? {
             Signal::SIGCHLD => {
-                if runs.try_wait().map_err(|why| failed("wait for the benchmarks", why))?.is_some() {
+                if runs.try_wait().map_err(Error::context("wait for the benchmarks"))?.is_some() {
                     break None;
                 }
             }
@@ -70,9 +70,9 @@ fn run_child() -> Result<ExitCode> {
         eprintln!("\n{signal}: stopping the benchmarks and cleaning up");
     }
     end_group(group);
-    let status = runs.wait().map_err(|why| failed("wait for the benchmarks", why))?;
+    let status = runs.wait().map_err(Error::context("wait for the benchmarks"))?;
     remove_leftovers(group, scratch.path())?;
-    scratch.close().map_err(|why| failed("remove the benchmarks' directory", why))?;
+    scratch.close().map_err(Error::context("remove the benchmarks' directory"))?;
     let code = received.map(|signal| 128 + signal as i32).or(status.code()).unwrap_or(1);
     Ok(u8::try_from(code).unwrap_or(1).into())
 }
@@ -80,10 +80,7 @@ fn run_child() -> Result<ExitCode> {
 /// Ends all processes of the group. Containers and labs are not in it.
 fn end_group(group: Pid) {
     let _ = killpg(group, Signal::SIGTERM);
-    let until = Instant::now() + STOP_TIMEOUT;
-    while is_alive(group) && Instant::now() < until {
-        sleep(POLL_INTERVAL);
-    }
+    within(STOP_TIMEOUT, POLL_INTERVAL, || !is_alive(group));
     let _ = killpg(group, Signal::SIGKILL);
 }
 
@@ -105,7 +102,7 @@ fn remove_leftovers(group: Pid, scratch: &Path) -> Result<()> {
     for kind in [cell::LAB_PREFIX, peers::LAB_PREFIX] {
         match Lab::down(&format!("{kind}-{group}")) {
             // Without root no lab could be created, which has been reported.
-            Ok(_) | Err(lab::Error::NotRoot) => {}
+            Ok(_) | Err(Error::NotRoot) => {}
             Err(why) => return Err(why),
         }
     }
@@ -118,8 +115,4 @@ fn remove_leftovers(group: Pid, scratch: &Path) -> Result<()> {
     }
     peers::remove_cgroups();
     Ok(())
-}
-
-fn failed(what: &str, why: impl std::fmt::Display) -> lab::Error {
-    Error::Missing(format!("cannot {what}: {why}")).into()
 }

@@ -6,15 +6,15 @@ mod gate;
 mod limit;
 
 use std::process::Stdio;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::Result;
-use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad};
+use test_vms::steady_load::Outcome;
+use test_vms::threads::in_parallel;
+use test_vms::{Error, Result};
 
 use crate::cell::Cell;
-use crate::names::{address, network_of};
+use crate::names::{address, steady_load};
 use crate::report::{millis, show_check};
 
 const JOBS: usize = 10;
@@ -88,23 +88,15 @@ fn releases(cell: &Cell, count: usize) -> Result<bool> {
     }
     // Only a version that was watched can be gone back to.
     sleep(Duration::from_secs(12));
-    let inside = Some(network_of(cell, "h1")?);
     let servers = (0..JOBS).map(|job| address(cell, &name(job))).collect::<Result<Vec<_>>>()?;
     let per_second = REQUESTS_PER_SECOND * JOBS as u32;
-    let load = SteadyLoad::start(&Load { inside, servers, per_second, connections: Connections::New });
+    let load = steady_load(cell, "h1", &servers, per_second)?;
     let begun = Instant::now();
-    let results: Vec<Result<()>> = scope(|scope| {
-        let update = |job: usize| {
-            let name = name(job);
-            scope.spawn(move || (1..=count).try_for_each(|number| update(cell, &name, job, number)))
-        };
-        let running: Vec<_> = (0..JOBS).map(update).collect();
-        let panicked = |_| Err(Error::Missing("an updating thread panicked".to_owned()).into());
-        running.into_iter().map(|one| one.join().unwrap_or_else(panicked)).collect()
-    });
+    let updated: Result<()> =
+        in_parallel(0..JOBS, |job| (1..=count).try_for_each(|number| update(cell, &name(job), job, number)));
     let load = load.stop();
     println!("  {count} updates of each of {JOBS} jobs with {TASKS} tasks in {:.0?}:", begun.elapsed());
-    results.into_iter().collect::<Result<()>>()?;
+    updated?;
     let met = show_lost(&load, per_second);
     for job in 0..JOBS {
         cell.stop("h1", &name(job))?;
@@ -118,7 +110,7 @@ fn update(cell: &Cell, name: &str, job: usize, number: usize) -> Result<()> {
     let file = file(cell, name, number, version, "")?;
     let mut covey = cell.exec("h1", "covey")?;
     covey.args(["run", &file, "--wait", "--timeout", "5m"]).stdin(Stdio::null());
-    let output = covey.output().map_err(|why| Error::Missing(format!("cannot run covey: {why}")))?;
+    let output = covey.output().map_err(Error::context("run covey"))?;
     let text = String::from_utf8_lossy(&output.stderr);
     let expected = match version {
         Version::Good => output.status.success(),
@@ -126,7 +118,7 @@ fn update(cell: &Cell, name: &str, job: usize, number: usize) -> Result<()> {
     };
     match expected {
         true => Ok(()),
-        false => Err(Error::Missing(format!("{name}, version {number} ({version:?}): {text}")).into()),
+        false => Err(Error::Missing(format!("{name}, version {number} ({version:?}): {text}"))),
     }
 }
 

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use test_vms::Result;
 use test_vms::node::{Node, NodeOptions};
-use test_vms::{Error, Result};
+use test_vms::threads::joined;
 
-use crate::http_load::{HttpRequest, LoadResult, poisson_varying};
+use crate::http_load::{LoadResult, poisson};
 use crate::paired_samples::correlation;
 use crate::random::Random;
 use crate::report::{show_at_least, show_at_most, show_check};
-use crate::service::{Service, address, job, restarts, running_tasks, with_overcommit, without_overcommit};
+use crate::service::{Service, burn, job, restarts, running_tasks, with_overcommit, without_overcommit};
 use crate::{affinity, band};
 
 const PERIOD: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ fn capacity_for_all(count: usize) -> Result<bool> {
     days.burn(&mut BTreeSet::new())?;
     let beside = days.run_periods(count, || Ok(()))?;
     println!("  the service's p99: {:.2} ms alone, {:.2} ms beside batch tasks", alone.p99(), beside.p99());
-    Ok(show_at_most("CPU of batch and service", beside.correlation(), MAX_CORRELATION, "correlation")
+    Ok(show_at_most("CPU of batch and service", correlation(&beside.cpu), MAX_CORRELATION, "correlation")
         & show_at_least("batch, of the remaining CPU", beside.cpu_percent(), MIN_CPU_PERCENT, "%")
         & show_at_most("the service's p99 / alone", beside.p99() / alone.p99(), MAX_P99_RATIO, "×")
         & days.show_service_health(&beside)?)
@@ -64,7 +64,7 @@ fn capacity_for_service(count: usize) -> Result<bool> {
     days.run_periods(WARM_UP_PERIODS, &mut newcomers)?;
     let beside = days.run_periods(count, &mut newcomers)?;
     println!("  {} of {TASKS} batch tasks run", running_tasks(&days.node, "burn")?.len());
-    Ok(show_at_most("CPU of batch and service", beside.correlation(), MAX_CORRELATION, "correlation")
+    Ok(show_at_most("CPU of batch and service", correlation(&beside.cpu), MAX_CORRELATION, "correlation")
         & days.show_service_health(&beside)?)
 }
 
@@ -83,7 +83,6 @@ struct PeriodResults {
 impl ServiceNode {
     fn begin(plan: NodeOptions) -> Result<Self> {
         let node = Node::start_with(plan)?;
-        affinity::pin_agent(&node)?;
         let service = Service::start(&node, "64MiB")?;
         Ok(Self { node, service })
     }
@@ -106,19 +105,15 @@ impl ServiceNode {
         mut now_and_then: impl FnMut() -> Result<()>,
     ) -> Result<PeriodResults> {
         now_and_then()?;
-        let (length, request) = (PERIOD * days as u32, self.service.request().clone());
+        let (length, request) = (PERIOD * days as u32, self.service.request.clone());
         let most = self.service.rate_for_share(LOAD_RANGE[1]);
         let rate = |at: Duration| most * load(at) / LOAD_RANGE[1];
         thread::scope(|scope| {
-            let users = scope.spawn(move || poisson_varying(&request, rate, length, &mut Random(0x5eed)));
+            let users = scope.spawn(move || poisson(&request, rate, length, &mut Random(0x5eed)));
             let (begun, mut cpu) = (Instant::now(), Vec::new());
             let mut before = self.cpu()?;
-            for number in 1.. {
-                let due = SAMPLE_INTERVAL * number;
-                if due > length {
-                    break;
-                }
-                sleep(due.saturating_sub(begun.elapsed()));
+            for number in (1..).take_while(|number| SAMPLE_INTERVAL * *number <= length) {
+                sleep((SAMPLE_INTERVAL * number).saturating_sub(begun.elapsed()));
                 let after = self.cpu()?;
                 let took = (after.0 - before.0).as_secs_f64();
                 cpu.push([0, 1].map(|of| (after.1[of] - before.1[of]).as_secs_f64() / took));
@@ -127,8 +122,7 @@ impl ServiceNode {
                     now_and_then()?;
                 }
             }
-            let answered =
-                users.join().unwrap_or_else(|_| Err(Error::Missing("the users panicked".to_owned())))?;
+            let answered = joined(users.join())?;
             Ok(PeriodResults { answered, cpu })
         })
     }
@@ -159,10 +153,6 @@ impl PeriodResults {
         self.answered.p99().as_secs_f64() * 1e3
     }
 
-    fn correlation(&self) -> f64 {
-        correlation(&self.cpu)
-    }
-
     /// CPU time of the batch tasks, in percent of what the service left.
     fn cpu_percent(&self) -> f64 {
         let left: f64 = self.cpu.iter().map(|[service, _]| 1.0 - service).sum();
@@ -178,8 +168,4 @@ fn load(at: Duration) -> f64 {
 
 fn work() -> String {
     job("burn", "batch", TASKS, "100m", "16MiB")
-}
-
-fn burn(task: &Value) -> Result<()> {
-    HttpRequest { at: address(task)?, path: "/burn?cpu=1&seconds=86400".to_owned() }.send_once()
 }

@@ -1,6 +1,7 @@
 //! The first process (PID 1) of a virtual machine: mounts file systems, creates cgroups and sets up the network, as
 //! systemd would. Then it reaps orphaned processes while a child serves the lab's requests.
 
+use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs;
 use std::io::{self, Write};
@@ -58,17 +59,11 @@ pub fn init(host: &Path) -> ExitCode {
         eprintln!("covey-lab: `guest` only works as the first process of a virtual machine");
         return ExitCode::from(2);
     }
-    match prepare(host).and_then(|settings| run(&settings)) {
-        Ok(never) => match never {},
-        Err(why) => {
-            // The console log is shown by the lab.
-            println!("covey-lab: cannot start the guest: {why}");
-            power_off()
-        }
-    }
+    let Err(why) = prepare(host).and_then(|settings| run(&settings));
+    // The console log is shown by the lab.
+    println!("covey-lab: cannot start the guest: {why}");
+    power_off()
 }
-
-enum Never {}
 
 /// systemd has set up all but the network.
 fn serve_under_systemd(host: &Path) -> io::Result<()> {
@@ -125,7 +120,7 @@ fn mark_delegated(cgroup: &str) -> io::Result<()> {
 }
 
 /// Runs the server in a child process; this process only reaps orphans.
-fn run(settings: &Settings) -> io::Result<Never> {
+fn run(settings: &Settings) -> io::Result<Infallible> {
     // SAFETY: this process has one thread.
     match unsafe { fork() }? {
         ForkResult::Child => {

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -19,7 +19,8 @@ use nix::unistd::{Pid, setsid, write};
 
 use super::init::{AGENT_CGROUP, EXEC_CGROUP};
 use super::terminal;
-use super::wire::{self, FrameKind, Process, Request, Response};
+use super::wire::{self, FrameKind, Request, Response};
+use crate::process::log_to;
 
 /// How often to check whether the command has ended, in milliseconds.
 const POLL_INTERVAL_MS: u16 = 100;
@@ -86,12 +87,7 @@ fn build_command(argv: &[OsString], env: Vec<(OsString, OsString)>, cgroup: &str
 
 fn start_agent(argv: &[OsString], env: Vec<(OsString, OsString)>, log: &Path) -> Result<(), String> {
     let mut command = build_command(argv, env, AGENT_CGROUP)?;
-    let open = || -> io::Result<(File, File)> {
-        let file = File::options().create(true).append(true).open(log)?;
-        Ok((file.try_clone()?, file))
-    };
-    let (stdout, stderr) = open().map_err(|why| format!("{}: {why}", log.display()))?;
-    let spawned = command.current_dir("/").stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn();
+    let spawned = log_to(command.current_dir("/"), log)?.spawn();
     let mut child = spawned.map_err(|why| why.to_string())?;
     thread::spawn(move || child.wait());
     Ok(())
@@ -113,15 +109,9 @@ impl Running {
             let ((theirs_in, stdin), (stdout, theirs_out), (stderr, theirs_err)) =
                 (pipe()?, pipe()?, pipe()?);
             let child = command.stdin(theirs_in).stdout(theirs_out).stderr(theirs_err).spawn()?;
-            let file = |end: OwnedFd| File::from(end);
-            let stderr = Some(file(stderr.into()));
-            return Ok(Self {
-                child,
-                stdin: file(stdin.into()),
-                stdout: file(stdout.into()),
-                stderr,
-                is_terminal: false,
-            });
+            let [stdin, stdout, stderr] =
+                [OwnedFd::from(stdin), stdout.into(), stderr.into()].map(File::from);
+            return Ok(Self { child, stdin, stdout, stderr: Some(stderr), is_terminal: false });
         };
         let (ours, theirs) = terminal::open(size)?;
         command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs);
@@ -200,13 +190,11 @@ fn forward_output(
 }
 
 /// All processes except kernel threads.
-fn processes() -> Vec<Process> {
+fn processes() -> Vec<(i32, Vec<u8>)> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut found: Vec<Process> = pids
-        .filter_map(|pid: i32| Some(Process { pid, line: fs::read(format!("/proc/{pid}/cmdline")).ok()? }))
-        .filter(|process| !process.line.is_empty())
-        .collect();
-    found.sort_by_key(|process| process.pid);
+    let lines = pids.filter_map(|pid: i32| Some((pid, fs::read(format!("/proc/{pid}/cmdline")).ok()?)));
+    let mut found: Vec<_> = lines.filter(|(_, line)| !line.is_empty()).collect();
+    found.sort();
     found
 }

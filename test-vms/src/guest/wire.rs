@@ -57,17 +57,8 @@ pub(crate) enum Response {
         /// The signal, if the command was killed.
         signal: Option<i32>,
     },
-    /// The list of processes.
-    Processes(Vec<Process>),
-}
-
-/// One process of a guest.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Process {
-    /// The PID in the guest.
-    pub(crate) pid: i32,
-    /// The contents of `/proc/PID/cmdline`.
-    pub(crate) line: Vec<u8>,
+    /// The PID of each process in the guest, and the contents of its `/proc/PID/cmdline`.
+    Processes(Vec<(i32, Vec<u8>)>),
 }
 
 /// The kind of a frame.

@@ -1,7 +1,7 @@
 //! The agent of a host. It runs as if a service manager had started it. Every operation finds its process by the
 //! command line, so a reused PID cannot be mistaken for it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::thread::sleep;
@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::host::RunningHost;
+use super::host::{AGENT_CGROUP, RunningHost};
 use super::namespaces::spawn_detached;
-use super::{Error, Result, emulator, wait};
+use super::{Error, Result, emulator};
 use crate::error::{output_of, tail};
+use crate::process::log_to;
+use crate::wait;
 
 /// The agent's socket on every host; each host has its own `/run`.
 pub(super) const SOCKET: &str = "/run/covey/agent.sock";
@@ -28,7 +30,7 @@ impl RunningHost {
         if self.agent_pid().is_some() {
             return Err(Error::AgentRuns(self.name.clone()));
         }
-        let mut agent = self.agent_command(&self.covey())?;
+        let mut agent = self.command_in(&self.covey().to_string_lossy(), Some(AGENT_CGROUP))?;
         agent.args(["agent", "--data"]).arg(self.data()).args(["--name", &self.name, "--socket", SOCKET]);
         agent.args(args);
         // Lines of `NAME=value`, as in the `EnvironmentFile` of a unit.
@@ -37,16 +39,11 @@ impl RunningHost {
         if self.is_vm {
             return self.start_agent_in_guest(&self.covey(), &agent);
         }
-        let path = self.agent_log();
-        let log = File::options().create(true).append(true).open(&path);
-        let log = log.map_err(crate::Error::file("open", &path))?;
-        let also = log.try_clone().map_err(crate::Error::file("open", &path))?;
-        agent.stdin(Stdio::null()).stdout(log).stderr(also);
-        spawn_detached(&mut agent)
+        spawn_detached(log_to(&mut agent, &self.agent_log())?)
             .map_err(Error::context(format!("start the agent on host `{}`", self.name)))?;
         // For a moment in execve(2) a process has no command line, and the agent would seem to have ended.
         let what = format!("the agent on `{}` is executed", self.name);
-        wait::until(what, wait::KERNEL_TIMEOUT, wait::KERNEL_POLL_INTERVAL, || {
+        wait::for_kernel(what, || {
             let executing = self.command_lines()?.into_iter().find(|(_, line)| line.is_empty());
             Ok(match executing.filter(|_| self.agent_pid().is_none()) {
                 Some((pid, _)) => Err(format!("process {pid} has no command line")),
@@ -61,10 +58,8 @@ impl RunningHost {
         let what = format!("the agent on `{}` answers", self.name);
         if self.is_vm {
             return wait::until(what, emulator::READY_TIMEOUT, emulator::POLL_INTERVAL, || {
-                match self.agent_pid() {
-                    Some(_) => self.probe_guest_socket(SOCKET),
-                    None => Err(self.agent_ended_error()),
-                }
+                self.agent_pid().ok_or_else(|| self.agent_ended_error())?;
+                self.probe_guest_socket(SOCKET)
             });
         }
         wait::until(what, READY_TIMEOUT, wait::KERNEL_POLL_INTERVAL, || {
@@ -130,11 +125,8 @@ impl RunningHost {
         } else {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
-        wait::until(
-            format!("the agent on `{}` ends", self.name),
-            wait::KERNEL_TIMEOUT,
-            wait::KERNEL_POLL_INTERVAL,
-            || Ok(if self.agent_pid().is_none() { Ok(()) } else { Err(format!("process {pid} still runs")) }),
-        )
+        wait::for_kernel(format!("the agent on `{}` ends", self.name), || {
+            Ok(if self.agent_pid().is_none() { Ok(()) } else { Err(format!("process {pid} still runs")) })
+        })
     }
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::Limits;
+use crate::{Error, Result};
 
 /// The configuration of a new lab.
 #[derive(Clone, Debug)]
@@ -63,13 +64,13 @@ fn find_covey_lab(covey: &Path) -> PathBuf {
 ///
 /// # Errors
 /// When the binary does not exist.
-pub fn find_covey(given: Option<&Path>) -> crate::Result<PathBuf> {
+pub fn find_covey(given: Option<&Path>) -> Result<PathBuf> {
     let beside = || Some(std::env::current_exe().ok()?.parent()?.join("covey"));
     let path =
         given.map(Path::to_path_buf).or_else(|| std::env::var_os("COVEY").map(PathBuf::from)).or_else(beside);
     let path = path.unwrap_or_else(|| PathBuf::from("covey"));
     path.canonicalize().map_err(|why| {
-        crate::Error::Missing(format!(
+        Error::Missing(format!(
             "there is no covey binary at {}: {why}; build it with `make build`, or set --binary or COVEY",
             path.display()
         ))

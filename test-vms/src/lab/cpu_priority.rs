@@ -26,46 +26,39 @@ impl Lab {
     /// # Errors
     /// When a host is powered off or has no node, or this machine has no cgroup v1 CPU hierarchy.
     pub fn production_first(&self) -> Result<()> {
-        let cpu = self.cgroups()?.cpu_only_hierarchy().map_err(priority_error())?;
+        self.share_spare_cgroups().map_err(Error::context("set the CPU priority of all hosts"))
+    }
+
+    fn share_spare_cgroups(&self) -> Result<()> {
+        let cpu = self.cgroups()?.cpu_only_hierarchy()?;
         let all = cpu.join(SPARE);
-        fs::create_dir_all(&all).map_err(crate::Error::file("create", &all)).map_err(priority_error())?;
-        write(&all.join(PRIORITY_FILES[0]), "1").map_err(priority_error())?;
+        fs::create_dir_all(&all).map_err(Error::file("create", &all))?;
+        write(&all.join(PRIORITY_FILES[0]), "1")?;
         let state = self.state()?;
         self.hosts()?.iter().try_for_each(|name| {
-            let mut mount = self
-                .running_host(&state, name)?
-                .namespaces
-                .command("mount", None)
-                .map_err(priority_error())?;
-            let (own, shared) = (spare_cgroup(&cpu.join(name)).map_err(priority_error())?, all.join(name));
-            let moved = mirror(&own, &shared);
-            let moved = moved.and_then(|()| output_of(mount.arg("--bind").args([&shared, &own])));
-            moved.map(drop).map_err(priority_error())
+            let mut mount = self.running_host(&state, name)?.namespaces.command("mount", None)?;
+            let (own, shared) = (spare_cgroup(&cpu.join(name))?, all.join(name));
+            mirror(&own, &shared)?;
+            output_of(mount.arg("--bind").args([&shared, &own])).map(drop)
         })
     }
 }
 
-fn priority_error() -> impl FnOnce(crate::Error) -> Error {
-    Error::context("set the CPU priority of all hosts")
-}
-
 /// The `spare` cgroup of the node on a host.
-fn spare_cgroup(host: &Path) -> crate::Result<PathBuf> {
+fn spare_cgroup(host: &Path) -> Result<PathBuf> {
     let agent = host.join(host::AGENT_CGROUP);
-    let entries = fs::read_dir(&agent).map_err(crate::Error::file("read", &agent))?.flatten();
+    let entries = fs::read_dir(&agent).map_err(Error::file("read", &agent))?.flatten();
     let mut trees = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(NODE_PREFIX));
     let tree = trees.next().map(|tree| tree.path().join(SPARE)).filter(|spare| spare.is_dir());
-    tree.ok_or_else(|| {
-        crate::Error::Missing(format!("there is no cgroup tree of a node in {}", agent.display()))
-    })
+    tree.ok_or_else(|| Error::Missing(format!("there is no cgroup tree of a node in {}", agent.display())))
 }
 
 /// Creates the same cgroups with the same priorities in another directory.
-fn mirror(from: &Path, to: &Path) -> crate::Result<()> {
+fn mirror(from: &Path, to: &Path) -> Result<()> {
     for (from, to) in BANDS.map(|band| (from.join(band), to.join(band))) {
-        fs::create_dir_all(&to).map_err(crate::Error::file("create", &to))?;
+        fs::create_dir_all(&to).map_err(Error::file("create", &to))?;
         for file in PRIORITY_FILES {
-            let rank = fs::read_to_string(from.join(file)).map_err(crate::Error::file("read", &from))?;
+            let rank = fs::read_to_string(from.join(file)).map_err(Error::file("read", &from))?;
             if rank.trim() != "0" {
                 write(&to.join(file), rank.trim())?;
                 break;
@@ -75,8 +68,8 @@ fn mirror(from: &Path, to: &Path) -> crate::Result<()> {
     Ok(())
 }
 
-fn write(file: &Path, text: &str) -> crate::Result<()> {
-    fs::write(file, text).map_err(crate::Error::file("write", file))
+fn write(file: &Path, text: &str) -> Result<()> {
+    fs::write(file, text).map_err(Error::file("write", file))
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 //! in the host's cgroup and network namespace. So power off, limits and network faults work as for other hosts.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
@@ -16,11 +16,13 @@ use nix::sys::resource::{Resource, getrlimit};
 use super::host::RunningHost;
 use super::namespaces::spawn_detached;
 use super::state::{Files, Host, Limits};
-use super::{Error, Result, network, wait};
+use super::{Error, Result, network};
 use crate::error::{output_of, tail};
-use crate::guest::{self, Process, Request, Response};
-use crate::vm::assets::{VIRTIOFSD, VmAssets};
+use crate::guest::{self, Request, Response};
+use crate::process::log_to;
+use crate::vm::assets::{VIRTIOFSD, VmAssets, drive};
 use crate::vm::disk;
+use crate::wait;
 
 /// The guest's kernel is told that its time stamp counter runs at 10 GHz. It runs at that of this machine, so the guest's clocks
 /// are three to five times slow (time dilation; Gupta et al., NSDI 2006). Otherwise emulated voters that share two cores miss
@@ -97,9 +99,9 @@ exec /bin/busybox switch_root /root "$COVEY_HOST/lab" guest "$COVEY_HOST"
 
 /// Downloads the emulator and the kernel, and writes the initramfs of the lab's virtual machines, unless they exist.
 pub(super) fn prepare_initramfs(files: &Files, covey_lab: &Path, progress: fn(&str)) -> Result<()> {
-    let prepared = || -> crate::Result<()> {
+    let prepared = || -> Result<()> {
         if !covey_lab.is_file() {
-            return Err(crate::Error::Missing(format!(
+            return Err(Error::Missing(format!(
                 "there is no covey-lab binary at {}; virtual machines run it as their first process; build it with `make build`",
                 covey_lab.display()
             )));
@@ -111,7 +113,7 @@ pub(super) fn prepare_initramfs(files: &Files, covey_lab: &Path, progress: fn(&s
         let (to, new) = (files.initramfs(), files.initramfs().with_extension("new"));
         if !to.exists() {
             disk::initramfs(&assets, &MODULES, INIT, &new)?;
-            fs::rename(&new, &to).map_err(crate::Error::file("create", &to))?;
+            fs::rename(&new, &to).map_err(Error::file("create", &to))?;
         }
         Ok(())
     };
@@ -119,7 +121,7 @@ pub(super) fn prepare_initramfs(files: &Files, covey_lab: &Path, progress: fn(&s
 }
 
 /// Formats the disk of a virtual machine: with a journal, because the machine can lose power, and with project quotas.
-pub(super) fn format_disk(path: &Path) -> crate::Result<()> {
+pub(super) fn format_disk(path: &Path) -> Result<()> {
     let mut mke2fs = Command::new("mke2fs");
     mke2fs.args(["-q", "-F", "-t", "ext4", "-m", "0", "-O", "quota,project"]);
     mke2fs.args(["-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,quotatype=prjquota"]);
@@ -135,7 +137,7 @@ impl RunningHost {
         limits: Limits,
         covey_lab: &Path,
     ) -> Result<()> {
-        let emulate = || -> crate::Result<()> {
+        let emulate = || -> Result<()> {
             let settings = guest::Settings {
                 name: self.name.clone(),
                 addr: host.addr,
@@ -143,12 +145,12 @@ impl RunningHost {
                 names: files.hosts_file(),
             };
             let path = self.dir.join(guest::SETTINGS_FILE);
-            let text = serde_json::to_vec(&settings)
-                .map_err(|why| crate::Error::file("write", &path)(why.into()))?;
-            fs::write(&path, text).map_err(crate::Error::file("write", &path))?;
+            let text =
+                serde_json::to_vec(&settings).map_err(|why| Error::file("write", &path)(why.into()))?;
+            fs::write(&path, text).map_err(Error::file("write", &path))?;
             let link = self.dir.join("lab");
             let _ = fs::remove_file(&link);
-            std::os::unix::fs::symlink(covey_lab, &link).map_err(crate::Error::file("create", &link))?;
+            std::os::unix::fs::symlink(covey_lab, &link).map_err(Error::file("create", &link))?;
 
             let assets = VmAssets::get()?;
             let socket = self.dir.join("files.sock");
@@ -160,14 +162,13 @@ impl RunningHost {
     }
 
     /// Starts virtiofsd, which shares this machine's root directory with the guest.
-    fn start_virtiofsd(&self, assets: &VmAssets, socket: &Path) -> crate::Result<()> {
+    fn start_virtiofsd(&self, assets: &VmAssets, socket: &Path) -> Result<()> {
         let _ = fs::remove_file(socket);
         // The socket listens before virtiofsd starts, so the emulator can connect at once.
-        let listener =
-            OwnedFd::from(UnixListener::bind(socket).map_err(crate::Error::file("listen on", socket))?);
+        let listener = OwnedFd::from(UnixListener::bind(socket).map_err(Error::file("listen on", socket))?);
         let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)
-            .map_err(|why| crate::Error::file("read the limits of", "this process")(why.into()))?;
-        let mut virtiofsd = self.emulator_command(assets.program(VIRTIOFSD))?;
+            .map_err(|why| Error::file("read the limits of", "this process")(why.into()))?;
+        let mut virtiofsd = self.emulator_command(assets.unpacked.command(VIRTIOFSD))?;
         virtiofsd
             .arg(format!("--fd={}", listener.as_raw_fd()))
             // virtiofsd keeps a descriptor open for each file that the guest has cached.
@@ -181,46 +182,24 @@ impl RunningHost {
             let fd = listener.as_raw_fd();
             virtiofsd.pre_exec(move || Ok(fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty())).map(drop)?));
         }
-        self.spawn_logged(virtiofsd, "files.log")
+        spawn_detached(log_to(&mut virtiofsd, &self.dir.join("files.log"))?)
     }
 
-    fn start_emulator(
-        &self,
-        assets: &VmAssets,
-        files: &Files,
-        limits: Limits,
-        socket: &Path,
-    ) -> crate::Result<()> {
+    fn start_emulator(&self, assets: &VmAssets, files: &Files, limits: Limits, socket: &Path) -> Result<()> {
         let (cpus, memory) = (limits.cpu_milli.div_ceil(1000).max(1), limits.memory_bytes >> 20);
         let [.., a, b] = super::state::number(&self.name).unwrap_or_default().to_be_bytes();
         let card = |id: &str, tap: &str, mac: String| {
             // Without a boot ROM, because the machine never boots from the network.
             let card = format!("virtio-net-pci,netdev={id},mac={mac},romfile=");
-            [
-                "-netdev".to_owned(),
-                format!("tap,id={id},ifname={tap},script=no,downscript=no"),
-                "-device".to_owned(),
-                card,
-            ]
+            let tap = format!("tap,id={id},ifname={tap},script=no,downscript=no");
+            ["-netdev".to_owned(), tap, "-device".to_owned(), card]
         };
-        let mut qemu = self.emulator_command(assets.qemu())?;
+        let mut qemu = self.emulator_command(assets.qemu(&files.initramfs()))?;
         qemu.args(["-name", &format!("covey-lab-{}", self.name)])
             // With one thread for each emulated CPU the guest sometimes hangs.
-            .args([
-                "-M",
-                "pc,memory-backend=memory",
-                "-accel",
-                "tcg,thread=single,tb-size=256",
-                "-cpu",
-                "max",
-            ])
+            .args(["-M", "pc,memory-backend=memory", "-accel", "tcg,thread=single,tb-size=256"])
             .args(["-smp", &cpus.to_string(), "-m", &format!("{memory}M")])
             .args(["-object", &format!("memory-backend-memfd,id=memory,size={memory}M,share=on")])
-            .args(["-nodefaults", "-no-user-config", "-display", "none", "-vga", "none", "-no-reboot"])
-            .arg("-kernel")
-            .arg(&assets.kernel)
-            .arg("-initrd")
-            .arg(files.initramfs())
             .arg("-append")
             .arg(format!(
                 "console=ttyS0 quiet panic=-1 tsc=reliable tsc_early_khz={CLAIMED_TSC_KHZ} random.trust_cpu=on mitigations=off {}={}",
@@ -229,10 +208,7 @@ impl RunningHost {
             ))
             // `cache=unsafe`: what the guest has written is in the file at once, and what it has not written is lost on
             // power off, as it should be. Flushing would only protect against a power loss of this machine.
-            .args([
-                "-drive",
-                &format!("file={},format=raw,if=virtio,cache=unsafe", self.dir.join("disk").display()),
-            ])
+            .args(drive(&self.dir.join("disk")))
             .args(["-chardev", &format!("socket,id=files,path={}", socket.display())])
             .args(["-device", &format!("vhost-user-fs-pci,chardev=files,tag={VIRTIOFS_TAG},queue-size=1024")])
             .args(card("lab", network::GUEST_TAP, network::mac(a, b)))
@@ -243,28 +219,15 @@ impl RunningHost {
             ))
             .args(["-chardev", &format!("file,id=console,path={},append=on", self.console().display())])
             .args(["-serial", "chardev:console"]);
-        self.spawn_logged(qemu, "emulator.log")
+        spawn_detached(log_to(&mut qemu, &self.dir.join("emulator.log"))?)
     }
 
     /// The same command, run in the emulator's namespaces and cgroup.
-    fn emulator_command(&self, like: Command) -> crate::Result<Command> {
+    fn emulator_command(&self, like: Command) -> Result<Command> {
         let mut command = self.namespaces.command(like.get_program(), Some(EMULATOR_CGROUP))?;
         command.args(like.get_args()).current_dir("/");
-        for (name, value) in like.get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
+        command.envs(like.get_envs().filter_map(|(name, value)| Some((name, value?))));
         Ok(command)
-    }
-
-    fn spawn_logged(&self, mut command: Command, log: &str) -> crate::Result<()> {
-        let log = self.dir.join(log);
-        let open =
-            || File::options().create(true).append(true).open(&log).map_err(crate::Error::file("open", &log));
-        command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
-        spawn_detached(&mut command)
     }
 
     fn console(&self) -> PathBuf {
@@ -288,24 +251,19 @@ impl RunningHost {
         let read = |name: &str| fs::read_to_string(self.dir.join(name)).unwrap_or_default();
         let console =
             ["files.log", "emulator.log", "console.log"].map(|name| tail(&read(name), LOG_LINES)).join("\n");
-        Error::context(format!("power host `{}` on", self.name))(crate::Error::Stopped { console })
+        Error::context(format!("power host `{}` on", self.name))(Error::Stopped { console })
     }
 
     /// Sends a request to the guest, through the host's network namespace.
     pub(super) fn call_guest(&self, request: &Request) -> Result<Response> {
-        let answer = self.namespaces.run_in_network(|| guest::call(request));
-        let answer = answer.and_then(|answer| {
-            answer.map_err(crate::Error::file("send a request to the guest in", &self.dir))
-        });
-        answer.map_err(Error::context(format!("reach host `{}`", self.name)))
+        let call = || guest::call(request).map_err(Error::file("send a request to the guest in", &self.dir));
+        self.namespaces.run_in_network(call).map_err(Error::context(format!("reach host `{}`", self.name)))
     }
 
     /// All processes of the guest that have a command line.
     pub(super) fn guest_processes(&self) -> Result<Vec<(i32, Vec<u8>)>> {
         match self.call_guest(&Request::Processes)? {
-            Response::Processes(found) => {
-                Ok(found.into_iter().map(|Process { pid, line }| (pid, line)).collect())
-            }
+            Response::Processes(found) => Ok(found),
             other => Err(self.unexpected_response(&other)),
         }
     }
@@ -323,7 +281,7 @@ impl RunningHost {
     }
 
     /// Tries to connect to a Unix socket of the guest; returns the reason if that fails.
-    pub(super) fn probe_guest_socket(&self, socket: &str) -> Result<std::result::Result<(), String>> {
+    pub(super) fn probe_guest_socket(&self, socket: &str) -> Result<wait::Polled> {
         match self.call_guest(&Request::Connects { socket: socket.into() })? {
             Response::Yes => Ok(Ok(())),
             Response::No(why) => Ok(Err(why)),
@@ -336,6 +294,6 @@ impl RunningHost {
             Response::No(why) => why.clone(),
             other => format!("unexpected answer {other:?}"),
         };
-        Error::context(format!("execute the request on host `{}`", self.name))(crate::Error::Missing(why))
+        Error::context(format!("execute the request on host `{}`", self.name))(why)
     }
 }

@@ -88,7 +88,7 @@ impl Lab {
     fn on_disk(&self, host: &str, script: &str) -> Result<()> {
         let mut shell = self.exec(host, "sh")?;
         shell.args(["-c", &format!("cd \"$0\" || exit; {script}")]).arg(self.dir(host).join("data"));
-        Ok(output_of(&mut shell).map(drop)?)
+        output_of(&mut shell).map(drop)
     }
 
     fn change_faults<'a>(

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{Error, Lab, LabConfig, Result, wait};
+use super::{Error, Lab, LabConfig, Result, no_json};
+use crate::wait;
 
 /// The UDP port of all agents.
 const PORT: u16 = 7411;
@@ -91,16 +92,8 @@ impl Lab {
         self.create_host(host, is_vm)?;
         let token = self.create_token(&through, 1)?;
         self.start_and_join(host, &through, &token)?;
-        let what = format!("host `{host}` joins");
-        wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || {
-            let nodes = self.nodes(host);
-            let there =
-                |nodes: &[Value]| nodes.iter().any(|node| node["name"] == host && node["state"] == "alive");
-            Ok(match nodes {
-                Ok(nodes) if there(&nodes) => Ok(()),
-                Ok(nodes) => Err(summary(&nodes)),
-                Err(why) => Err(self.retry_reason(host, why)?),
-            })
+        self.wait_for_nodes(host, format!("host `{host}` joins"), |nodes| {
+            nodes.iter().any(|node| node["name"] == host && node["state"] == "alive")
         })
     }
 
@@ -177,16 +170,10 @@ impl Lab {
     /// # Errors
     /// When the cell refuses the request.
     pub fn create_token(&self, host: &str, uses: usize) -> Result<String> {
-        let document = self.json(host, &["token", "--uses", &uses.to_string()]).or_else(|why| {
-            let machine = self.running_host(&self.state()?, host)?;
-            Err(if machine.agent_pid().is_some() { why } else { machine.agent_ended_error() })
-        })?;
-        document["token"].as_str().map(str::to_owned).ok_or_else(|| Error::NoJson {
-            host: host.to_owned(),
-            command: "covey token --json".to_owned(),
-            why: "no field `token`".to_owned(),
-            output: document.to_string(),
-        })
+        let document = self.json(host, &["token", "--uses", &uses.to_string()]);
+        let document = document.or_else(|why| self.check_agent_runs(host).and(Err(why)))?;
+        let token = document["token"].as_str().map(str::to_owned);
+        token.ok_or_else(|| no_json(host, "token", "no field `token`", &document.to_string()))
     }
 
     /// The nodes that `covey nodes` lists on a host.
@@ -196,12 +183,7 @@ impl Lab {
     pub fn nodes(&self, host: &str) -> Result<Vec<Value>> {
         match self.json(host, &["nodes"])?["items"].take() {
             Value::Array(nodes) => Ok(nodes),
-            other => Err(Error::NoJson {
-                host: host.to_owned(),
-                command: "covey nodes --json".to_owned(),
-                why: "no list `items`".to_owned(),
-                output: other.to_string(),
-            }),
+            other => Err(no_json(host, "nodes", "no list `items`", &other.to_string())),
         }
     }
 
@@ -225,13 +207,7 @@ impl Lab {
                     return Ok(Ok(()));
                 }
                 // If any agent has ended, waiting is pointless, and its log has the reason.
-                let state = self.state()?;
-                for host in hosts {
-                    let machine = self.running_host(&state, host)?;
-                    if machine.agent_pid().is_none() {
-                        return Err(machine.agent_ended_error());
-                    }
-                }
+                hosts.iter().try_for_each(|host| self.check_agent_runs(host))?;
                 Ok(Err(summary(&nodes)))
             })
         })
@@ -264,8 +240,12 @@ impl Lab {
     /// Decides whether a failed request can be retried: returns the reason if the host's agent runs, and an error if it
     /// has ended.
     fn retry_reason(&self, host: &str, why: Error) -> Result<String> {
+        self.check_agent_runs(host).map(|()| why.to_string())
+    }
+
+    fn check_agent_runs(&self, host: &str) -> Result<()> {
         let machine = self.running_host(&self.state()?, host)?;
-        if machine.agent_pid().is_some() { Ok(why.to_string()) } else { Err(machine.agent_ended_error()) }
+        machine.agent_pid().map(drop).ok_or_else(|| machine.agent_ended_error())
     }
 
     /// The first host with a running agent.
@@ -273,23 +253,14 @@ impl Lab {
     /// # Errors
     /// When no agent runs.
     pub fn host_with_agent(&self) -> Result<String> {
-        let state = self.state()?;
-        let runs = |host: &String| {
-            self.running_host(&state, host).is_ok_and(|machine| machine.agent_pid().is_some())
-        };
         let hosts = self.hosts()?;
-        hosts
-            .iter()
-            .find(|host| runs(host))
-            .cloned()
-            .ok_or_else(|| Error::NoAgent(hosts.first().cloned().unwrap_or_else(|| "h1".to_owned())))
+        let found = hosts.iter().find(|host| matches!(self.agent_pid(host), Ok(Some(_)))).cloned();
+        found.ok_or_else(|| Error::NoAgent(hosts.first().cloned().unwrap_or_else(|| "h1".to_owned())))
     }
 
     fn start_agent_with(&self, host: &str, more: &[&str]) -> Result<()> {
         let state = self.state()?;
-        let Some(here) = state.hosts.get(host).cloned() else {
-            return self.host_state(&state, host).map(drop);
-        };
+        let here = self.host_state(&state, host)?;
         let mut args = vec!["--listen".to_owned(), format!("{}:{PORT}", here.addr)];
         args.extend(["--cell", self.name(), "--label"].map(str::to_owned));
         args.push(format!("rack={}", here.rack));

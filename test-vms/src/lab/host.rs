@@ -8,9 +8,10 @@ use std::process::{Command, Stdio};
 
 use super::namespaces::{Kind, Namespaces};
 use super::state::{Files, Limits};
-use super::{Error, Result, emulator, wait};
+use super::{Error, Result, emulator};
 use crate::cgroups::Cgroups;
 use crate::error::output_of;
+use crate::wait;
 
 /// The cgroup of commands run with `exec`, a child of the host's.
 const EXEC_CGROUP: &str = "exec";
@@ -20,16 +21,11 @@ pub(super) const AGENT_CGROUP: &str = "agent";
 /// The hidden `covey-lab` command that runs a command in a virtual machine.
 const PASS_ON_COMMAND: &str = "pass-on";
 /// The parent of the cgroups of all labs.
-const LABS_CGROUP: &str = "covey-lab";
+pub(super) const LABS_CGROUP: &str = "covey-lab";
 
 /// The path of a lab's cgroup in a hierarchy.
 pub(super) fn lab_cgroup(lab: &str) -> String {
     format!("{LABS_CGROUP}/{lab}")
-}
-
-/// The path of the parent of all labs' cgroups in a hierarchy.
-pub(super) fn labs_cgroup() -> &'static str {
-    LABS_CGROUP
 }
 
 /// A host that is powered on.
@@ -61,8 +57,8 @@ impl RunningHost {
         is_vm: bool,
     ) -> Result<Self> {
         let dir = files.host(name);
-        let mounts = || -> crate::Result<Self> {
-            fs::create_dir_all(dir.join("data")).map_err(crate::Error::file("create", &dir))?;
+        let mounts = || -> Result<Self> {
+            fs::create_dir_all(dir.join("data")).map_err(Error::file("create", &dir))?;
             let disk = create_disk(&dir, limits.disk_bytes, is_vm)?;
             let cgroups = lab.child(name)?;
             let overhead = if is_vm { emulator::EMULATOR_OVERHEAD_BYTES } else { 0 };
@@ -99,17 +95,9 @@ impl RunningHost {
     /// Whether the host's disk contains the data of a node.
     pub(super) fn has_cell(&self) -> bool {
         if self.is_vm {
-            let mut test = match self.command("test") {
-                Ok(test) => test,
-                Err(_) => return false,
-            };
-            let file = self.data().join("identity.json");
-            return test
-                .arg("-e")
-                .arg(file)
-                .stdin(Stdio::null())
-                .status()
-                .is_ok_and(|status| status.success());
+            let Ok(mut test) = self.command("test") else { return false };
+            test.arg("-e").arg(self.data().join("identity.json")).stdin(Stdio::null());
+            return test.status().is_ok_and(|status| status.success());
         }
         // The disk is only visible through a process in the host's mount namespace.
         let holder = self.namespaces.holder().unwrap_or_default();
@@ -130,7 +118,7 @@ impl RunningHost {
             std::os::unix::fs::symlink(covey, &new)?;
             fs::rename(&new, bin.join("covey"))
         };
-        Ok(link().map_err(crate::Error::file("link covey in", &bin))?)
+        link().map_err(Error::file("link covey in", &bin))
     }
 
     /// The `covey` binary of this host.
@@ -143,18 +131,8 @@ impl RunningHost {
         self.command_in(program, Some(EXEC_CGROUP))
     }
 
-    /// A command that sees what the host sees, but stays in the caller's cgroup: its CPU and memory do not count as the
-    /// host's.
-    pub(super) fn unlimited_command(&self, program: &str) -> Result<Command> {
-        self.command_in(program, None)
-    }
-
-    /// A command in the cgroup of the agent.
-    pub(super) fn agent_command(&self, program: &Path) -> Result<Command> {
-        self.command_in(&program.display().to_string(), Some(AGENT_CGROUP))
-    }
-
-    fn command_in(&self, program: &str, cgroup: Option<&str>) -> Result<Command> {
+    /// A command in a child of the host's cgroup. None: it stays in the caller's, and its CPU and memory do not count as the host's.
+    pub(super) fn command_in(&self, program: &str, cgroup: Option<&str>) -> Result<Command> {
         // For a virtual machine, covey-lab runs on this machine and forwards the command. It ends with the host, as it
         // is in its cgroup.
         let runs = if self.is_vm { self.dir.join("lab").into_os_string() } else { program.into() };
@@ -180,11 +158,11 @@ impl RunningHost {
 
 /// Creates a file system in a sparse file, unless it exists. A host that is not a virtual machine needs no journal,
 /// which would only cost time: this machine does not lose power, and the disk of a crashed host is unmounted properly.
-fn create_disk(dir: &Path, bytes: u64, is_vm: bool) -> crate::Result<PathBuf> {
+fn create_disk(dir: &Path, bytes: u64, is_vm: bool) -> Result<PathBuf> {
     let (disk, new) = (dir.join("disk"), dir.join("disk.new"));
     if !disk.exists() {
-        let file = File::create(&new).map_err(crate::Error::file("create", &new))?;
-        file.set_len(bytes).map_err(crate::Error::file("resize", &new))?;
+        let file = File::create(&new).map_err(Error::file("create", &new))?;
+        file.set_len(bytes).map_err(Error::file("resize", &new))?;
         if is_vm {
             emulator::format_disk(&new)?;
         } else {
@@ -192,7 +170,7 @@ fn create_disk(dir: &Path, bytes: u64, is_vm: bool) -> crate::Result<PathBuf> {
             mke2fs.args(["-q", "-t", "ext4", "-m", "0", "-O", "^has_journal"]);
             output_of(mke2fs.args(["-E", "lazy_itable_init=1,nodiscard"]).arg(&new))?;
         }
-        fs::rename(&new, &disk).map_err(crate::Error::file("create", &disk))?;
+        fs::rename(&new, &disk).map_err(Error::file("create", &disk))?;
     }
     Ok(disk)
 }
@@ -208,13 +186,8 @@ pub(super) fn wait_disk_released(dir: &Path) -> Result<()> {
         });
         backed.map(|device| device.file_name().to_string_lossy().into_owned()).collect()
     };
-    wait::until(
-        format!("the release of the disk in {}", dir.display()),
-        wait::KERNEL_TIMEOUT,
-        wait::KERNEL_POLL_INTERVAL,
-        || {
-            let held = held();
-            Ok(if held.is_empty() { Ok(()) } else { Err(format!("it is in use by {}", held.join(", "))) })
-        },
-    )
+    wait::for_kernel(format!("the release of the disk in {}", dir.display()), || {
+        let held = held();
+        Ok(if held.is_empty() { Ok(()) } else { Err(format!("it is in use by {}", held.join(", "))) })
+    })
 }

@@ -6,15 +6,14 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
-use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
-use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{ForkResult, fork, sethostname, setsid, write};
 
 use crate::cgroups::Cgroups;
+use crate::threads::in_network;
 use crate::{Error, Result};
 
 /// The cgroup of the holder, a child of the host's.
@@ -95,18 +94,10 @@ impl Namespaces {
         unsafe { command.pre_exec(enter) };
         Ok(command)
     }
-}
 
-impl Namespaces {
     /// Calls `act` on a new thread that has entered the network namespace.
-    pub(super) fn run_in_network<T: Send>(&self, act: impl FnOnce() -> T + Send) -> Result<T> {
-        let holder = pidfd(self.holder().ok_or_else(no_holder)?)?;
-        let entered = move || -> Result<T> {
-            let enter = setns(holder, CloneFlags::CLONE_NEWNET);
-            enter.map_err(|why| Error::file("enter the network of", "the host")(why.into()))?;
-            Ok(act())
-        };
-        thread::scope(|scope| scope.spawn(entered).join().unwrap_or_else(|panic| resume_unwind(panic)))
+    pub(super) fn run_in_network<T: Send>(&self, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        in_network(self.holder().ok_or_else(no_holder)?, act)
     }
 }
 
@@ -136,9 +127,8 @@ fn detach() -> io::Result<()> {
 }
 
 fn run_detached(command: &mut Command) -> Result<()> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let failed = |why| Error::Run { program, why, hint: "" };
-    command.spawn().and_then(|mut child| child.wait()).map(drop).map_err(failed)
+    let ended = command.spawn().and_then(|mut child| child.wait());
+    ended.map(drop).map_err(Error::file("run", command.get_program()))
 }
 
 pub(super) fn pidfd(pid: i32) -> Result<OwnedFd> {

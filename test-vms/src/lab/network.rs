@@ -10,6 +10,7 @@ use super::namespaces::{Kind, Namespaces};
 use super::state::{State, number};
 use super::{Error, Result};
 use crate::cgroups::Cgroups;
+use crate::error::{INSTALL_HINT, output_of};
 use crate::guest::{GUEST_ADDR, LAB_IP};
 
 /// The cgroup of the hub's processes, a child of the lab's.
@@ -30,7 +31,7 @@ pub(super) struct Network(Namespaces);
 
 impl Network {
     pub(super) fn create(lab: &Cgroups) -> Result<Self> {
-        let made = || -> crate::Result<Self> {
+        let made = || -> Result<Self> {
             let hub = Self(Namespaces::create(Kind::Network, lab.child(HUB_CGROUP)?, HUB_CGROUP)?);
             hub.ip("link set lo up\nlink add br0 type bridge mcast_snooping 0\nlink set br0 addrgenmode none up\n")?;
             Ok(hub)
@@ -84,7 +85,7 @@ impl Network {
 
     /// Runs a command on a port. A port that is missing is not an error: the kernel removes it some time after the
     /// host's end of the veth pair.
-    fn change_port(&self, name: &str, command: &str) -> crate::Result<()> {
+    fn change_port(&self, name: &str, command: &str) -> Result<()> {
         self.ip(command).or_else(|why| {
             let hub = self.0.holder().unwrap_or_default();
             let devices = std::fs::read_to_string(format!("/proc/{hub}/net/dev")).unwrap_or_default();
@@ -95,7 +96,7 @@ impl Network {
 
     /// Replaces all faults of the network by those in `state`, in one transaction.
     pub(super) fn apply_faults(&self, state: &State) -> Result<()> {
-        let apply = || -> crate::Result<()> {
+        let apply = || -> Result<()> {
             let mut nft = self.0.command("nft", None)?;
             run_with_input(nft.args(["-f", "-"]), &faults::nft_rules(state))
         };
@@ -108,30 +109,26 @@ impl Network {
             let pace = || {
                 let mut tc = space.command("tc", None)?;
                 tc.args(["qdisc", "replace", "dev", device, "root"]).args(faults::qdisc_args(mbit));
-                crate::error::output_of(&mut tc).map(drop)
+                output_of(&mut tc).map(drop)
             };
             pace().map_err(Error::context(format!("limit the bandwidth of host `{name}`")))?;
         }
         Ok(())
     }
 
-    fn ip(&self, commands: &str) -> crate::Result<()> {
+    fn ip(&self, commands: &str) -> Result<()> {
         run_ip_batch(self.0.command("ip", None)?, commands)
     }
 }
 
-fn run_ip_batch(mut ip: Command, commands: &str) -> crate::Result<()> {
+fn run_ip_batch(mut ip: Command, commands: &str) -> Result<()> {
     run_with_input(ip.args(["-batch", "-"]), commands)
 }
 
 /// Runs a command with `text` as its stdin.
-fn run_with_input(command: &mut Command, text: &str) -> crate::Result<()> {
+fn run_with_input(command: &mut Command, text: &str) -> Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let failed = |why| crate::Error::Run {
-        program: program.clone(),
-        why,
-        hint: " (`make test` installs what is missing)",
-    };
+    let failed = |why| Error::Missing(format!("cannot run {program}: {why}{INSTALL_HINT}"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     if let Some(mut stdin) = child.stdin.take() {
@@ -144,9 +141,5 @@ fn run_with_input(command: &mut Command, text: &str) -> crate::Result<()> {
     }
     let said =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    Err(crate::Error::Failed {
-        program,
-        status: output.status,
-        output: format!("{}\n(input: {text})", said.trim()),
-    })
+    Err(Error::Failed { program, status: output.status, output: format!("{}\n(input: {text})", said.trim()) })
 }

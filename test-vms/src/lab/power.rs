@@ -1,14 +1,13 @@
 //! Adding hosts, and powering hosts and agents on and off.
 
 use std::net::Ipv4Addr;
-use std::panic::resume_unwind;
-use std::thread;
 use std::time::Instant;
 
 use super::host::RunningHost;
 use super::network::Network;
 use super::{Error, Host, Lab, Result, State, emulator, state};
 use crate::cgroups::Cgroups;
+use crate::threads::in_parallel;
 
 impl Lab {
     /// Kills a host's agent with SIGKILL; its containers keep running.
@@ -77,7 +76,7 @@ impl Lab {
     pub fn create_host(&self, host: &str, is_vm: bool) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         if state.hosts.contains_key(host) {
-            return Err(Error::HostExists { lab: self.name.clone(), host: host.to_owned() });
+            return Err(Error::Missing(format!("lab `{}` already has a host `{host}`", self.name)));
         }
         self.assign_address(&mut state, host, None, is_vm)?;
         self.boot_hosts(&mut state, &self.cgroups()?, &self.network()?, &[host.to_owned()])
@@ -135,23 +134,17 @@ impl Lab {
             }
             Ok(())
         };
-        let booted: Vec<(&String, Result<()>)> = thread::scope(|scope| {
-            let threads: Vec<_> = names.iter().map(|name| (name, scope.spawn(|| boot(name)))).collect();
-            threads
-                .into_iter()
-                .map(|(name, thread)| (name, thread.join().unwrap_or_else(|p| resume_unwind(p))))
-                .collect()
-        });
-        for (name, booted) in &booted {
+        let booted: Vec<Result<()>> = in_parallel(names, boot);
+        for (name, booted) in names.iter().zip(&booted) {
             if booted.is_err() {
                 // Remove an incomplete host. The first error is the one to report.
                 let _ = RunningHost::find(cgroups, &self.files, name, false).power_off();
             }
-            if let Some(host) = state.hosts.get_mut(*name) {
+            if let Some(host) = state.hosts.get_mut(name) {
                 host.power = booted.is_ok();
             }
         }
         self.files.save(state)?;
-        booted.into_iter().try_for_each(|(_, booted)| booted)
+        booted.into_iter().collect()
     }
 }

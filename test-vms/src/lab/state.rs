@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Write;
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
@@ -111,12 +110,12 @@ impl Files {
 
     /// Creates the lab's directory and locks it. Fails if the directory exists.
     pub(super) fn create(&self, lab: &str) -> Result<Lock> {
-        fs::create_dir_all(LABS_DIR).map_err(crate::Error::file("create", LABS_DIR))?;
+        fs::create_dir_all(LABS_DIR).map_err(Error::file("create", LABS_DIR))?;
         match fs::create_dir(&self.dir) {
             Err(why) if why.kind() == std::io::ErrorKind::AlreadyExists => {
                 return Err(Error::Exists { name: lab.to_owned(), dir: self.dir.clone() });
             }
-            made => made.map_err(crate::Error::file("create", &self.dir))?,
+            made => made.map_err(Error::file("create", &self.dir))?,
         }
         self.lock(lab)
     }
@@ -125,11 +124,11 @@ impl Files {
     pub(super) fn lock(&self, lab: &str) -> Result<Lock> {
         let directory = File::open(&self.dir).map_err(|why| match why.kind() {
             std::io::ErrorKind::NotFound => Error::NoLab(lab.to_owned()),
-            _ => crate::Error::file("open", &self.dir)(why).into(),
+            _ => Error::file("open", &self.dir)(why),
         })?;
         Flock::lock(directory, FlockArg::LockExclusive)
             .map(Lock)
-            .map_err(|(_, errno)| crate::Error::file("lock", &self.dir)(errno.into()).into())
+            .map_err(|(_, errno)| Error::file("lock", &self.dir)(errno.into()))
     }
 
     pub(super) fn load(&self, lab: &str) -> Result<State> {
@@ -140,17 +139,16 @@ impl Files {
                 Error::Exists { name: lab.to_owned(), dir: self.dir.clone() }
             }
             std::io::ErrorKind::NotFound => Error::NoLab(lab.to_owned()),
-            _ => crate::Error::file("read", &path)(why).into(),
+            _ => Error::file("read", &path)(why),
         })?;
-        serde_json::from_slice(&text).map_err(|why| crate::Error::file("read", &path)(why.into()).into())
+        serde_json::from_slice(&text).map_err(|why| Error::file("read", &path)(why.into()))
     }
 
     pub(super) fn save(&self, state: &State) -> Result<()> {
         let (path, new) = (self.dir.join("state.json"), self.dir.join("state.json.new"));
-        let text =
-            serde_json::to_vec_pretty(state).map_err(|why| crate::Error::file("write", &new)(why.into()))?;
-        fs::write(&new, text).map_err(crate::Error::file("write", &new))?;
-        fs::rename(&new, &path).map_err(crate::Error::file("write", &path))?;
+        let text = serde_json::to_vec_pretty(state).map_err(|why| Error::file("write", &new)(why.into()))?;
+        fs::write(&new, text).map_err(Error::file("write", &new))?;
+        fs::rename(&new, &path).map_err(Error::file("write", &path))?;
         self.save_hosts_file(state)
     }
 
@@ -161,10 +159,7 @@ impl Files {
             text.push_str(&format!("{} {name}\n", host.addr));
         }
         let path = self.hosts_file();
-        let mut file = File::options().create(true).write(true).truncate(true).open(&path);
-        let written =
-            file.as_mut().map_err(|why| why.kind().into()).and_then(|f| f.write_all(text.as_bytes()));
-        Ok(written.map_err(crate::Error::file("write", &path))?)
+        fs::write(&path, text).map_err(Error::file("write", &path))
     }
 }
 
@@ -176,10 +171,8 @@ impl Lock {
     /// Whether the locked directory is still the lab's: another process may have removed the lab before the lock was
     /// granted.
     pub(super) fn is_current(&self, files: &Files) -> bool {
-        use std::os::unix::fs::MetadataExt;
-        let locked = nix::sys::stat::fstat(std::os::fd::AsRawFd::as_raw_fd(&self.0.as_fd()));
-        let there = fs::metadata(files.dir());
-        matches!((locked, there), (Ok(a), Ok(b)) if a.st_ino == b.ino() && a.st_dev == b.dev())
+        let both = (self.0.metadata(), fs::metadata(files.dir()));
+        matches!(both, (Ok(a), Ok(b)) if a.ino() == b.ino() && a.dev() == b.dev())
     }
 }
 

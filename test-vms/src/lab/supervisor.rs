@@ -1,6 +1,7 @@
 //! Starts a host's agent again when it has ended, as `packaging/covey.service` does. A process of `covey-lab` does that. It is in a
 //! cgroup of the host, so it ends with the host.
 
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Stdio;
 use std::thread::sleep;
@@ -11,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::host::RunningHost;
 use super::namespaces::{pidfd, spawn_detached};
 use super::{Error, Lab, Result};
+use crate::wait;
 
 /// The cgroup of the supervisor, a child of the host's.
 const CGROUP: &str = "supervisor";
@@ -32,14 +34,14 @@ impl RunningHost {
         spawn_detached(&mut command).map_err(failed())?;
         // Until it is in its cgroup, it could not be stopped.
         let what = format!("the supervisor of `{}` runs", self.name);
-        super::wait::until(what, super::wait::KERNEL_TIMEOUT, super::wait::KERNEL_POLL_INTERVAL, || {
+        wait::for_kernel(what, || {
             let runs = !self.cgroups.existing_child(CGROUP).processes().is_empty();
             Ok(if runs { Ok(()) } else { Err("its cgroup is empty".to_owned()) })
         })
     }
 
     pub(super) fn stop_supervisor(&self) -> Result<()> {
-        Ok(self.cgroups.existing_child(CGROUP).kill()?)
+        self.cgroups.existing_child(CGROUP).kill()
     }
 
     /// A start that has failed is not repeated: its caller gets the error.
@@ -55,10 +57,7 @@ impl RunningHost {
             if self.is_vm {
                 sleep(VM_POLL_INTERVAL);
             } else if let Ok(process) = pidfd(pid) {
-                let _ = poll(
-                    &mut [PollFd::new(std::os::fd::AsFd::as_fd(&process), PollFlags::POLLIN)],
-                    PollTimeout::NONE,
-                );
+                let _ = poll(&mut [PollFd::new(process.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
             }
         }
     }

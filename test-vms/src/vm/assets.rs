@@ -21,7 +21,7 @@ const KERNEL_PACKAGE: &str = "linux-image-cloud-amd64";
 /// The unpacked emulator and kernel.
 #[derive(Debug)]
 pub(crate) struct VmAssets {
-    unpacked: PackageSet,
+    pub(crate) unpacked: PackageSet,
     /// The kernel image.
     pub(crate) kernel: PathBuf,
     /// The directory of the kernel's modules.
@@ -55,18 +55,15 @@ impl VmAssets {
         Ok(Self { unpacked, kernel, modules, busybox })
     }
 
-    /// The emulator with its own libraries and firmware; the arguments that describe the machine are to be added.
-    pub(crate) fn qemu(&self) -> Command {
+    /// The emulator with its own libraries, firmware and kernel; the arguments that describe the machine are to be added.
+    pub(crate) fn qemu(&self, initramfs: &Path) -> Command {
         let mut qemu = self.unpacked.command(QEMU);
         for firmware in ["usr/share/qemu", "usr/share/seabios"] {
             qemu.arg("-L").arg(self.unpacked.root.join(firmware));
         }
+        qemu.args(["-nodefaults", "-no-user-config", "-display", "none", "-vga", "none", "-no-reboot"]);
+        qemu.args(["-cpu", "max", "-kernel"]).arg(&self.kernel).arg("-initrd").arg(initramfs);
         qemu
-    }
-
-    /// Another program of the package set, by its path.
-    pub(crate) fn program(&self, path: &str) -> Command {
-        self.unpacked.command(path)
     }
 }
 
@@ -82,4 +79,9 @@ fn only_entry(directory: &Path, prefix: &str) -> Result<PathBuf> {
                 directory.display()
             ))
         })
+}
+
+/// The emulator's arguments for a disk in this file.
+pub(crate) fn drive(image: &Path) -> [String; 2] {
+    ["-drive".to_owned(), format!("file={},format=raw,if=virtio,cache=unsafe", image.display())]
 }

@@ -93,7 +93,7 @@ pub(crate) fn initramfs(assets: &VmAssets, wanted: &[&str], init: &str, to: &Pat
         .stdout(archive)
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|why| Error::Run { program: program(), why, hint: "" })?;
+        .map_err(Error::file("run", &assets.busybox))?;
     if let Some(mut stdin) = cpio.stdin.take() {
         stdin.write_all(names.as_bytes()).map_err(Error::file("write names to", &assets.busybox))?;
     }
@@ -111,7 +111,6 @@ pub(super) fn root_disk(
     debian: Option<&Path>,
     files: &[(PathBuf, String)],
     script: &str,
-    disk_mib: u32,
     to: &Path,
 ) -> Result<()> {
     let tree = tempfile::tempdir().map_err(Error::file("create a directory in", std::env::temp_dir()))?;
@@ -131,7 +130,7 @@ pub(super) fn root_disk(
         copy(outside, &at(inside))?;
     }
     let disk = File::create(to).map_err(Error::file("create", to))?;
-    disk.set_len(u64::from(disk_mib) << 20).map_err(Error::file("resize", to))?;
+    disk.set_len(1 << 30).map_err(Error::file("resize", to))?;
     let mut mke2fs = Command::new("mke2fs");
     mke2fs.env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
     mke2fs.args(["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-d"]).arg(tree.path()).arg(to);

@@ -85,12 +85,11 @@ impl Forward {
             }
         }
         if self.links.is_empty() || now >= self.next_server {
-            self.ask_next_server(now);
+            let link = self.servers.find_map(|at| Link::open(at, self.transport, &self.question).ok());
+            self.next_server = if link.is_some() { now + NEXT_SERVER_AFTER } else { self.expires };
+            self.links.extend(link);
         }
-        if !self.links.is_empty() && now < self.expires {
-            return None;
-        }
-        Some(self.give_up())
+        (self.links.is_empty() || now >= self.expires).then(|| self.give_up())
     }
 
     /// The answer when there is no time left.
@@ -99,14 +98,6 @@ impl Forward {
             Some(refusal) => self.final_answer(refusal),
             None => std::mem::take(&mut self.fallback.answer),
         }
-    }
-
-    fn ask_next_server(&mut self, now: Instant) {
-        let question = &self.question;
-        let transport = self.transport;
-        let link = self.servers.find_map(|server| Link::open(server, transport, question).ok());
-        self.next_server = if link.is_some() { now + NEXT_SERVER_AFTER } else { self.expires };
-        self.links.extend(link);
     }
 
     fn final_answer(&mut self, mut answer: Vec<u8>) -> Vec<u8> {

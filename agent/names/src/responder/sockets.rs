@@ -3,13 +3,15 @@
 use std::{
     hash::{BuildHasher, RandomState},
     io::{self, IoSlice, IoSliceMut},
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket},
+    net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket},
     os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd},
 };
 
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt, sockopt,
 };
+
+use crate::answer::Transport;
 
 /// How often a port is tried that is free for UDP but not for TCP.
 const PORT_ATTEMPTS: usize = 64;
@@ -21,24 +23,26 @@ pub(crate) struct Sockets {
     pub(crate) tcp: TcpListener,
 }
 
-pub(super) struct Datagram {
-    pub(super) length: usize,
-    pub(super) client: SocketAddr,
-    /// The address that it was sent to.
+/// Who has asked, and where the answer goes.
+#[derive(Clone, Copy)]
+pub(super) struct Asker {
+    pub(super) client: SocketAddrV4,
+    /// The address that the question was sent to.
     pub(super) asked: Ipv4Addr,
+    /// The number of its TCP connection. None: it has asked over UDP.
+    pub(super) connection: Option<u64>,
+}
+
+impl Asker {
+    pub(super) fn transport(self) -> Transport {
+        if self.connection.is_some() { Transport::Tcp } else { Transport::Udp }
+    }
 }
 
 impl Sockets {
     /// `port` if it is free, else another.
     pub(crate) fn bind(port: u16) -> io::Result<Sockets> {
-        let mut result = Sockets::try_bind(port);
-        for _ in 0..PORT_ATTEMPTS {
-            if result.is_ok() {
-                break;
-            }
-            result = Sockets::try_bind(0);
-        }
-        result
+        (0..PORT_ATTEMPTS).fold(Sockets::try_bind(port), |bound, _| bound.or_else(|_| Sockets::try_bind(0)))
     }
 
     fn try_bind(port: u16) -> io::Result<Sockets> {
@@ -75,27 +79,22 @@ impl Sockets {
         [self.udp.as_raw_fd(), self.tcp.as_raw_fd()]
     }
 
-    /// An error if nothing has arrived.
-    pub(super) fn receive(&self, buffer: &mut [u8]) -> io::Result<Datagram> {
+    /// The length of a datagram, and its sender. An error if nothing has arrived.
+    pub(super) fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
         let mut parts = [IoSliceMut::new(buffer)];
         let mut control = nix::cmsg_space!(libc::in_pktinfo);
         let flags = MsgFlags::MSG_DONTWAIT;
         let received = recvmsg::<SockaddrIn>(self.udp.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
         let asked = received.cmsgs()?.find_map(|message| match message {
-            ControlMessageOwned::Ipv4PacketInfo(info) => {
-                Some(Ipv4Addr::from(u32::from_be(info.ipi_spec_dst.s_addr)))
-            }
+            ControlMessageOwned::Ipv4PacketInfo(info) => Some(u32::from_be(info.ipi_spec_dst.s_addr).into()),
             _ => None,
         });
-        let (Some(client), Some(asked)) = (received.address, asked) else {
-            return Err(io::ErrorKind::InvalidData.into());
-        };
-        Ok(Datagram { length: received.bytes, client: SocketAddrV4::from(client).into(), asked })
+        let (client, asked) = received.address.zip(asked).ok_or(io::ErrorKind::InvalidData)?;
+        Ok((received.bytes, Asker { client: client.into(), asked, connection: None }))
     }
 
     /// Send from the address that was asked: clients drop an answer from another. If it cannot be sent, they ask again.
-    pub(super) fn send(&self, answer: &[u8], client: SocketAddr, asked: Ipv4Addr) {
-        let SocketAddr::V4(client) = client else { return };
+    pub(super) fn send(&self, answer: &[u8], Asker { client, asked, .. }: Asker) {
         let info = libc::in_pktinfo {
             ipi_ifindex: 0,
             ipi_spec_dst: libc::in_addr { s_addr: u32::from(asked).to_be() },

@@ -53,7 +53,7 @@ impl Stream {
 
     /// How many bytes may be read now.
     fn room(&self) -> usize {
-        if self.ended || self.output.len() > MAX_OUTPUT_BYTES {
+        if self.ended || self.is_full() {
             return 0;
         }
         (LENGTH_BYTES + self.max_message_bytes).saturating_sub(self.input.len())
@@ -73,18 +73,15 @@ impl Stream {
             }
         }
         let mut chunk = [0; 4096];
-        loop {
-            let room = self.room().min(chunk.len());
-            if room == 0 {
-                return Ok(());
-            }
+        while let room @ 1.. = self.room().min(chunk.len()) {
             match self.socket.read(&mut chunk[..room]) {
                 Ok(0) => self.ended = true,
                 Ok(read) => self.input.extend_from_slice(&chunk[..read]),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
         }
+        Ok(())
     }
 
     /// The next complete message that was received.
@@ -94,11 +91,9 @@ impl Stream {
         if length > self.max_message_bytes {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let message = rest.get(..length).map(<[u8]>::to_vec);
-        if message.is_some() {
-            self.input.drain(..LENGTH_BYTES + length);
-        }
-        Ok(message)
+        let Some(message) = rest.get(..length).map(<[u8]>::to_vec) else { return Ok(None) };
+        self.input.drain(..LENGTH_BYTES + length);
+        Ok(Some(message))
     }
 
     /// Send a message with the next [`Stream::progress`].

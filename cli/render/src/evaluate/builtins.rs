@@ -1,26 +1,22 @@
-//! The built-in functions: `job`, `merge` and `arg`; for tests `render` and `expect`. And the constant `cell`.
+//! The built-in functions: `job`, `merge` and `arg`; for tests `render` and `expect`.
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::{Map, Value as Json};
 use starlark::{
     environment::GlobalsBuilder,
     eval::Evaluator,
     starlark_module,
-    values::{Value, list::UnpackList, none::NoneType, structs::AllocStruct, tuple::UnpackTuple},
+    values::{Value, list::UnpackList, none::NoneType, tuple::UnpackTuple},
 };
 
 use crate::{
     arguments::text_of,
     evaluate::{Run, evaluate},
     merge::merge,
-    message::CellFacts,
 };
 
 pub(crate) fn run<'r>(evaluator: &Evaluator<'_, 'r, '_>) -> anyhow::Result<&'r Run<'r>> {
-    evaluator
-        .extra
-        .and_then(|extra| extra.downcast_ref::<Run>())
-        .ok_or_else(|| anyhow!("this function needs covey"))
+    evaluator.extra.and_then(|extra| extra.downcast_ref::<Run>()).context("this function needs covey")
 }
 
 fn json(value: Value<'_>) -> anyhow::Result<Json> {
@@ -30,10 +26,8 @@ fn json(value: Value<'_>) -> anyhow::Result<Json> {
 fn merged<'v>(parts: UnpackTuple<Value<'v>>, fields: Value<'v>) -> anyhow::Result<Map<String, Json>> {
     let mut all = Map::new();
     for part in parts.items.into_iter().chain([fields]) {
-        match json(part)? {
-            Json::Object(part) => merge(&mut all, part),
-            _ => return Err(anyhow!("must be a dict, not a {}", part.get_type())),
-        }
+        let Json::Object(over) = json(part)? else { bail!("must be a dict, not a {}", part.get_type()) };
+        merge(&mut all, over);
     }
     Ok(all)
 }
@@ -47,9 +41,7 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         eval: &mut Evaluator<'v, '_, '_>,
     ) -> anyhow::Result<Value<'v>> {
         let run = run(eval)?;
-        if !run.is_first.get() {
-            return Err(anyhow!("a file that is loaded cannot add jobs: put job() into a function"));
-        }
+        ensure!(run.is_first.get(), "a file that is loaded cannot add jobs: put job() into a function");
         let document = merged(parts, fields)?;
         let calls: Vec<_> = (0..).map_while(|n| eval.call_stack_nth_location(n)).collect();
         let value = eval.heap().alloc(&document);
@@ -98,28 +90,15 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         if let Some(problem) = rendered.problems.first() {
             return Err(anyhow!("{file}: {}", problem.message));
         }
-        let named = |job: Map<String, Json>| {
-            Some((job.get("name").and_then(Json::as_str)?.to_owned(), Json::Object(job)))
-        };
+        let named = |job: Map<String, Json>| Some((job.get("name")?.as_str()?.to_owned(), job.into()));
         let jobs: Map<String, Json> = rendered.jobs.into_iter().filter_map(named).collect();
         Ok(eval.heap().alloc(jobs))
     }
 
     /// Fails unless both are equal. For tests.
     fn expect<'v>(got: Value<'v>, wanted: Value<'v>) -> anyhow::Result<NoneType> {
-        match got.equals(wanted).map_err(starlark::Error::into_anyhow)? {
-            true => Ok(NoneType),
-            false => Err(anyhow!("expected {}, got {}", wanted.to_repr(), got.to_repr())),
-        }
+        let is_equal = got.equals(wanted).map_err(starlark::Error::into_anyhow)?;
+        ensure!(is_equal, "expected {}, got {}", wanted.to_repr(), got.to_repr());
+        Ok(NoneType)
     }
-}
-
-pub(crate) fn set_cell(globals: &mut GlobalsBuilder, facts: CellFacts) {
-    let labels = facts.labels.into_iter().map(|(label, values)| {
-        let values: Map<String, Json> =
-            values.into_iter().map(|(value, nodes)| (value, nodes.into())).collect();
-        (label, Json::Object(values))
-    });
-    let labels: Map<String, Json> = labels.collect();
-    globals.set("cell", AllocStruct([("name", Json::String(facts.name)), ("labels", Json::Object(labels))]));
 }

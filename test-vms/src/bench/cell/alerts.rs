@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::Result;
 use test_vms::webhook::Webhook;
+use test_vms::{Error, Result};
 
 use super::{Cell, timed, wait};
 use crate::report::{Series, show_check, show_with_worst};
@@ -23,7 +22,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let file = cell
         .file("hook.toml", &format!("receiver = [{{ name = 'hook', webhook = 'http://{}/' }}]", hook.at))?;
     cell.covey(&safe, &["alert", "set", &file.display().to_string()])?;
-    let mut all = ["the placer is lost", "the task's node is lost"].map(|name| Series::new(name.to_owned()));
+    let mut all = ["the placer is lost", "the task's node is lost"].map(Series::new);
     for round in 0..2 * count {
         let (placer, which) = (cell.placer(&safe)?, round % 2);
         // The webhook's host keeps its power. If it is the placer, its agent is killed.
@@ -38,7 +37,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         } else {
             // A task that is lost before anybody has read its metrics leaves no trace. Then `node-gone` fires.
             wait("the condition is known", || {
-                let list = cell.json(&safe, &["alert", "ls"]).map_err(|why| why.to_string())?;
+                let list = cell.json(&safe, &["alert", "ls"])?;
                 let mut items = list["items"].as_array().into_iter().flatten();
                 if items.any(|it| it["rule"] == "full") { Ok(()) } else { Err(list.to_string()) }
             })?;
@@ -73,11 +72,10 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 fn make_true(cell: &Cell, through: &str, node: &str) -> Result<Instant> {
     let path = cell.job("web", 1)?;
     let job = std::fs::read_to_string(&path).map_err(Error::file("read", &path))?;
-    let file = cell.file("web.toml", &format!("require = ['node={node}']\n{job}{RULE}"))?;
-    cell.covey(through, &["run", &file.display().to_string(), "--wait"])?;
+    cell.submit(through, "web.toml", &format!("require = ['node={node}']\n{job}{RULE}"), &["--wait"])?;
     // A new task is read more often.
     wait("the task was read three times", || {
-        let shown = cell.json(through, &["metrics", "web/0"]).map_err(|why| why.to_string())?;
+        let shown = cell.json(through, &["metrics", "web/0"])?;
         if shown["times_ms"][2].is_null() { Err(shown.to_string()) } else { Ok(()) }
     })?;
     let port = cell.json(through, &["task", "web/0"])?["ports"]["http"].take();

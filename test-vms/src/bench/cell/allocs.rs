@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Instant;
 
-use test_vms::{Error, lab::Result};
+use test_vms::{Error, Result};
 
 use super::{Cell, wait};
 use crate::report::{Series, millis, show_check};
@@ -17,10 +17,10 @@ const FILES: [(&str, &str); 3] = [
 pub(crate) fn run(count: usize) -> Result<bool> {
     let cell = Cell::up_with_hosts(3)?;
     for (name, text) in FILES {
-        cell.covey("h1", &["run", &cell.file(name, text)?.to_string_lossy(), "--wait"])?;
+        cell.submit("h1", name, text, &["--wait"])?;
     }
     let (mut host, _) = running(&cell, "web", "")?;
-    let (mut together, mut shared, mut times) = (0, 0, Series::new(String::new()));
+    let (mut together, mut shared, mut times) = (0, 0, Series::default());
     for round in 0..count {
         let begun = Instant::now();
         cell.covey("h1", &["drain", &host])?;
@@ -53,7 +53,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 /// Waits until the task of a job is ready on another host than this one. Returns its host and pid.
 fn running(cell: &Cell, job: &str, not_on: &str) -> Result<(String, u64)> {
     wait(&format!("{job} is ready on another host"), || {
-        let tasks = cell.tasks("h1", job).map_err(|why| why.to_string())?;
+        let tasks = cell.tasks("h1", job)?;
         let task = tasks.first().filter(|task| task["ready"] == true && task["node"] != not_on);
         task.and_then(|task| Some((task["node"].as_str()?.to_owned(), task["pid"].as_u64()?)))
             .ok_or(format!("{tasks:?}"))

@@ -7,11 +7,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
-use test_vms::Error;
-use test_vms::lab::{LabConfig, Result};
+use test_vms::lab::LabConfig;
+use test_vms::process::KillOnDrop;
 use test_vms::servers::postgres_image;
+use test_vms::{Error, Result, scratch};
 
-use super::{Cell, lab_config, scratch, timed, wait};
+use super::{Cell, lab_config, timed, wait};
 use crate::report::{Series, show_at_most, show_check, show_ratio};
 
 const MAX_RATIO: f64 = 1.2;
@@ -53,20 +54,15 @@ pub(crate) fn run(mib: usize) -> Result<bool> {
     site.start_database(scale)?;
     let writer =
         site.cell.exec("h1", "covey")?.args(WRITER).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let mut writer = writer.map_err(|why| Error::Missing(format!("cannot run pgbench: {why}")))?;
-    let met = site.measure(scale);
-    let _ = writer.kill().and_then(|()| writer.wait());
-    met
+    let _writer = KillOnDrop(writer.map_err(Error::context("run pgbench"))?);
+    site.measure(scale)
 }
 
 impl Site {
     fn start_database(&self, scale: usize) -> Result<()> {
         let (cell, image) = (&self.cell, postgres_image());
         cell.covey("h1", &["image", "load", &image.path().to_string_lossy(), "--name", &image.name])?;
-        cell.covey(
-            "h1",
-            &["run", &cell.file("db.toml", JOB)?.to_string_lossy(), "--wait", "--timeout", "180s"],
-        )?;
+        cell.submit("h1", "db.toml", JOB, &["--wait", "--timeout", "180s"])?;
         cell.covey(
             "h1",
             &["exec", "db/0", "--", "pgbench", "-iq", "-IdtGvp", "-U", "postgres", "-s", &scale.to_string()],
@@ -89,18 +85,18 @@ impl Site {
             store.display(),
             self.password
         );
-        Ok(timed(self.cell.exec(host, "sh")?.args(["-c", &script]))?)
+        timed(self.cell.exec(host, "sh")?.args(["-c", &script]))
     }
 
     fn covey(&self, words: &[&str]) -> Result<Duration> {
-        Ok(timed(self.cell.exec("h1", "covey")?.args(words))?)
+        timed(self.cell.exec("h1", "covey")?.args(words))
     }
 
     fn measure(&self, scale: usize) -> Result<bool> {
         let version = self.cell.exec("h1", "restic")?.arg("version").output();
         let version = String::from_utf8_lossy(&version.map(|it| it.stdout).unwrap_or_default()).into_owned();
         let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
-        let pair = |what: &str| [Series::new(what.into()), Series::new(restic.clone())];
+        let pair = |what: &str| [Series::new(what), Series::new(restic.clone())];
         let (mut first, mut second, mut restores) =
             (pair("backup"), pair("backup, 1 % changed"), pair("restore on another node"));
         let (store, mut backups) = (self.cell.files.path().join("store"), Vec::new());
@@ -137,9 +133,9 @@ impl Site {
             .sql(&format!("select count(*) - 1 from pgbench_history where mtime < timestamptz '{time}'"))?;
         self.cell.stop("h1", "db")?;
         let (target, mut flushed) =
-            (self.cell.dir("h2").join("data/restic"), Series::new("restic, then sync".into()));
+            (self.cell.dir("h2").join("data/restic"), Series::new("restic, then sync"));
         let shell = |script: &str| -> Result<Duration> {
-            Ok(timed(self.cell.exec("h2", "sh")?.args(["-c", script]).arg(&target))?)
+            timed(self.cell.exec("h2", "sh")?.args(["-c", script]).arg(&target))
         };
         for _ in 0..ROUNDS {
             self.covey(&["volume", "rm", "db/0"])?;
@@ -163,13 +159,7 @@ impl Site {
     }
 
     fn check_restored(&self, committed: &str) -> Result<bool> {
-        self.covey(&[
-            "run",
-            &self.cell.file("db.toml", JOB)?.to_string_lossy(),
-            "--wait",
-            "--timeout",
-            "180s",
-        ])?;
+        self.cell.submit("h1", "db.toml", JOB, &["--wait", "--timeout", "180s"])?;
         let node = self.cell.json("h1", &["task", "db/0"])?["node"].take();
         let sums = "(select sum(delta) from pgbench_history) = (select sum(abalance) from pgbench_accounts)";
         let query = format!(

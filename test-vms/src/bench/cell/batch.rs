@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{Cell, items, wait};
 use crate::random::Random;
@@ -24,7 +24,7 @@ fn submit(cell: &Cell, name: &str, keys: &str, script: &str) -> Result<()> {
         "name = '{name}'\nkind = 'batch'\n{keys}\n[task]\nimage = 'file:///bin/busybox'\nmemory = '16MiB'\n\
          command = ['/busybox', 'sh', '-c', '{script}']\nvolumes = [{{ name = 'out', path = '/out' }}]\n"
     );
-    cell.covey("h1", &["run", &cell.file("job.toml", &text)?.display().to_string()]).map(drop)
+    cell.submit("h1", "job.toml", &text, &[])
 }
 
 /// The lines of a file in the volumes of a job's indexes, on all hosts.
@@ -64,7 +64,7 @@ pub(crate) fn schedule(count: usize) -> Result<bool> {
         kill_placer(&cell)?;
     }
     let runs = wait("the runs have succeeded", || {
-        let job = cell.json("h1", &["job", "tick"]).map_err(|why| why.to_string())?;
+        let job = cell.json("h1", &["job", "tick"])?;
         let runs = job["schedule"]["runs"].as_array().and_then(|runs| runs.get(..count));
         let runs = runs.filter(|runs| runs.iter().all(|run| run["state"] == "succeeded"));
         runs.map(<[Value]>::to_vec).ok_or(job["reason"].to_string())

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use test_vms::Error;
-use test_vms::lab::Result;
 use test_vms::steady_load::enter_network;
+use test_vms::threads::in_background;
+use test_vms::{Error, Result};
 
 use super::{Cell, wait};
 use crate::report::show_check;
@@ -62,8 +62,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 
 /// Connects to each port again and again from the network of a process, until `act` has returned; then once more.
 fn ask_during<T>(pid: i32, ports: &[u16], act: impl FnOnce() -> T) -> Result<(Attempts, T)> {
-    let done = AtomicBool::new(false);
-    let ask = || {
+    let ask = |pid, done: &AtomicBool| {
         enter_network(pid)?;
         let (mut attempts, mut is_last) = (Attempts::default(), false);
         while !is_last {
@@ -80,11 +79,6 @@ fn ask_during<T>(pid: i32, ports: &[u16], act: impl FnOnce() -> T) -> Result<(At
         }
         Ok::<_, Error>(attempts)
     };
-    thread::scope(|scope| {
-        let asking = scope.spawn(ask);
-        let result = act();
-        done.store(true, Ordering::Relaxed);
-        let attempts = asking.join().map_err(|_| Error::Missing("the client has panicked".into()))??;
-        Ok((attempts, result))
-    })
+    let (mut attempts, result) = in_background([pid], ask, act);
+    Ok((attempts.remove(0)?, result))
 }

@@ -2,9 +2,10 @@
 
 mod published;
 
-use test_vms::lab::{LabConfig, Result};
+use test_vms::lab::LabConfig;
+use test_vms::{Result, scratch};
 
-use super::{Cell, lab_config, scratch, timed, wait};
+use super::{Cell, lab_config, timed, wait};
 use crate::peers::{Swarm, output};
 use crate::report::{Series, show_ratio};
 
@@ -39,7 +40,7 @@ fn beside_docker(cell: &Cell, count: usize) -> Result<bool> {
     let engine = Swarm::engines(1)?;
     let version = output(engine.compose()?.args(["version", "--short"]))?;
     let peer = format!("docker-compose {} with {}", version.trim(), engine.name.replace(" swarm", ""));
-    let mut series = [Series::new("covey".into()), Series::new(peer)];
+    let mut series = [Series::new("covey"), Series::new(peer)];
     // The first round is not counted: in it the images reach the hosts, and the volumes are made.
     for round in 0..=count {
         let own = timed(cell.exec("h1", "covey")?.args(["run", &file, "--wait", "--timeout", "1m"]))?;
@@ -59,7 +60,7 @@ fn beside_docker(cell: &Cell, count: usize) -> Result<bool> {
 fn remove(cell: &Cell, stack: &str) -> Result<()> {
     cell.covey("h1", &["stack", "rm", stack])?;
     wait("all tasks have ended", || {
-        let nodes = cell.nodes("h1").map_err(|why| why.to_string())?;
+        let nodes = cell.nodes("h1")?;
         if nodes.iter().all(|node| node["tasks"] == 0) { Ok(()) } else { Err(format!("{nodes:?}")) }
     })
 }

@@ -1,14 +1,14 @@
 //! A controller's batch of twenty workers, while the placer and the controller's own node lose power.
 
+use test_vms::Result;
 use test_vms::controller::batch_under_faults;
-use test_vms::lab::Result;
 
 use super::Cell;
 use crate::report::{Series, millis, show_check};
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let (cell, _) = Cell::up()?;
-    let (mut done, mut once, mut found) = (0, 0, Series::new(String::new()));
+    let (mut done, mut once, mut found) = (0, 0, Series::default());
     for round in 0..count {
         let outcome = batch_under_faults(&cell, &format!("batch{round}"))?;
         done += usize::from(outcome.is_done);

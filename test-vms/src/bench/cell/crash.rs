@@ -5,8 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result};
 
 use super::{Cell, HOSTS, POLL_INTERVAL, SWARM_CRASHES, TIMEOUT, swarm, swarm_series};
 use crate::report::{Series, show_with_worst};
@@ -73,7 +72,7 @@ fn once(cell: &Cell, victim: &str, placer: &str) -> Result<Duration> {
         }
         sleep((POLL_INTERVAL * look).saturating_sub(begun.elapsed()));
     }
-    Err(Error::Missing(format!("a minute after the power loss of {victim}, {watch} lists: {seen}")).into())
+    Err(Error::Missing(format!("a minute after the power loss of {victim}, {watch} lists: {seen}")))
 }
 
 /// The number of tasks that run on other hosts.

@@ -5,10 +5,10 @@ use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::{LabConfig, Result};
+use test_vms::lab::LabConfig;
+use test_vms::{Error, Result, scratch};
 
-use super::{Cell, items, lab_config, scratch, wait};
+use super::{Cell, items, lab_config, wait};
 use crate::report::show_check;
 
 const HOSTS: u32 = 20;
@@ -40,8 +40,7 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
     let mut load = Load(Vec::new());
     for host in &cell.hosts {
         let started = cell.exec(host, "sh")?.args(["-c", &script]).stdin(Stdio::piped()).spawn();
-        load.0
-            .push(started.map_err(|why| Error::Missing(format!("cannot start the load on {host}: {why}")))?);
+        load.0.push(started.map_err(Error::context(format!("start the load on {host}")))?);
     }
     sleep(Duration::from_secs(60 * minutes as u64));
     let wrong: Vec<String> = verdicts(&cell, 0)?.difference(&before).cloned().collect();
@@ -56,7 +55,7 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
     cell.crash(&victim)?;
     let begun = Instant::now();
     wait(&format!("an event says that {victim} is gone"), || {
-        let now = verdicts(&cell, 1).map_err(|why| why.to_string())?;
+        let now = verdicts(&cell, 1)?;
         now.difference(&known)
             .find(|event| event.contains(&format!("{victim} at")))
             .map(drop)
@@ -69,9 +68,7 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
 /// The events that say that a node is dead. Waits until all hosts but `absent` many have answered.
 fn verdicts(cell: &Cell, absent: usize) -> Result<BTreeSet<String>> {
     wait("the hosts list their events", || {
-        let list = cell
-            .json("h1", &["events", "--kind", "node_gone", "-n", "1000"])
-            .map_err(|why| why.to_string())?;
+        let list = cell.json("h1", &["events", "--kind", "node_gone", "-n", "1000"])?;
         if list["missing"].as_array().map_or(0, Vec::len) > absent {
             return Err(format!("missing: {}", list["missing"]));
         }

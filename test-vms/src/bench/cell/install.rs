@@ -4,13 +4,13 @@
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::{Lab, Result};
+use test_vms::lab::Lab;
+use test_vms::threads::in_parallel;
+use test_vms::{Error, Result, scratch};
 
-use super::{Cell, HOSTS, lab_config, scratch, timed};
+use super::{Cell, HOSTS, lab_config, timed};
 use crate::package::{NATIVE, package};
 use crate::report::{Series, show, show_at_most};
 
@@ -36,7 +36,7 @@ const DEFAULT_MAN_PAGES: &str = r#"
     }"#;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
-    let mut series = Series::new("first line to service healthy".to_owned());
+    let mut series = Series::new("first line to service healthy");
     let (mut lines, dir) = (0, scratch()?);
     for _ in 0..count {
         let lab = Lab::create(&lab_config()?)?;
@@ -67,7 +67,7 @@ fn install(cell: &Cell, man_pages: &Path) -> Result<(u32, Duration)> {
         let output = shell.output().map_err(Error::file("run", "/bin/sh"))?;
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(Error::Missing(format!("`{line}` has failed on {host}: {output:?}")).into()),
+            false => Err(Error::Missing(format!("`{line}` has failed on {host}: {output:?}"))),
         }
     };
 
@@ -75,14 +75,8 @@ fn install(cell: &Cell, man_pages: &Path) -> Result<(u32, Duration)> {
     let printed = paste("h1", FIRST_LINE)?;
     let join = printed.lines().map(str::trim).find(|line| line.contains("&& covey join"));
     let join = join.ok_or_else(|| Error::Missing(format!("`covey init` has printed no line: {printed}")))?;
-    scope(|threads| {
-        let paste = &paste;
-        let joins: Vec<_> =
-            cell.others("h1").into_iter().map(|host| threads.spawn(move || paste(host, join))).collect();
-        joins.into_iter().try_for_each(|joined| {
-            joined.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(drop)
-        })
-    })?;
+    let joins: Result<Vec<_>> = in_parallel(cell.others("h1"), |host| paste(host, join));
+    joins?;
     let task =
         r#"task = { image = "hello:1", ports = ["http"], health = { http = "/healthz", port = "http" } }"#;
     let job = format!(r#"name = "web"\ncount = {HOSTS}\nmax_per = {{ node = 1 }}\n{task}\n"#);

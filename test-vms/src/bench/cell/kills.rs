@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::lab::Result;
+use test_vms::Result;
+use test_vms::threads::in_background;
 
 use super::{Cell, items, wait};
 use crate::random::Random;
@@ -24,21 +25,8 @@ const KILLS_PER_POWER_LOSS: usize = 20;
 pub(crate) fn run(count: usize) -> Result<bool> {
     let (cell, _) = Cell::up()?;
     cell.run("h1", "first", cell.hosts.len())?;
-    let over = AtomicBool::new(false);
-    let (killed, clients) = thread::scope(|scope| {
-        let clients: Vec<_> = cell
-            .hosts
-            .iter()
-            .map(|host| scope.spawn(|| Client::new(host).submit_jobs(&cell, &over)))
-            .collect();
-        let killed = kill_placers(&cell, count);
-        over.store(true, Ordering::Relaxed);
-        let clients: Vec<Client> = clients
-            .into_iter()
-            .map(|client| client.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect();
-        (killed, clients)
-    });
+    let submit = |host, over: &AtomicBool| Client { host, ..Client::default() }.submit_jobs(&cell, over);
+    let (clients, killed) = in_background(cell.hosts.clone(), submit, || kill_placers(&cell, count));
     let longest = killed?;
     cell.wait_whole()?;
     report(&clients, count, longest);
@@ -76,6 +64,7 @@ fn kill_placers(cell: &Cell, count: usize) -> Result<Duration> {
 }
 
 /// A client that uses the agent of its own host.
+#[derive(Default)]
 struct Client {
     host: String,
     acknowledged: Vec<String>,
@@ -86,16 +75,6 @@ struct Client {
 }
 
 impl Client {
-    fn new(host: &str) -> Self {
-        Self {
-            host: host.to_owned(),
-            acknowledged: Vec::new(),
-            took: Series::new("acknowledgement".to_owned()),
-            stopped: BTreeSet::new(),
-            refused: BTreeMap::new(),
-        }
-    }
-
     fn submit_jobs(mut self, cell: &Cell, over: &AtomicBool) -> Self {
         let mut number = 0;
         while !over.load(Ordering::Relaxed) {
@@ -103,22 +82,14 @@ impl Client {
             let name = format!("{}-{number}", self.host);
             number += 1;
             let file = cell.job(&name, 1).map(|file| file.display().to_string());
-            match file
-                .map_err(|why| why.to_string())
-                .and_then(|file| self.covey(cell, &["run", "--create", &file]))
-            {
+            match file.map_err(String::from).and_then(|file| self.covey(cell, &["run", "--create", &file])) {
                 Ok(()) => {
                     self.acknowledged.push(name);
                     self.took.push(begun.elapsed());
                 }
                 Err(why) => *self.refused.entry(why).or_default() += 1,
             }
-            if let Some(old) = self
-                .acknowledged
-                .len()
-                .checked_sub(MAX_RUNNING_JOBS + 1)
-                .map(|at| self.acknowledged[at].clone())
-            {
+            if let Some(old) = self.acknowledged.iter().nth_back(MAX_RUNNING_JOBS).cloned() {
                 // The job may have been stopped even if the request failed.
                 let _ = self.covey(cell, &["stop", &old]);
                 self.stopped.insert(old);
@@ -182,7 +153,7 @@ fn check(cell: &Cell, clients: &[Client]) -> Result<bool> {
         .flat_map(|client| client.acknowledged.iter().filter(|name| !client.stopped.contains(*name)))
         .collect();
     let wrong = wait("each job has one running container", || {
-        let copies = cell.running_containers().map_err(|why| why.to_string())?;
+        let copies = cell.running_containers()?;
         let wrong: BTreeMap<_, _> = wanted
             .iter()
             .map(|name| (name, copies.get(*name).map_or(0, Vec::len)))

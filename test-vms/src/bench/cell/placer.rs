@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result};
 
 use super::{Cell, SWARM_CRASHES, TIMEOUT, swarm, swarm_series, timed};
 use crate::report::{Series, show_with_worst};
@@ -16,7 +15,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let (cell, _) = Cell::up()?;
     let mut swarm = swarm();
     cell.run("h1", "first", 1)?;
-    let mut series = Series::new("covey run".to_owned());
+    let mut series = Series::new("covey run");
     let mut docker = swarm_series(swarm.as_ref(), SWARM_RESULT);
     let mut refused = 0;
     for round in 0..count {
@@ -31,7 +30,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             match timed(covey.arg("run").arg(&job)) {
                 Ok(_) => break,
                 Err(why) if begun.elapsed() > TIMEOUT => {
-                    return Err(Error::Missing(format!("no job was accepted within a minute: {why}")).into());
+                    return Err(Error::Missing(format!("no job was accepted within a minute: {why}")));
                 }
                 Err(_) => refused += 1,
             }

@@ -3,16 +3,17 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use test_vms::Error;
 use test_vms::image::ImageBuilder;
-use test_vms::lab::{LabConfig, Result};
+use test_vms::lab::LabConfig;
+use test_vms::process::KillOnDrop;
+use test_vms::threads::in_parallel;
+use test_vms::{Error, Result, scratch};
 
-use super::{Cell, HOSTS, lab_config, scratch, timed, wait};
+use super::{Cell, HOSTS, lab_config, timed, wait};
 use crate::report::show_at_most;
 
 /// Bytes that leave the registry, in images.
@@ -53,31 +54,23 @@ pub(crate) fn run(mib: usize) -> Result<bool> {
 /// Pulls and unpacks the image on all nodes of a new cell: `image pull` would also wait for copies on idle ones.
 /// Returns the time, and the bytes that the registry's host sent.
 fn pull(storage: &Path, size: u64, nodes: u32) -> Result<(Duration, u64)> {
-    let (usual, files) = (lab_config()?, scratch()?);
-    let agent_config = files.path().join("agent.toml");
-    let text = format!("[registry]\ninsecure = [\"{REGISTRY}\"]\n");
-    fs::write(&agent_config, text).map_err(Error::file("write", &agent_config))?;
-    let mut config = LabConfig { hosts: nodes, agent_config: Some(agent_config), ..usual };
+    let mut config = LabConfig { hosts: nodes, ..lab_config()? };
     // The blobs and the unpacked layers, and room below the limit at which images are removed.
     config.limits.disk_bytes += 3 * size;
-    let (cell, _) = Cell::create(config, files)?;
+    let cell = Cell::configured(config, &format!("[registry]\ninsecure = [\"{REGISTRY}\"]\n"))?;
     let registry = Registry::start(&cell, storage)?;
     let commands: Result<Vec<_>> =
         (1..=nodes).map(|number| cell.exec(&format!("h{number}"), "covey")).collect();
     let (commands, image) = (commands?, &format!("{REGISTRY}/large:1"));
     let begun = Instant::now();
-    thread::scope(|scope| {
-        let start = |mut covey: Command| scope.spawn(move || timed(covey.args(["image", "pull", image])));
-        let pulls: Vec<_> = commands.into_iter().map(start).collect();
-        pulls.into_iter().try_for_each(|pull| {
-            pull.join().unwrap_or_else(|_| Err(Error::Missing("a thread panicked".to_owned()))).map(drop)
-        })
-    })?;
+    let pulls: Result<Vec<_>> =
+        in_parallel(commands, |mut covey| timed(covey.args(["image", "pull", image])));
+    pulls?;
     Ok((begun.elapsed(), registry.sent_bytes()?))
 }
 
 /// Debian's docker-registry on a host of its own; ended when dropped.
-struct Registry(Child);
+struct Registry(KillOnDrop);
 
 impl Registry {
     fn start(cell: &Cell, storage: &Path) -> Result<Registry> {
@@ -90,9 +83,9 @@ impl Registry {
         let mut serve = cell.exec(REGISTRY_HOST, "docker-registry")?;
         serve.arg("serve").arg(cell.file("registry.yml", &config.to_string())?);
         let started = serve.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let registry = Registry(started.map_err(Error::file("run", "docker-registry"))?);
+        let registry = Registry(started.map(KillOnDrop).map_err(Error::file("run", "docker-registry"))?);
         wait("the registry answers", || {
-            let mut curl = cell.exec("h1", "curl").map_err(|why| why.to_string())?;
+            let mut curl = cell.exec("h1", "curl")?;
             curl.args(["-fsS", "--noproxy", "*", &format!("http://{REGISTRY}/v2/")]);
             timed(&mut curl).map_err(|why| why.to_string())
         })?;
@@ -101,18 +94,11 @@ impl Registry {
 
     /// The counter of the host's network card.
     fn sent_bytes(&self) -> Result<u64> {
-        let path = format!("/proc/{}/net/dev", self.0.id());
+        let path = format!("/proc/{}/net/dev", self.0.0.id());
         let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
         let counters = text.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
         let sent = counters.and_then(|counters| counters.split_whitespace().nth(8)?.parse().ok());
-        Ok(sent.ok_or_else(|| Error::Missing(format!("{path} has no counters of eth0")))?)
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        sent.ok_or_else(|| Error::Missing(format!("{path} has no counters of eth0")))
     }
 }
 

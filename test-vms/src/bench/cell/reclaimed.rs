@@ -2,22 +2,21 @@
 //! limits. Measures which share of all work ran in reclaimed resources, and the latency of the services.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::threads::joined;
+use test_vms::{Error, Result};
 
 use super::{Cell, HOSTS, items, wait};
 use crate::affinity;
 use crate::http_load::{HttpRequest, poisson};
 use crate::paired_samples::quantile;
 use crate::random::Random;
-use crate::report::{show_at_least, show_at_most, show_check, show_none_failed};
+use crate::report::{show_at_least, show_at_most, show_check, show_none};
 
 /// The argument that makes `covey-bench` act as the clients of a service; its address and the number of seconds follow.
 pub(crate) const CLIENTS_FLAG: &str = "--users-of";
@@ -80,7 +79,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             work.add(&tasks);
             sleep(SAMPLE_INTERVAL);
         }
-        users.join().unwrap_or_else(|_| Err(Error::Missing("the users panicked".to_owned()).into()))
+        joined(users.join())
     })?;
     let after = container_ids(&wait("all services run", || running(&cell, "web", HOSTS as usize))?);
     let events = items(cell.json(through, &["events"])?);
@@ -113,7 +112,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             "% of all work",
         )
         & show_at_most("the services' p99 / alone", beside.p99() / alone.p99(), MAX_P99_RATIO, "×")
-        & show_none_failed(&failed)
+        & show_none("no request failed", &failed)
         & show_check("no service was moved or restarted", before == after, &format!("{before:?} {after:?}")))
 }
 
@@ -159,14 +158,11 @@ impl UsedResources {
 }
 
 fn submit(cell: &Cell, name: &str, band: &str, (cpu, memory, count): (&str, &str, usize)) -> Result<()> {
-    let path = cell.files.path().join(format!("{name}.toml"));
-    let text = crate::service::job(name, band, count, cpu, memory);
-    fs::write(&path, text).map_err(Error::file("write", &path))?;
-    cell.covey("h1", &["run", &path.display().to_string()]).map(drop)
+    cell.submit("h1", &format!("{name}.toml"), &crate::service::job(name, band, count, cpu, memory), &[])
 }
 
 fn running(cell: &Cell, job: &str, count: usize) -> std::result::Result<Vec<Value>, String> {
-    let mut tasks = cell.tasks("h1", job).map_err(|why| why.to_string())?;
+    let mut tasks = cell.tasks("h1", job)?;
     tasks.retain(|task| task["state"] == "running");
     if tasks.len() == count { Ok(tasks) } else { Err(format!("{} tasks of {job} run", tasks.len())) }
 }
@@ -188,10 +184,10 @@ fn http_get(cell: &Cell, task: &Value, path: &str) -> Result<()> {
         .args(["-sS", "--max-time", "10", "--retry", "20", "--retry-delay", "1", "--retry-connrefused", &url])
         .stdin(Stdio::null())
         .output();
-    let done = done.map_err(|why| Error::Missing(format!("cannot run curl: {why}")))?;
+    let done = done.map_err(Error::context("run curl"))?;
     match done.status.success() {
         true => Ok(()),
-        false => Err(Error::Missing(format!("{url}: {}", String::from_utf8_lossy(&done.stderr))).into()),
+        false => Err(Error::Missing(format!("{url}: {}", String::from_utf8_lossy(&done.stderr)))),
     }
 }
 
@@ -230,21 +226,18 @@ impl ClientResults {
 /// Runs clients beside each service for `seconds`. They use the host's network, but not its CPU and memory, so they are
 /// not part of its load.
 fn run_clients(cell: &Cell, web: &[Value], seconds: u64) -> Result<ClientResults> {
-    let me = std::env::current_exe()
-        .map_err(|why| Error::Missing(format!("cannot find the path of this program: {why}")))?;
+    let me = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
     let node = |task: &Value| task["node"].as_str().unwrap_or_default().to_owned();
     let start = |task: &Value| -> Result<std::process::Child> {
         let mut users: Command = cell.exec_unlimited(&node(task), &me.display().to_string())?;
         users.args([CLIENTS_FLAG, &format!("127.0.0.1:{}", port(task)), &seconds.to_string()]);
         let users = users.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-        Ok(users.map_err(|why| Error::Missing(format!("cannot run {}: {why}", me.display())))?)
+        users.map_err(Error::file("run", &me))
     };
     let started: Vec<_> = web.iter().map(start).collect::<Result<_>>()?;
     let mut all = ClientResults::default();
     for (task, users) in web.iter().zip(started) {
-        let said = users
-            .wait_with_output()
-            .map_err(|why| Error::Missing(format!("cannot wait for the clients of a service: {why}")))?;
+        let said = users.wait_with_output().map_err(Error::context("wait for the clients of a service"))?;
         let text = String::from_utf8_lossy(&said.stdout);
         all.add(&node(task), &text).ok_or_else(|| {
             Error::Missing(format!("unexpected output of the clients of a service: {text:?}"))
@@ -255,14 +248,14 @@ fn run_clients(cell: &Cell, web: &[Value], seconds: u64) -> Result<ClientResults
 
 /// The program of the clients. Prints p99 latency, longest latency and p99 of the client's own delay in milliseconds,
 /// then a line for each failed request.
-pub(crate) fn client(at: &str, seconds: &str) -> test_vms::Result<()> {
+pub(crate) fn client(at: &str, seconds: &str) -> Result<()> {
     let wrong = |what: &str| Error::Missing(format!("invalid argument {what:?}"));
     let at: SocketAddr = at.parse().map_err(|_| wrong(at))?;
     let length = Duration::from_secs(seconds.parse().map_err(|_| wrong(seconds))?);
     let request = HttpRequest { at, path: "/work?us=1000".to_owned() };
     // Different seeds, so that the clients of different services do not send at the same times.
     let answered =
-        poisson(&request, REQUESTS_PER_SECOND, length, &mut Random(0x5eed ^ u64::from(at.port())))?;
+        poisson(&request, |_| REQUESTS_PER_SECOND, length, &mut Random(0x5eed ^ u64::from(at.port())))?;
     let numbers = [answered.p99(), answered.quantile(1.0), answered.p99_delay()];
     let numbers = numbers.map(|time| (time.as_secs_f64() * 1e3).to_string());
     println!("{}", numbers.join(" "));

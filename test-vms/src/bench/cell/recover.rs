@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{Cell, wait};
 use crate::report::{Series, show};
@@ -13,8 +13,8 @@ const TASKS: usize = 5;
 
 pub(crate) fn run(count: usize) -> Result<bool> {
     let (cell, _) = Cell::up()?;
-    let mut running = Series::new("until all tasks run".to_owned());
-    let mut command = Series::new("until the command returns".to_owned());
+    let mut running = Series::new("until all tasks run");
+    let mut command = Series::new("until the command returns");
     for round in 0..count {
         cell.run("h1", "web", TASKS)?;
         let survivor = &cell.hosts[round % cell.hosts.len()];
@@ -25,7 +25,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         cell.covey(survivor, &["recover", "--yes"])?;
         command.push(begun.elapsed());
         wait(&format!("all tasks run on {survivor}"), || {
-            let tasks = cell.tasks(survivor, "web").map_err(|why| why.to_string())?;
+            let tasks = cell.tasks(survivor, "web")?;
             let here = tasks.iter().filter(|task| task["state"] == "running" && task["node"] == **survivor);
             if here.count() == TASKS { Ok(()) } else { Err(format!("{tasks:?}")) }
         })?;

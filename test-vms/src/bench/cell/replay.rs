@@ -5,7 +5,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{Cell, wait};
 use crate::random::Random;
@@ -34,7 +34,7 @@ pub(crate) fn on_hosts(minutes: usize) -> Result<bool> {
     let cell = Cell::up_with_hosts(3)?;
     let jobs = JOBS.map(|(name, keys)| format!("name = '{name}'\n{keys}\n{SERVER}\n"));
     for job in jobs.iter().map(String::as_str).chain([TICK]) {
-        cell.covey("h1", &["run", &cell.file("job.toml", job)?.display().to_string()])?;
+        cell.submit("h1", "job.toml", job, &[])?;
     }
     let (begun, mut random) = (Instant::now(), Random(1));
     for number in 1..=minutes {

@@ -2,21 +2,19 @@
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
-use test_vms::lab::{LabConfig, Result};
-use test_vms::steady_load::{Connections, Load, SteadyLoad};
+use test_vms::lab::LabConfig;
+use test_vms::threads::in_background;
+use test_vms::{Result, scratch};
 
-use super::upgrade::runs;
-use super::{Cell, lab_config, scratch, timed};
-use crate::names::{address, network_of};
+use super::upgrade::{REQUESTS_PER_SECOND, runs, show_lost};
+use super::{Cell, lab_config, timed};
+use crate::names::{address, steady_load};
 use crate::report::{Series, show, show_check};
 
 const TASKS: usize = 50;
-const REQUESTS_PER_SECOND: u32 = 500;
-/// A lower rate means that the machine is too busy for a valid result.
-const MIN_RATE: f64 = 450.0;
 /// With the default grace period of 10 s.
 const MAX_ROTATION: Duration = Duration::from_secs(15);
 /// Between two commands on one host.
@@ -27,31 +25,18 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let (cell, _) = Cell::create(LabConfig { racks: 3, ..lab_config()? }, scratch()?)?;
     cell.run("h1", "web", TASKS)?;
     let before = runs(&cell)?;
-    let node = cell
-        .nodes("h1")?
-        .first()
-        .and_then(|node| node["addr"].as_str().map(String::from))
-        .unwrap_or_default();
+    let nodes = cell.nodes("h1")?;
+    let node = nodes.first().and_then(|node| node["addr"].as_str()).unwrap_or_default();
     for host in &cell.hosts {
         let token = cell.covey("h1", &["token", "--role", "user", "--name", &format!("user-{host}")])?;
         timed(&mut as_user(&cell, host, &format!("covey login --node {node} --token {}", token.trim()))?)?;
     }
-    let (inside, servers) = (Some(network_of(&cell, "h1")?), vec![address(&cell, "web")?]);
-    let load = Load { inside, servers, per_second: REQUESTS_PER_SECOND, connections: Connections::New };
-    let (load, is_over) = (SteadyLoad::start(&load), AtomicBool::new(false));
-    let mut times = Series::new("covey cell rotate".to_owned());
-    let (rotated, commands) = thread::scope(|scope| {
-        let (cell, is_over) = (&cell, &is_over);
-        let users: Vec<_> =
-            cell.hosts.iter().map(|host| scope.spawn(move || commands(cell, host, is_over))).collect();
-        let rotated: Result<()> = (0..count).try_for_each(|_| {
-            times.push(timed(cell.exec("h1", "covey")?.args(["cell", "rotate"]))?);
-            Ok(())
-        });
-        is_over.store(true, Relaxed);
-        let ended = users.into_iter().map(|user| user.join().unwrap_or_else(|_| vec![Err("a panic".into())]));
-        (rotated, ended.flatten().collect::<Vec<_>>())
-    });
+    let load = steady_load(&cell, "h1", &[address(&cell, "web")?], REQUESTS_PER_SECOND)?;
+    let mut times = Series::new("covey cell rotate");
+    let rotate = |_| timed(cell.exec("h1", "covey")?.args(["cell", "rotate"])).map(|took| times.push(took));
+    let user = |host: &String, is_over: &AtomicBool| commands(&cell, host, is_over);
+    let (commands, rotated) = in_background(&cell.hosts, user, || (0..count).try_for_each(rotate));
+    let commands = commands.concat();
     let (load, after) = (load.stop(), runs(&cell)?);
     rotated?;
     let mut met = show(&[times], MAX_ROTATION);
@@ -61,9 +46,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let detail =
         format!("{} of {} failed {}", failed.len(), commands.len(), failed.first().map_or("", |why| why));
     met &= show_check("no command lost", failed.is_empty(), &detail);
-    let (lost, rate) = (load.failed.len(), load.per_second);
-    let detail = format!("{lost} of {} lost, {rate:.0} a second {}", load.requests, load.first_failure());
-    Ok(met & show_check("no request lost", lost == 0 && rate >= MIN_RATE, &detail))
+    Ok(met & show_lost(&load))
 }
 
 /// The results of commands on one host: reads and changes of a user over the network, and of root on the socket. The last round begins
@@ -79,9 +62,7 @@ fn commands(cell: &Cell, host: &str, is_over: &AtomicBool) -> Vec<std::result::R
                 shell
             });
             for command in [as_user(cell, host, script), by_root] {
-                let command = command.map_err(|why| why.to_string());
-                results
-                    .push(command.and_then(|mut it| timed(&mut it).map(drop).map_err(|why| why.to_string())));
+                results.push(command.and_then(|mut it| timed(&mut it)).map(drop).map_err(String::from));
                 sleep(COMMAND_PAUSE);
             }
         }

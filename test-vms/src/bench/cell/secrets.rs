@@ -4,8 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant, SystemTime};
 
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result};
 
 use super::{Cell, wait};
 use crate::report::{Series, show_check, show_with_worst};
@@ -39,10 +38,8 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let (voter, other) = (name(true)?, name(false)?);
     // The second node of a cell has the authority while there is one voter.
     wait("the node without a vote has no authority", || {
-        let files = script(cell, other, &format!("ls {}/data", cell.dir(other).display()));
-        files
-            .map_err(|why| why.to_string())
-            .and_then(|all| if all.contains("authority") { Err(all) } else { Ok(()) })
+        let files = script(cell, other, &format!("ls {}/data", cell.dir(other).display()))?;
+        if files.contains("authority") { Err(files) } else { Ok(()) }
     })?;
     cell.others(other)
         .into_iter()
@@ -73,8 +70,8 @@ fn rotate(cell: &Cell, through: &str, (job, title): (&str, &str), count: usize) 
         script(cell, through, &format!("echo {value} | covey secret set pw")).map(|_| value)
     };
     let first = set()?;
-    let file = cell.file("readers.toml", &format!("name = '{job}'\ncount = {TASKS}{JOB}"))?;
-    cell.covey(through, &["run", &file.to_string_lossy(), "--wait", "--timeout", "120s"])?;
+    let text = format!("name = '{job}'\ncount = {TASKS}{JOB}");
+    cell.submit(through, "readers.toml", &text, &["--wait", "--timeout", "120s"])?;
     let tasks = cell.tasks(through, job)?;
     // By their first pids: a task that was restarted does not count.
     let all_have = |value: &str| {
@@ -130,6 +127,6 @@ fn memory_has_value(pid: i32) -> bool {
 fn script(cell: &Cell, host: &str, script: &str) -> Result<String> {
     match cell.exec_unlimited(host, "sh")?.args(["-c", script]).output() {
         Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        other => Err(Error::Missing(format!("`{script}` has failed on {host}: {other:?}")).into()),
+        other => Err(Error::Missing(format!("`{script}` has failed on {host}: {other:?}"))),
     }
 }

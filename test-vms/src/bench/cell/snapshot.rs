@@ -6,10 +6,9 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result, scratch};
 
-use super::{Cell, items, scratch, timed, wait};
+use super::{Cell, items, timed, wait};
 use crate::report::{Series, millis, show, show_check};
 
 const SAVE_GOAL: Duration = Duration::from_secs(1);
@@ -30,7 +29,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 
     let (cell, _) = Cell::up()?;
     fill(&cell, count)?;
-    let mut saves = Series::new("snapshot save".into());
+    let mut saves = Series::new("snapshot save");
     for _ in 0..SAVES {
         saves.push(timed(&mut snapshot(&cell, "save")?)?);
     }
@@ -39,17 +38,17 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     println!("    the file has {} KiB", fs::metadata(&file).map_err(Error::file("read", &file))?.len() >> 10);
 
     let (cell, _) = Cell::up()?;
-    let (mut first, begun) = (Series::new("restore, to the first task".into()), Instant::now());
+    let (mut first, begun) = (Series::new("restore, to the first task"), Instant::now());
     let restore =
         snapshot(&cell, "restore")?.arg("--yes").stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-    let restore = restore.map_err(|why| Error::Missing(format!("cannot run covey: {why}")))?;
+    let restore = restore.map_err(Error::context("run covey"))?;
     let runs = wait("a task runs", || {
-        let running = cell.running_containers().map_err(|why| why.to_string())?;
+        let running = cell.running_containers()?;
         if running.is_empty() { Err("none".into()) } else { Ok(begun.elapsed()) }
     });
     match restore.wait_with_output() {
         Ok(output) if output.status.success() => first.push(runs?),
-        other => return Err(Error::Missing(format!("the restore has failed: {other:?}")).into()),
+        other => return Err(Error::Missing(format!("the restore has failed: {other:?}"))),
     }
     let all = begun.elapsed();
     met &= show(&[first], RESTORE_GOAL);

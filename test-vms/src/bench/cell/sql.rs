@@ -4,8 +4,7 @@
 
 use std::process::Stdio;
 
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::{Error, Result};
 
 use super::Cell;
 use crate::report::{show_at_most, show_check};
@@ -16,7 +15,7 @@ const MAX_SECONDS: f64 = 2.0;
 pub(crate) fn run(rows: usize) -> Result<bool> {
     let (cell, _) = Cell::up()?;
     let output = test_vms::sql::script(&cell, rows)?.stderr(Stdio::inherit()).output();
-    let output = output.map_err(|why| Error::Missing(format!("cannot run test-vms/sql/run.py: {why}")))?;
+    let output = output.map_err(Error::context("run test-vms/sql/run.py"))?;
     let (mut met, mut equal, mut named) = (output.status.success(), 0, 0);
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let [name, seconds, is_equal, is_named] = line.split(' ').collect::<Vec<_>>()[..] else { continue };

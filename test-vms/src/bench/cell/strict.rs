@@ -1,20 +1,19 @@
 //! Random faults on the hosts of strict singletons. The kernel says which of their programs run, not the agents.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::threads::in_background;
+use test_vms::{Error, Result};
 
-use super::{Cell, wait};
+use super::{Cell, is_hello, variable, wait};
 use crate::random::Random;
-use crate::report::{show_at_most, show_check};
+use crate::report::{show_at_most, show_none};
 
 const LEASE: Duration = Duration::from_secs(2);
 /// The goal for the longest time with none, beyond the lease.
@@ -68,7 +67,7 @@ impl Observed {
     fn saw(&mut self, index: u64, new: Writer) {
         if let Some(old) = self.writers.get(&index).filter(|old| old.pid != new.pid) {
             // The old one is looked at after the new one was seen.
-            if is_running(old.pid) {
+            if is_hello(old.pid) {
                 self.twice.push(format!("{old:?} and {new:?}"));
             } else if old.token >= new.token {
                 self.old_tokens.push(format!("{new:?} after {old:?}"));
@@ -80,17 +79,8 @@ impl Observed {
     }
 
     fn all_run(&self) -> bool {
-        self.writers.values().filter(|writer| is_running(writer.pid)).count() == SINGLETONS as usize
+        self.writers.values().filter(|writer| is_hello(writer.pid)).count() == SINGLETONS as usize
     }
-}
-
-fn is_running(pid: i32) -> bool {
-    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"/hello"))
-}
-
-fn variable(pid: i32, name: &str) -> Option<u64> {
-    let all = fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
-    all.split('\0').find_map(|entry| entry.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
 }
 
 fn lock(observed: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
@@ -100,10 +90,9 @@ fn lock(observed: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
 fn sample(cell: &Cell, observed: &Mutex<Observed>) {
     for host in &cell.hosts {
         // A host without power has no processes.
-        for pid in cell.processes(host).unwrap_or_default().into_iter().filter(|pid| is_running(*pid)) {
-            if let Some((index, token)) =
-                variable(pid, "COVEY_INDEX").zip(variable(pid, "COVEY_FENCING_TOKEN"))
-            {
+        for pid in cell.processes(host).unwrap_or_default().into_iter().filter(|pid| is_hello(*pid)) {
+            let number = |name| variable(pid, name)?.parse::<u64>().ok();
+            if let Some((index, token)) = number("COVEY_INDEX").zip(number("COVEY_FENCING_TOKEN")) {
                 lock(observed).saw(index, Writer { host: host.clone(), pid, token, seen: Instant::now() });
             }
         }
@@ -117,19 +106,15 @@ pub(crate) fn run(count: usize) -> Result<bool> {
          ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n",
         LEASE.as_secs()
     );
-    cell.covey("h1", &["run", &cell.file("db.toml", &job)?.display().to_string()])?;
-    let (observed, is_over) = (Mutex::default(), AtomicBool::new(false));
-    let longest = thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
-                sample(&cell, &observed);
-                sleep(SAMPLE_INTERVAL);
-            }
-        });
-        let longest = faults(&cell, &observed, count);
-        is_over.store(true, Ordering::Relaxed);
-        longest
-    })?;
+    cell.submit("h1", "db.toml", &job, &[])?;
+    let observed = Mutex::default();
+    let watch = |cell, is_over: &AtomicBool| {
+        while !is_over.load(Ordering::Relaxed) {
+            sample(cell, &observed);
+            sleep(SAMPLE_INTERVAL);
+        }
+    };
+    let longest = in_background([&cell], watch, || faults(&cell, &observed, count)).1?;
     let observed = lock(&observed);
     println!(
         "  ({SINGLETONS} singletons with a lease of {LEASE:?}, {} new starts; processes sampled every {SAMPLE_INTERVAL:?})",
@@ -142,12 +127,9 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             none.as_secs_f64()
         );
     }
-    let none = |what, all: &[String]| {
-        show_check(what, all.is_empty(), &format!("{} {}", all.len(), all.first().map_or("", String::as_str)))
-    };
     let worst = longest.values().map(|(_, none)| *none).max().unwrap_or_default();
-    Ok(none("never two writers at once", &observed.twice)
-        & none("each start has a higher token", &observed.old_tokens)
+    Ok(show_none("never two writers at once", &observed.twice)
+        & show_none("each start has a higher token", &observed.old_tokens)
         & show_at_most("longest time with none", worst.as_secs_f64(), (LEASE + MAX_EXTRA).as_secs_f64(), "s"))
 }
 
@@ -212,5 +194,5 @@ fn end(cell: &Cell, fault: Fault, host: &str) -> Result<()> {
 fn signal_agent(cell: &Cell, host: &str, signal: Signal) -> Result<()> {
     let pid = cell.agent_pid(host)?.ok_or_else(|| Error::Missing(format!("{host} has no agent")))?;
     let sent = kill(Pid::from_raw(pid), signal);
-    Ok(sent.map_err(|why| Error::Missing(format!("cannot send {signal} to the agent of {host}: {why}")))?)
+    sent.map_err(Error::context(format!("send {signal} to the agent of {host}")))
 }

@@ -7,12 +7,11 @@
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::threads::in_parallel;
+use test_vms::{Error, Result};
 
 use super::{Cell, items, wait};
 use crate::report::{Series, millis, show_at_least, show_check};
@@ -39,7 +38,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         let rate = |jobs: usize, from: Instant, to: Instant| jobs as f64 / (to - from).as_secs_f64();
         let (quarter, end) = (count / 4, answers[count - 1].0);
         met &= show_at_least(&format!("{owner}: all"), rate(count, begun, end), MIN_PER_SECOND, "/s");
-        let mut took = Series::new(String::new());
+        let mut took = Series::default();
         answers.iter().for_each(|(_, one)| took.push(*one));
         println!(
             "    first quarter {:.0}/s, last {:.0}/s; an answer takes {}, p99 {}",
@@ -88,14 +87,7 @@ fn submit_all(agents: &[u32], (owner, tasks): (&str, u32), count: usize) -> Resu
         };
         numbers.take_while(|number| *number < count).map(submit_one).collect()
     };
-    let all: io::Result<Vec<_>> = thread::scope(|scope| {
-        let clients: Vec<_> =
-            agents.iter().cycle().take(CLIENTS).map(|pid| scope.spawn(|| client(*pid))).collect();
-        clients
-            .into_iter()
-            .map(|client| client.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
-    });
+    let all: io::Result<Vec<_>> = in_parallel(agents.iter().copied().cycle().take(CLIENTS), client);
     let mut all = all.map_err(|why| Error::Missing(format!("a submission failed: {why}")))?.concat();
     all.sort();
     Ok(all)
@@ -115,7 +107,7 @@ fn survive_power_loss(cell: &Cell, count: usize) -> Result<bool> {
     cell.hosts.iter().try_for_each(|host| cell.crash(host))?;
     cell.hosts.iter().try_for_each(|host| cell.boot(host, None))?;
     let all = wait("the cell has all jobs", || {
-        let mut quotas = cell.json("h1", &["quota", "ls"]).map_err(|why| why.to_string())?;
+        let mut quotas = cell.json("h1", &["quota", "ls"])?;
         let owners = items(json!({"items": quotas["bounds"].take()}));
         let complete = owners.iter().filter(|owner| owner["used"]["jobs"] == count).count();
         if complete == KINDS.len() { Ok(()) } else { Err(format!("{owners:?}")) }

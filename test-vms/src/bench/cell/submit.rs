@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{Cell, HOSTS, swarm, swarm_series};
 use crate::report::{Series, show};

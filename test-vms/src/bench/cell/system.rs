@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde_json::Value;
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{Cell, batch::second_of_day, wait};
 use crate::report::{Series, millis, show_at_most};
@@ -17,12 +17,11 @@ pub(crate) fn run(count: usize) -> Result<bool> {
 
 fn join(count: usize, at_once: usize) -> Result<bool> {
     let cell = &Cell::up_with_hosts(1)?;
-    let file = cell.file("sys.toml", "name = 'sys'\nkind = 'system'\n[task]\nimage = 'hello:1'\n")?;
-    cell.covey("h1", &["run", &file.to_string_lossy(), "--wait"])?;
+    cell.submit("h1", "sys.toml", "name = 'sys'\nkind = 'system'\n[task]\nimage = 'hello:1'\n", &["--wait"])?;
     let hosts: Vec<String> = (2..count + 2).map(|number| format!("h{number}")).collect();
     hosts.iter().try_for_each(|host| cell.add_host(host))?;
     let token = cell.create_token("h1", count)?;
-    let mut times = Series::new(String::new());
+    let mut times = Series::default();
     for hosts in hosts.chunks(at_once) {
         let mut open = Vec::new();
         for host in hosts {
@@ -30,7 +29,7 @@ fn join(count: usize, at_once: usize) -> Result<bool> {
             cell.start_and_join(host, "h1", &token)?;
         }
         wait("the job runs on the new nodes", || {
-            let tasks = cell.tasks("h1", "sys").map_err(|why| why.to_string())?;
+            let tasks = cell.tasks("h1", "sys")?;
             let runs =
                 |host: &str| tasks.iter().any(|task| task["node"] == host && task["state"] == "running");
             open.extract_if(.., |(host, _)| runs(host)).for_each(|(_, begun)| times.push(begun.elapsed()));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::Cell;
 use crate::report::{Series, millis, show};
@@ -11,9 +11,9 @@ const MAX_ALIVE: Duration = Duration::from_secs(2);
 const MAX_SETTLED: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(count: usize) -> Result<bool> {
-    let mut alive = Series::new("all alive, a placer leads".to_owned());
-    let mut settled = Series::new("voters settled".to_owned());
-    let mut hosts = Series::new("hosts only".to_owned());
+    let mut alive = Series::new("all alive, a placer leads");
+    let mut settled = Series::new("voters settled");
+    let mut hosts = Series::new("hosts only");
     for _ in 0..count {
         let (_cell, times) = Cell::up()?;
         hosts.push(times.hosts);

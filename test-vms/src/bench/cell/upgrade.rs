@@ -6,15 +6,16 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use test_vms::binary::{self, Defect};
-use test_vms::lab::{LabConfig, Result};
-use test_vms::steady_load::{Connections, Load, SteadyLoad};
+use test_vms::lab::LabConfig;
+use test_vms::steady_load::Outcome;
+use test_vms::{Result, scratch};
 
-use super::{Cell, lab_config, scratch, timed};
-use crate::names::{address, network_of};
+use super::{Cell, lab_config, timed};
+use crate::names::{address, steady_load};
 use crate::report::{Series, show, show_at_most, show_check};
 
 const TASKS: usize = 50;
-const REQUESTS_PER_SECOND: u32 = 500;
+pub(super) const REQUESTS_PER_SECOND: u32 = 500;
 /// A lower rate means that the machine is too busy for a valid result.
 const MIN_RATE: f64 = 450.0;
 const MAX_UPGRADE: Duration = Duration::from_secs(60);
@@ -29,10 +30,8 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     binary::variant(&broken, "9.2.0", Defect::Crashes)?;
     cell.run("h1", "web", TASKS)?;
     let before = runs(&cell)?;
-    let (inside, servers) = (Some(network_of(&cell, "h1")?), vec![address(&cell, "web")?]);
-    let load = Load { inside, servers, per_second: REQUESTS_PER_SECOND, connections: Connections::New };
-    let load = SteadyLoad::start(&load);
-    let mut times = Series::new("covey upgrade".to_owned());
+    let load = steady_load(&cell, "h1", &[address(&cell, "web")?], REQUESTS_PER_SECOND)?;
+    let mut times = Series::new("covey upgrade");
     for path in [&newer, &older].into_iter().cycle().take(count) {
         times.push(timed(cell.exec("h1", "covey")?.arg("upgrade").arg(path))?);
     }
@@ -42,9 +41,13 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     let (load, after) = (load.stop(), runs(&cell)?);
     let restarted = before.iter().filter(|run| !after.contains(run)).count();
     met &= show_check("no container restarted", restarted == 0, &format!("{restarted} of {}", before.len()));
+    Ok(met & show_lost(&load))
+}
+
+pub(super) fn show_lost(load: &Outcome) -> bool {
     let (lost, rate) = (load.failed.len(), load.per_second);
     let detail = format!("{lost} of {} lost, {rate:.0} a second {}", load.requests, load.first_failure());
-    Ok(met & show_check("no request lost", lost == 0 && rate >= MIN_RATE, &detail))
+    show_check("no request lost", lost == 0 && rate >= MIN_RATE, &detail)
 }
 
 /// What changes when a task is restarted or moved.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{Cell, items, wait};
 use crate::random::Random;
@@ -113,8 +113,8 @@ fn name(task: &Value) -> String {
 fn at_rest(cell: &Cell, asked: &str, gone: &str) -> Result<Places> {
     let mut last = (Places::new(), Instant::now());
     wait("the cell is at rest", || {
-        let nodes = cell.nodes(asked).map_err(|why| why.to_string())?;
-        let list = cell.json(asked, &["tasks"]).map_err(|why| why.to_string())?;
+        let nodes = cell.nodes(asked)?;
+        let list = cell.json(asked, &["tasks"])?;
         let is_known = list["stale"] == false
             && nodes.iter().all(|node| node["state"] == if node["name"] == gone { "gone" } else { "alive" });
         let tasks = items(list);

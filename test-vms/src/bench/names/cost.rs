@@ -2,14 +2,12 @@
 
 use std::io::Read as _;
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::process::Command;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use nix::time::{ClockId, clock_gettime};
-use test_vms::Error;
-use test_vms::lab::Result;
-use test_vms::steady_load::enter_network;
+use test_vms::threads::in_network;
+use test_vms::{Error, Result};
 
 use super::{address, release};
 use crate::cell::Cell;
@@ -27,27 +25,21 @@ pub(super) fn connection(cell: &Cell) -> Result<bool> {
     release(cell, "near", 1, 0)?;
     let named = address(cell, "near")?;
     let tasks = cell.tasks("h1", "near")?;
-    let number = |value: &serde_json::Value| value.as_i64().unwrap_or_default();
-    let (port, server) = (number(&tasks[0]["ports"]["http"]), number(&tasks[0]["pid"]));
-    let host = tasks[0]["node"].as_str().unwrap_or_default();
-    let node: SocketAddr = format!("{}:{port}", cell.state()?.hosts[host].addr)
-        .parse()
-        .map_err(|why| Error::Missing(format!("the task has no address: {why}")))?;
+    let (host, node) = super::place_of(cell, &tasks[0])?;
+    let server = tasks[0]["pid"].as_i64().unwrap_or_default();
     let inside = cell.agent_pid(host)?.unwrap_or_default();
-    let client = thread::spawn(move || {
-        enter_network(inside)?;
+    let [direct, by_name] = in_network(inside, || {
         let mut used = [Vec::new(), Vec::new()];
         for batch in 0..BATCHES * 2 {
             // Direct, by name, by name, direct …
             let which = usize::from(batch % 4 == 1 || batch % 4 == 2);
             used[which].push(measure([node, named][which], server)?);
         }
-        Ok::<_, Error>(used.map(|mut used| {
+        Ok(used.map(|mut used| {
             used.sort_by(f64::total_cmp);
             used[used.len() / 2]
         }))
-    });
-    let [direct, by_name] = client.join().map_err(|_| Error::Missing("the client panicked".to_owned()))??;
+    })?;
     println!("  CPU of a connection, client and server: {direct:.0} µs direct, {by_name:.0} µs by name");
     let met = show_at_most("by name / direct", by_name / direct, MAX_RATIO, "×") & responder(cell, host)?;
     cell.stop("h1", "near")?;
@@ -55,7 +47,7 @@ pub(super) fn connection(cell: &Cell) -> Result<bool> {
 }
 
 /// Microseconds of CPU for a connection, of this thread and the server.
-fn measure(to: SocketAddr, server: i64) -> test_vms::Result<f64> {
+fn measure(to: SocketAddr, server: i64) -> Result<f64> {
     let failed = |why: io::Error| Error::Missing(format!("cannot connect to {to}: {why}"));
     let before = cpu(server)?;
     for _ in 0..BATCH {
@@ -67,9 +59,9 @@ fn measure(to: SocketAddr, server: i64) -> test_vms::Result<f64> {
     Ok((cpu(server)? - before).as_secs_f64() * 1e6 / f64::from(BATCH))
 }
 
-fn cpu(server: i64) -> test_vms::Result<Duration> {
+fn cpu(server: i64) -> Result<Duration> {
     let own = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_err(io::Error::from);
-    let own = own.map_err(|why| Error::Missing(format!("cannot read the CPU time: {why}")))?;
+    let own = own.map_err(Error::context("read the CPU time"))?;
     let path = format!("/proc/{server}/schedstat");
     let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
     let nanos = text.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default();
@@ -92,10 +84,7 @@ fn responder(cell: &Cell, host: &str) -> Result<bool> {
 
 /// A change of one service among 5,000, measured by an example program of the crate `oci` in its own network namespace.
 pub(super) fn change() -> Result<bool> {
-    let program = crate::peers::example("services")?;
-    let script = r#"ip link set lo up && exec "$0" 5000"#;
-    let mut command = Command::new("unshare");
-    let text = crate::peers::output(command.args(["--net", "/bin/sh", "-c", script]).arg(program))?;
+    let text = crate::peers::in_own_network("services", &["5000"])?;
     let millis = text.trim().parse().map_err(|_| Error::Missing(format!("`services` printed {text:?}")))?;
     Ok(show_at_most("a change among 5,000 jobs", millis, MAX_CHANGE_MS, "ms"))
 }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use test_vms::lab::Result;
+use test_vms::Result;
 use test_vms::steady_load::{Connections, enter_network};
 
 use super::{address, network_of, release, start_load};
@@ -47,7 +47,7 @@ fn once(cell: &Cell, victim: &str, client: &str) -> Result<bool> {
     cell.crash(victim)?;
     let crashed = Instant::now();
     wait(&format!("{client} knows that the task on {victim} is lost"), || {
-        let list = cell.json(client, &["endpoints", "spread"]).map_err(|why| why.to_string())?;
+        let list = cell.json(client, &["endpoints", "spread"])?;
         let lost = items(list.clone()).iter().all(|endpoint| endpoint["node"] != victim);
         if lost { Ok(()) } else { Err(list.to_string()) }
     })?;

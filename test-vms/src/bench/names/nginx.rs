@@ -1,13 +1,13 @@
 //! Debian's nginx as a proxy in front of a job.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::{fs, io};
 
 use tempfile::TempDir;
-use test_vms::Error;
 use test_vms::debian::{PackageSet, with_dependencies};
-use test_vms::lab::Result;
+use test_vms::process::KillOnDrop;
+use test_vms::{Error, Result};
 
 use crate::cell::Cell;
 
@@ -15,7 +15,7 @@ const PORT: u16 = 8088;
 
 /// A running nginx; it ends when dropped.
 pub(super) struct Nginx {
-    process: Child,
+    _process: KillOnDrop,
     _files: TempDir,
 }
 
@@ -43,15 +43,7 @@ impl Nginx {
         let libraries = program.get_envs().filter(|(name, _)| *name == "LD_LIBRARY_PATH");
         nginx.envs(libraries.filter_map(|(name, value)| Some((name, value?))));
         nginx.arg("-c").arg(&path).arg("-p").arg(files.path()).stdin(Stdio::null());
-        let process = nginx.spawn().map_err(failed)?;
-        Ok((Self { process, _files: files }, SocketAddr::from((Ipv4Addr::LOCALHOST, PORT))))
-    }
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let process = KillOnDrop(nginx.spawn().map_err(failed)?);
+        Ok((Self { _process: process, _files: files }, SocketAddr::from((Ipv4Addr::LOCALHOST, PORT))))
     }
 }

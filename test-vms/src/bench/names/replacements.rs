@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use test_vms::lab::Result;
+use test_vms::Result;
 use test_vms::steady_load::Connections;
 
 use super::nginx::Nginx;

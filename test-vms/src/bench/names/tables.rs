@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Stdio};
+use std::net::TcpStream;
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::Error;
-use test_vms::lab::Result;
+use test_vms::process::KillOnDrop;
 use test_vms::steady_load::enter_network;
+use test_vms::threads::joined;
+use test_vms::{Error, Result};
 
 use crate::cell::Cell;
 use crate::report::{Series, millis, show_at_most};
@@ -47,20 +48,16 @@ pub(super) fn run(count: usize) -> Result<bool> {
     cell.covey("h1", &["run", &job.display().to_string(), "--wait", "--timeout", "60s"])?;
     let (found, lists) = channel();
     let hosts = cell.hosts()?;
-    let mut followers = hosts.iter().map(|host| follow(&cell, host, &found)).collect::<Result<Vec<_>>>()?;
+    let followers = hosts.iter().map(|host| follow(&cell, host, &found)).collect::<Result<Vec<_>>>()?;
     let mut before = next_list(&lists, &hosts, "")?.1;
-    let mut series = Series::new(String::new());
+    let mut series = Series::default();
     for _ in 0..count {
         let ready = restart(&cell)?;
         let (times, since) = next_list(&lists, &hosts, &before)?;
         before = since;
         times.iter().for_each(|at| series.push(at.saturating_duration_since(ready)));
     }
-    for follower in &mut followers {
-        // It has nothing else to do.
-        let _ = follower.kill();
-        let _ = follower.wait();
-    }
+    drop(followers);
     let (median, worst) = (millis(series.median()), millis(series.worst()));
     println!(
         "  a task accepts connections → in the lists of {} agents: median {median}, worst {worst}",
@@ -72,7 +69,7 @@ pub(super) fn run(count: usize) -> Result<bool> {
 }
 
 /// Reads the lists of an agent as they change.
-fn follow(cell: &Cell, host: &str, found: &Sender<Seen>) -> Result<Child> {
+fn follow(cell: &Cell, host: &str, found: &Sender<Seen>) -> Result<KillOnDrop> {
     let mut covey = cell.exec(host, "covey")?;
     covey.args(["endpoints", "-f", "--json", "probe"]).stdin(Stdio::null()).stdout(Stdio::piped());
     let failed = |why| Error::Missing(format!("cannot follow the endpoints on {host}: {why}"));
@@ -91,7 +88,7 @@ fn follow(cell: &Cell, host: &str, found: &Sender<Seen>) -> Result<Child> {
             }
         }
     });
-    Ok(child)
+    Ok(KillOnDrop(child))
 }
 
 /// Waits until all hosts list a newer run of the task than `before`; returns when each did, and the run's start.
@@ -115,10 +112,7 @@ fn next_list(lists: &Receiver<Seen>, hosts: &[String], before: &str) -> Result<(
 /// Restarts the task; returns when the new program accepts connections.
 fn restart(cell: &Cell) -> Result<Instant> {
     let tasks = cell.tasks("h1", "probe")?;
-    let (host, port) = (tasks[0]["node"].as_str().unwrap_or_default(), &tasks[0]["ports"]["http"]);
-    let at: SocketAddr = format!("{}:{port}", cell.state()?.hosts[host].addr)
-        .parse()
-        .map_err(|why| Error::Missing(format!("the task has no address: {why}")))?;
+    let (host, at) = super::place_of(cell, &tasks[0])?;
     let inside = super::network_of(cell, host)?;
     let (opened, is_open) = channel();
     let looks = spawn(move || {
@@ -143,5 +137,5 @@ fn restart(cell: &Cell) -> Result<Instant> {
     if is_open.recv().is_ok() {
         cell.covey("h1", &["restart", "probe/0"])?;
     }
-    Ok(looks.join().map_err(|_| Error::Missing("a client panicked".to_owned()))??)
+    joined(looks.join())
 }

@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 use test_vms::debian::{PackageSet, with_dependencies};
+use test_vms::threads::in_parallel;
 use test_vms::{Error, Result, binary};
 
 use super::{output, run_silent};
@@ -49,10 +50,9 @@ impl Docker {
     pub(crate) fn start() -> Result<Self> {
         let unpacked = packages()?;
         let scratch = tempfile::Builder::new().prefix("covey-docker-").tempdir();
-        let scratch = scratch.map_err(|why| Error::Missing(format!("cannot create a directory: {why}")))?;
+        let scratch = scratch.map_err(Error::context("create a directory"))?;
         let at = |name: &str| scratch.path().join(name);
-        let log = fs::File::create(at("log"))
-            .map_err(|why| Error::Missing(format!("cannot create a log: {why}")))?;
+        let log = fs::File::create(at("log")).map_err(Error::context("create a log"))?;
         let daemon = unpacked
             .command("dockerd")
             .args(["--iptables=false", "--ip6tables=false", "--bridge=none"])
@@ -68,7 +68,7 @@ impl Docker {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .map_err(|why| Error::Missing(format!("cannot start dockerd: {why}")))?;
+            .map_err(Error::context("start dockerd"))?;
         let mut docker = Self { name: String::new(), unpacked, daemon, scratch };
         docker.wait_ready()?;
         let version = output(docker.client().args(["version", "--format", "{{.Server.Version}}"]))?;
@@ -115,17 +115,8 @@ impl Docker {
 
     /// Starts `count` containers, four at a time.
     pub(crate) fn run_many(&self, count: usize) -> Result<()> {
-        let part = |thread: usize| {
-            (thread..count)
-                .step_by(4)
-                .try_for_each(|number| run_silent(&mut self.run(&format!("many-{number}"))))
-        };
-        std::thread::scope(|threads| {
-            let all = [0, 1, 2, 3].map(|thread| threads.spawn(move || part(thread)));
-            all.into_iter().try_for_each(|thread| {
-                thread.join().unwrap_or_else(|_| Err(Error::Missing("a thread panicked".to_owned())))
-            })
-        })
+        let start = |number| run_silent(&mut self.run(&format!("many-{number}")));
+        in_parallel(0..4, |thread| (thread..count).step_by(4).try_for_each(start))
     }
 
     /// The CPU time so far of dockerd, containerd and all its shims.
@@ -149,8 +140,13 @@ impl Docker {
         Ok(used)
     }
 
+    /// The resident memory of both daemons.
+    pub(crate) fn rss_mib(&self) -> Result<f64> {
+        self.daemons().into_iter().map(usage::rss_mib).sum()
+    }
+
     /// The PIDs of dockerd and containerd.
-    pub(crate) fn daemons(&self) -> Vec<u32> {
+    fn daemons(&self) -> Vec<u32> {
         let containerd: Option<u32> =
             fs::read_to_string(self.scratch.path().join("run/containerd/containerd.pid"))
                 .ok()

@@ -44,8 +44,7 @@ impl Runtime {
     /// A command that starts one container.
     pub(crate) fn run(&self, name: &str) -> Result<Command> {
         let path = self.bundle.join("config.json");
-        fs::write(&path, spec(&self.id(name)).to_string())
-            .map_err(|why| Error::Missing(format!("cannot write {}: {why}", path.display())))?;
+        fs::write(&path, spec(&self.id(name)).to_string()).map_err(Error::file("write", &path))?;
         let mut command = self.command();
         command.args(["run", "-d", "--bundle"]).arg(&self.bundle).arg(self.id(name));
         Ok(command)
@@ -78,7 +77,7 @@ pub(super) fn hide_unified(program: &str) -> Result<()> {
     if program != "crun" || !Path::new(UNIFIED).exists() {
         return Ok(());
     }
-    unmount_unified().map_err(|why| Error::Missing(format!("cannot hide {UNIFIED} from crun: {why}")))
+    unmount_unified().map_err(Error::context(format!("hide {UNIFIED} from crun")))
 }
 
 fn unmount_unified() -> std::result::Result<(), Errno> {

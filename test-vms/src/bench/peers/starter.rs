@@ -3,11 +3,12 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
+use test_vms::threads::in_parallel;
 use test_vms::{Error, Result, binary};
 
 use super::{output, run_silent, runtime};
@@ -20,7 +21,6 @@ pub(crate) struct ContainerStarter {
     /// The runtime's name and version.
     pub(crate) name: String,
     child: Child,
-    requests: Option<ChildStdin>,
     answers: BufReader<ChildStdout>,
 }
 
@@ -37,8 +37,7 @@ impl ContainerStarter {
     pub(crate) fn peer(program: &str, dir: &Path) -> Result<Self> {
         let stdout = output(Command::new(program).arg("--version"))?;
         let version = stdout.split_whitespace().nth(2).unwrap_or("?");
-        let me = std::env::current_exe()
-            .map_err(|why| Error::Missing(format!("cannot find this program: {why}")))?;
+        let me = std::env::current_exe().map_err(Error::context("find this program"))?;
         let mut command = Command::new(me);
         command.args([HELPER_FLAG, program]).arg(dir.join("peer"));
         Self::start(format!("{program} {version}"), command)
@@ -48,10 +47,10 @@ impl ContainerStarter {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child =
             command.spawn().map_err(|why| Error::Missing(format!("cannot run {command:?}: {why}")))?;
-        let (requests, Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
+        let Some(answers) = child.stdout.take() else {
             return Err(Error::Missing(format!("no pipes to {command:?}")));
         };
-        let mut starter = Self { name, child, requests, answers: BufReader::new(answers) };
+        let mut starter = Self { name, child, answers: BufReader::new(answers) };
         starter.answer()?;
         Ok(starter)
     }
@@ -59,49 +58,38 @@ impl ContainerStarter {
     fn answer(&mut self) -> Result<Vec<u64>> {
         let mut line = String::new();
         match self.answers.read_line(&mut line) {
-            Ok(length) if length > 0 => {
-                Ok(line.split_whitespace().filter_map(|word| word.parse().ok()).collect())
-            }
+            Ok(1..) => Ok(line.split_whitespace().filter_map(|word| word.parse().ok()).collect()),
             _ => Err(Error::Missing(format!("the helper program for {} has ended", self.name))),
         }
     }
 
-    fn call(&mut self, request: &str) -> Result<Vec<u64>> {
-        let requests = self
-            .requests
-            .as_mut()
-            .ok_or_else(|| Error::Missing("the helper program has ended".to_owned()))?;
+    fn call<const N: usize>(&mut self, request: &str) -> Result<[u64; N]> {
+        let ended = || Error::Missing("the helper program has ended".to_owned());
+        let requests = self.child.stdin.as_mut().ok_or_else(ended)?;
         writeln!(requests, "{request}").map_err(|why| {
             Error::Missing(format!("cannot write to the helper program for {}: {why}", self.name))
         })?;
-        self.answer()
+        let numbers = self.answer()?.try_into();
+        numbers.map_err(|_| Error::Missing(format!("invalid answer of the helper program for {}", self.name)))
     }
 
     /// Starts one container, waits for its exit and removes it. Returns wall time and CPU time.
     pub(crate) fn cycle(&mut self) -> Result<(Duration, Duration)> {
-        match self.call("cycle")?[..] {
-            [wall, cpu] => Ok((Duration::from_micros(wall), Duration::from_micros(cpu))),
-            _ => Err(self.invalid_answer()),
-        }
+        let [wall, cpu] = self.call("cycle")?;
+        Ok((Duration::from_micros(wall), Duration::from_micros(cpu)))
     }
 
     /// Starts `count` sleeping containers, two at a time. Returns the duration, and the PSS and page tables of all
     /// shims in KiB (0 if the runtime has no shims).
     pub(crate) fn starts(&mut self, count: usize) -> Result<(Duration, u64, u64)> {
-        match self.call(&format!("starts {count}"))?[..] {
-            [wall, pss, tables] => Ok((Duration::from_micros(wall), pss, tables)),
-            _ => Err(self.invalid_answer()),
-        }
-    }
-
-    fn invalid_answer(&self) -> Error {
-        Error::Missing(format!("invalid answer of the helper program for {}", self.name))
+        let [wall, pss, tables] = self.call(&format!("starts {count}"))?;
+        Ok((Duration::from_micros(wall), pss, tables))
     }
 }
 
 impl Drop for ContainerStarter {
     fn drop(&mut self) {
-        self.requests = None;
+        // This closes its input first.
         let _ = self.child.wait();
     }
 }
@@ -111,7 +99,7 @@ pub(crate) fn serve(program: &str, dir: &Path) -> Result<()> {
     runtime::hide_unified(program)?;
     println!("ready");
     for (number, line) in std::io::stdin().lock().lines().enumerate() {
-        let line = line.map_err(|why| Error::Missing(format!("cannot read a request: {why}")))?;
+        let line = line.map_err(Error::context("read a request"))?;
         let id = |more: &str| format!("covey-bench-{}-{number}{more}", std::process::id());
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["starts", count] => {
@@ -140,16 +128,11 @@ pub(crate) fn serve(program: &str, dir: &Path) -> Result<()> {
 }
 
 fn two_at_a_time(ids: &[String], each: impl Fn(&String) -> Result<()> + Sync) -> Result<()> {
-    let half = |thread: usize| ids.iter().skip(thread).step_by(2).try_for_each(&each);
-    std::thread::scope(|threads| {
-        let other = threads.spawn(|| half(1));
-        half(0).and(other.join().unwrap_or_else(|_| Err(Error::Missing("a thread panicked".to_owned()))))
-    })
+    in_parallel(0..2, |thread| ids.iter().skip(thread).step_by(2).try_for_each(&each))
 }
 
 /// CPU time in microseconds of all child processes that have been waited for, including their own children.
 fn children_cpu_micros() -> Result<i64> {
-    let usage = getrusage(UsageWho::RUSAGE_CHILDREN)
-        .map_err(|why| Error::Missing(format!("cannot read the CPU time: {why}")))?;
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN).map_err(Error::context("read the CPU time"))?;
     Ok(usage.user_time().num_microseconds() + usage.system_time().num_microseconds())
 }

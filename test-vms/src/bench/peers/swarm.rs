@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use test_vms::debian::PackageSet;
-use test_vms::lab::{Lab, LabConfig, Result};
-use test_vms::{Error, binary};
+use test_vms::lab::{Lab, LabConfig};
+use test_vms::wait::Polled;
+use test_vms::{Error, Result, binary, scratch};
 
 use super::docker;
 use super::output;
@@ -41,8 +42,7 @@ impl Swarm {
     /// Engines with the image `hello:1` that are in no swarm.
     pub(crate) fn engines(hosts: u32) -> Result<Self> {
         let unpacked = docker::packages()?;
-        let files = tempfile::tempdir()
-            .map_err(|why| Error::Missing(format!("cannot create a temporary directory: {why}")))?;
+        let files = scratch()?;
         let config = LabConfig::new(&format!("{LAB_PREFIX}-{}", std::process::id()), hosts, binary::covey()?);
         let lab = Lab::create(&config)?;
         let mut swarm =
@@ -87,10 +87,10 @@ impl Swarm {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.map_or_else(|_| Stdio::null(), Stdio::from));
-        let engine = engine.spawn().map_err(|why| Error::Missing(format!("cannot start dockerd: {why}")))?;
+        let engine = engine.spawn().map_err(Error::context("start dockerd"))?;
         self.engines.push(engine);
         self.wait(&format!("the engine on {host} answers"), || {
-            self.docker(host, &["version"]).map(drop).map_err(|why| why.to_string())
+            self.docker(host, &["version"]).map(drop).map_err(String::from)
         })
     }
 
@@ -106,7 +106,7 @@ impl Swarm {
     }
 
     fn docker(&self, host: &str, args: &[&str]) -> Result<String> {
-        Ok(output(self.program(host, "docker")?.args(args))?)
+        output(self.program(host, "docker")?.args(args))
     }
 
     /// A command that runs `docker-compose` of Debian 13 on the first host.
@@ -122,28 +122,25 @@ impl Swarm {
         create.args(["service", "create", "--detach", "--no-resolve-image", "--network", "host"]);
         create.args(["--limit-cpu", "0.1", "--limit-memory", "128m", "--name", name]);
         create.arg("--replicas").arg(tasks.to_string());
-        Ok(output(create.arg(docker::IMAGE).args(["--listen", "127.0.0.1:0"])).map(drop)?)
+        output(create.arg(docker::IMAGE).args(["--listen", "127.0.0.1:0"])).map(drop)
     }
 
     /// Creates a service and waits until all its tasks run; returns the duration.
     pub(crate) fn run(&self, through: &str, name: &str, tasks: usize) -> Result<Duration> {
         let begun = Instant::now();
         self.create(through, name, tasks)?;
-        self.wait(&format!("all tasks of {name} run"), || match self.running(through, name, "")? {
-            running if running == tasks => Ok(()),
-            running => Err(format!("{running}")),
-        })?;
+        self.wait(&format!("all tasks of {name} run"), || self.all_run(through, name, tasks, ""))?;
         Ok(begun.elapsed())
     }
 
-    /// The number of running tasks that are not on the host `not_on`, as another host lists them.
-    fn running(&self, seen_by: &str, name: &str, not_on: &str) -> std::result::Result<usize, String> {
+    /// Checks that so many tasks run, and not on the host `not_on`, as another host lists them.
+    fn all_run(&self, seen_by: &str, name: &str, tasks: usize, not_on: &str) -> Polled {
         let args = ["service", "ps", name, "--filter", "desired-state=running"];
         let output =
-            self.docker(seen_by, &[&args[..], &["--format", "{{.Node}} {{.CurrentState}}"]].concat());
-        let output = output.map_err(|why| why.to_string())?;
+            self.docker(seen_by, &[&args[..], &["--format", "{{.Node}} {{.CurrentState}}"]].concat())?;
         let running = output.lines().filter_map(|line| line.split_once(' '));
-        Ok(running.filter(|(node, state)| *node != not_on && state.starts_with("Running")).count())
+        let running = running.filter(|(node, state)| *node != not_on && state.starts_with("Running")).count();
+        if running == tasks { Ok(()) } else { Err(running.to_string()) }
     }
 
     /// Removes a service and waits until all its processes have ended.
@@ -163,9 +160,7 @@ impl Swarm {
     pub(crate) fn leader(&self) -> Result<String> {
         let output = self.docker("h1", &["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"])?;
         let leader = output.lines().find_map(|line| line.strip_suffix(" Leader"));
-        Ok(leader
-            .map(str::to_owned)
-            .ok_or_else(|| Error::Missing(format!("the swarm has no leader: {output}")))?)
+        leader.map(str::to_owned).ok_or_else(|| Error::Missing(format!("the swarm has no leader: {output}")))
     }
 
     /// The names of all hosts except one.
@@ -185,10 +180,7 @@ impl Swarm {
         self.lab.crash(victim)?;
         let begun = Instant::now();
         self.wait(&format!("all tasks of {name} run on hosts other than {victim}"), || {
-            match self.running(&watch, name, victim)? {
-                running if running == tasks => Ok(()),
-                running => Err(format!("{running}")),
-            }
+            self.all_run(&watch, name, tasks, victim)
         })?;
         Ok(begun.elapsed())
     }
@@ -211,15 +203,14 @@ impl Swarm {
 
     fn wait_whole(&self) -> Result<()> {
         self.wait("all engines are ready and managers", || {
-            let output = self.docker("h1", &["node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}"]);
-            let output = output.map_err(|why| why.to_string())?;
+            let output = self.docker("h1", &["node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}"])?;
             let good =
                 output.lines().filter(|line| matches!(*line, "Ready Leader" | "Ready Reachable")).count();
             if good == self.hosts.len() { Ok(()) } else { Err(output) }
         })
     }
 
-    fn wait(&self, what: &str, mut look: impl FnMut() -> std::result::Result<(), String>) -> Result<()> {
+    fn wait(&self, what: &str, mut look: impl FnMut() -> Polled) -> Result<()> {
         let begun = Instant::now();
         for looks in 1.. {
             match look() {
@@ -229,7 +220,7 @@ impl Swarm {
                         "{}: timed out after {TIMEOUT:?} waiting for: {what}; last state: {seen}",
                         self.name
                     );
-                    return Err(Error::Missing(why).into());
+                    return Err(Error::Missing(why));
                 }
                 Err(_) => sleep((POLL_INTERVAL * looks).saturating_sub(begun.elapsed()).min(POLL_INTERVAL)),
             }

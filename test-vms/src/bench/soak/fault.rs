@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::SURVIVOR;
 use crate::cell::Cell;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use crate::cell::Cell;
 use crate::report::show_check;

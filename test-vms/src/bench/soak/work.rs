@@ -8,7 +8,7 @@ use std::thread::{Scope, sleep};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::SURVIVOR;
 use super::promises::{Promise, Verdict};
@@ -63,7 +63,7 @@ impl<'a> Work<'a> {
                 "name = 'idle-{number}'\nband = 'production'\ncount = {TASKS}\n\
                  task = {{ image = 'hello:1', cpu = '20m', memory = '16MiB', ports = ['http'] }}\n"
             );
-            cell.covey(SURVIVOR, &["run", &cell.file("idle.toml", &text)?.display().to_string(), "--wait"])?;
+            cell.submit(SURVIVOR, "idle.toml", &text, &["--wait"])?;
         }
         Ok(work)
     }
@@ -137,7 +137,7 @@ impl<'a> Work<'a> {
             "name = '{job}'\nkind = 'batch'\ncount = 3\n[task]\nimage = 'hello:1'\nmemory = '16MiB'\n\
              command = ['/hello', '--tick', '500', '--exit-after', '6000']\n"
         );
-        self.cell.covey(host, &["run", &self.cell.file("batch.toml", &text)?.display().to_string()])?;
+        self.cell.submit(host, "batch.toml", &text, &[])?;
         self.record().open.push(Promise::Batch { job, since: Instant::now() });
         Ok(())
     }
@@ -192,7 +192,7 @@ impl<'a> Work<'a> {
             self.check()?;
         }
         let exact = wait("the services have their containers, and nothing else runs", || {
-            let running = self.cell.running_containers().map_err(|why| why.to_string())?;
+            let running = self.cell.running_containers()?;
             let exact = running.len() == SERVICES.len() + IDLE_SERVICES
                 && running.values().all(|hosts| hosts.len() == TASKS);
             if exact { Ok(()) } else { Err(format!("{running:?}")) }

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{TASKS, Version, file};
 use crate::cell::{Cell, wait};
@@ -19,13 +19,13 @@ pub(super) fn run(cell: &Cell) -> Result<bool> {
     sleep(Duration::from_secs(3));
     cell.covey("h1", &["run", &file(cell, "web", 1, Version::Good, update)?])?;
     wait("all tasks are new, and the update waits", || {
-        let job = cell.json("h1", &["job", "web"]).map_err(|why| why.to_string())?;
+        let job = cell.json("h1", &["job", "web"])?;
         if job["update"]["stage"] == 3 { Ok(()) } else { Err(job["update"].to_string()) }
     })?;
     let begun = Instant::now();
     cell.covey("h1", &["abort", "web"])?;
     wait("all tasks are old and ready", || {
-        let tasks = cell.tasks("h1", "web").map_err(|why| why.to_string())?;
+        let tasks = cell.tasks("h1", "web")?;
         let old = tasks.iter().filter(|task| task["version"] == 1 && task["ready"] == true).count();
         if old == TASKS { Ok(()) } else { Err(format!("{old} of {TASKS}")) }
     })?;

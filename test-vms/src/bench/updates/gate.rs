@@ -3,13 +3,11 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use test_vms::Error;
-use test_vms::lab::Result;
-use test_vms::steady_load::{Connections, Load, SteadyLoad};
+use test_vms::{Error, Result};
 
 use super::{TASKS, Version, file};
 use crate::cell::{Cell, wait};
-use crate::names::{address, network_of};
+use crate::names::{address, steady_load};
 use crate::report::{show_at_most, show_check};
 
 /// Of the 5,000 requests in twelve seconds one task of ten gets 10 ± 0.4 %. With 50 a second, chance missed the goal in one run of five.
@@ -24,13 +22,10 @@ pub(super) fn run(cell: &Cell) -> Result<bool> {
     let gate = "gate = { http = \"/metrics\", port = \"http\", metric = 'http_requests_total{code=~\"5..\"}', \
                 of = \"http_requests_total\", above = \"5%\", for = \"10s\" }\n";
     let update = format!("[update]\nwatch = \"30s\"\n{gate}");
-    let begin = |number, version| -> Result<()> {
-        cell.covey("h1", &["run", &file(cell, "web", number, version, &update)?])?;
-        Ok(())
-    };
+    let begin = |number, version| cell.covey("h1", &["run", &file(cell, "web", number, version, &update)?]);
     begin(0, Version::Good)?;
     wait("the first version has passed", || {
-        let history = cell.json("h1", &["history", "web"]).map_err(|why| why.to_string())?;
+        let history = cell.json("h1", &["history", "web"])?;
         if history["items"][0]["passed"] == true { Ok(()) } else { Err(history.to_string()) }
     })?;
     begin(1, Version::Errors)?;
@@ -43,11 +38,9 @@ pub(super) fn run(cell: &Cell) -> Result<bool> {
 
 /// From the first to the last request that was answered with an error.
 fn errors(cell: &Cell, what: &str, kill_placer: bool) -> Result<bool> {
-    let (inside, servers) = (Some(network_of(cell, "h1")?), vec![address(cell, "web")?]);
-    let load = Load { inside, servers, per_second: REQUESTS_PER_SECOND, connections: Connections::New };
-    let load = SteadyLoad::start(&load);
+    let load = steady_load(cell, "h1", &[address(cell, "web")?], REQUESTS_PER_SECOND)?;
     wait("a task of the new version is ready", || {
-        let tasks = cell.tasks("h1", "web").map_err(|why| why.to_string())?;
+        let tasks = cell.tasks("h1", "web")?;
         let old = tasks.iter().filter(|task| task["version"] == 1).count();
         if old < TASKS { Ok(()) } else { Err(format!("{old} tasks of version 1")) }
     })?;
@@ -59,8 +52,8 @@ fn errors(cell: &Cell, what: &str, kill_placer: bool) -> Result<bool> {
         cell.start_agent(&placer)?;
     }
     let back = wait("the update went back", || {
-        let job = cell.json("h1", &["job", "web"]).map_err(|why| why.to_string())?;
-        let tasks = cell.tasks("h1", "web").map_err(|why| why.to_string())?;
+        let job = cell.json("h1", &["job", "web"])?;
+        let tasks = cell.tasks("h1", "web")?;
         let old = tasks.iter().filter(|task| task["version"] == 1 && task["ready"] == true).count();
         if old == TASKS && job["update"]["state"] != "moving" {
             Ok(())
@@ -71,7 +64,7 @@ fn errors(cell: &Cell, what: &str, kill_placer: bool) -> Result<bool> {
     let load = load.stop();
     back?;
     let (Some(first), Some(last)) = (load.failed.first(), load.failed.last()) else {
-        return Err(Error::Missing("no request reached the new version".to_owned()).into());
+        return Err(Error::Missing("no request reached the new version".to_owned()));
     };
     let seconds = (last.after - first.after).as_secs_f64();
     let share = load.failed.len() as f64 / (seconds * load.per_second) * 100.0;

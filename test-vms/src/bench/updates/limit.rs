@@ -8,7 +8,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::lab::Result;
+use test_vms::Result;
 
 use super::{TASKS, Version, file};
 use crate::cell::{Cell, items};

@@ -1,7 +1,8 @@
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use test_vms::lab::{Lab, Result};
+use test_vms::Result;
+use test_vms::lab::Lab;
 
 /// Replaces this process with the command, so that its exit code, signals and terminal are the command's.
 pub(crate) fn exec(lab: Result<Lab>, host: &str, command: &[String]) -> ExitCode {

@@ -1,6 +1,7 @@
 use std::path::Path;
 
-use test_vms::lab::{Lab, Result};
+use test_vms::Result;
+use test_vms::lab::Lab;
 
 /// Loads an image on any host; the cell replicates it.
 pub(crate) fn image(lab: &Lab, file: &Path) -> Result<()> {

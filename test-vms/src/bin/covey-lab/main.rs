@@ -14,13 +14,9 @@ fn print_progress(what: &str) {
     eprintln!("{what}");
 }
 
-mod add;
 mod args;
-mod down;
 mod exec;
-mod fault;
 mod image;
-mod power;
 mod status;
 mod units;
 mod up;
@@ -28,20 +24,17 @@ mod up;
 use std::process::ExitCode;
 
 use clap::Parser;
-use test_vms::guest;
-use test_vms::lab::{Lab, Result};
+use test_vms::lab::{Lab, find_covey};
+use test_vms::{Result, guest};
 
 use args::{Cli, Verb};
 
 fn main() -> ExitCode {
     let Cli { name, verb } = Cli::parse();
-    match run(&name, verb) {
-        Ok(code) => code,
-        Err(why) => {
-            eprintln!("covey-lab: {why}");
-            ExitCode::FAILURE
-        }
-    }
+    run(&name, verb).unwrap_or_else(|why| {
+        eprintln!("covey-lab: {why}");
+        ExitCode::FAILURE
+    })
 }
 
 fn run(name: &str, verb: Verb) -> Result<ExitCode> {
@@ -49,15 +42,35 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
     match verb {
         Verb::Up(up) => up::up(name, up)?,
         Verb::Status { json } => status::status(&lab()?, json)?,
-        Verb::Add { host, vm } => add::add(&lab()?, &host, vm)?,
-        Verb::Down => down::down(name)?,
+        Verb::Add { host, vm } => {
+            let add = if vm { Lab::add_vm } else { Lab::add };
+            add(&lab()?, &host)?;
+            say!("{host} has joined the cell of lab {name}");
+        }
+        Verb::Down => {
+            if !Lab::down(name)? {
+                say!("there is no lab `{name}`");
+            }
+        }
         // `exec` exits with the command's exit code, and with 125 if covey-lab itself fails, like `covey exec`.
         Verb::Exec { host, command } => return Ok(exec::exec(lab(), &host, &command)),
-        Verb::Kill { host } => power::kill(&lab()?, &host)?,
-        Verb::Start { host, binary } => power::start(&lab()?, &host, binary.as_deref())?,
-        Verb::Crash { host } => power::crash(&lab()?, &host)?,
-        Verb::Boot { host, addr } => power::boot(&lab()?, &host, addr)?,
-        Verb::Cut { from, to, one_way } => fault::cut(&lab()?, &from, &to, one_way)?,
+        Verb::Kill { host } => lab()?.kill_agent(&host)?,
+        Verb::Start { host, binary } => {
+            let lab = lab()?;
+            if let Some(binary) = binary {
+                lab.install_covey(&host, &find_covey(Some(&binary))?)?;
+            }
+            lab.start_agent(&host)?;
+            lab.wait_agent_answers(&host)?;
+        }
+        Verb::Crash { host } => lab()?.crash(&host)?,
+        Verb::Boot { host, addr } => {
+            lab()?.boot(&host, addr)?;
+            lab()?.wait_agent_answers(&host)?;
+        }
+        Verb::Cut { from, to, one_way } => {
+            lab()?.cut(&Vec::from_iter(from.split(',')), &Vec::from_iter(to.split(',')), one_way)?;
+        }
         Verb::Heal => lab()?.heal()?,
         Verb::Loss { host, percent } => lab()?.set_packet_loss(&host, percent)?,
         Verb::Rate { host, mbit } => lab()?.set_bandwidth(&host, mbit)?,

@@ -1,5 +1,6 @@
 use serde_json::json;
-use test_vms::lab::{Lab, Result};
+use test_vms::Result;
+use test_vms::lab::Lab;
 
 pub(crate) fn status(lab: &Lab, json: bool) -> Result<()> {
     let state = lab.state()?;

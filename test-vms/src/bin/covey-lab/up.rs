@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
-use test_vms::Error;
-use test_vms::lab::{self, Lab, LabConfig, Limits, Result};
+use test_vms::lab::{self, Lab, LabConfig, Limits};
+use test_vms::{Error, Result};
 
 use crate::args::Up;
 

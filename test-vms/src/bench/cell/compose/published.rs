@@ -4,11 +4,10 @@
 use std::path::Path;
 
 use serde_json::{Map, Value, json};
-use test_vms::Error;
 use test_vms::image::{ImageBuilder, ImageLayout};
-use test_vms::lab::{self, Result};
 use test_vms::packages::{base, layer};
 use test_vms::servers::{mariadb_image, postgres_image, prometheus_image, redis_image, script, write};
+use test_vms::{Error, Result, lab, scratch};
 
 use super::super::{Cell, wait};
 use crate::report::show_check;
@@ -99,16 +98,11 @@ fn run_file(cell: &Cell, (name, port, connections): Case) -> Result<()> {
     crate::peers::output(covey.arg(dir.join("compose.yaml")))?;
     for host in cell.state()?.hosts.values().filter(|_| port != 0) {
         let connect = format!(": </dev/tcp/{}/{port}", host.addr);
-        wait(&connect, || {
-            let mut bash = cell.exec("h2", "bash").map_err(|why| why.to_string())?;
-            crate::peers::output(bash.args(["-c", &connect])).map_err(|why| why.to_string())
-        })?;
+        wait(&connect, || Ok(crate::peers::output(cell.exec("h2", "bash")?.args(["-c", &connect]))?))?;
     }
     for (service, to) in connections {
         let (task, connect) = (format!("{}-{service}/0", name.to_lowercase()), format!(": </dev/tcp/{to}"));
-        wait(&connect, || {
-            cell.covey("h1", &["exec", &task, "--", "bash", "-c", &connect]).map_err(|why| why.to_string())
-        })?;
+        wait(&connect, || Ok(cell.covey("h1", &["exec", &task, "--", "bash", "-c", &connect])?))?;
     }
     Ok(())
 }
@@ -124,8 +118,7 @@ fn load_images(cell: &Cell) -> Result<()> {
     load(&mariadb_image(), &["mariadb:10.5", "mariadb:10.6.4-focal"])?;
     load(&redis_image(), &["redis:alpine"])?;
     load(&prometheus_image(), &["prom/prometheus"])?;
-    let own =
-        tempfile::tempdir().map_err(|why| Error::Missing(format!("cannot create a directory: {why}")))?;
+    let own = scratch()?;
     let serve = "#!/bin/sh\ntrap exit TERM\nfor port in $LISTEN; do busybox httpd -p $port -h /srv; done\nsleep infinity & wait\n";
     script(own.path(), "usr/local/bin/serve", serve);
     script(own.path(), "usr/local/bin/curl", "#!/bin/bash\nexec busybox wget -qO- \"http://${@: -1}\"\n");

@@ -1,0 +1,44 @@
+//! Work in other threads. A panic there continues in the caller.
+
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use crate::Result;
+use crate::steady_load::enter_network;
+
+/// The value of a thread that was joined.
+pub fn joined<T>(ended: thread::Result<T>) -> T {
+    ended.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// Calls `work` for each item in a thread of its own, and `meanwhile` in this one. The flag is set when that has returned.
+pub fn in_background<I: Send, R: Send, T>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I, &AtomicBool) -> R + Sync,
+    meanwhile: impl FnOnce() -> T,
+) -> (Vec<R>, T) {
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item, &is_over))).collect();
+        let result = meanwhile();
+        is_over.store(true, Ordering::Relaxed);
+        (threads.into_iter().map(|thread| joined(thread.join())).collect(), result)
+    })
+}
+
+/// Calls `work` for each item in a thread of its own, and collects the results when all have ended.
+pub fn in_parallel<I: Send, R: Send, All: FromIterator<R>>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> R + Sync,
+) -> All {
+    in_background(items, |item, _| work(item), || ()).0.into_iter().collect()
+}
+
+/// Calls `act` in a thread that has the network of a process.
+///
+/// # Errors
+/// Those of [`enter_network`], and of `act`.
+pub fn in_network<T: Send>(pid: i32, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    joined(thread::scope(|scope| scope.spawn(|| enter_network(pid).and_then(|()| act())).join()))
+}
