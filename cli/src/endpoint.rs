@@ -216,7 +216,7 @@ impl RemoteCell {
         let (me, login) = (self.me.credentials().map_err(|why| why.to_string())?, self.me.clone());
         let take: OnRenewal = Arc::new(move |renewed| login.renew(renewed));
         for to in addresses {
-            match client::send_with_renewals(to, (&me, take.clone()), request).await {
+            match client::send_to(to, &me, request, Some(take.clone())).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
                     *other_authority |= matches!(&error, ClientError::Reach(JoinError::Connect(why)) if why.is_other_authority());

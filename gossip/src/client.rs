@@ -20,7 +20,7 @@ use wire::{Reply, Request};
 use crate::{
     frame::{self, FrameError},
     tls::ClientCredentials,
-    transport::{self, JoinError, OnRenewal, Renewals, Stream},
+    transport::{self, JoinError, OnRenewal, Renewals},
 };
 
 /// For connecting to an agent on the same machine. Over the network, `transport` has its own timeout.
@@ -43,12 +43,8 @@ pub enum ClientError {
 
 /// The replies to a request.
 pub struct ReplyStream {
-    from: From,
-}
-
-enum From {
-    Local(UnixStream),
-    Node(Stream, Option<Renewals>),
+    outgoing: Box<dyn AsyncWrite + Send + Sync + Unpin>,
+    incoming: Box<dyn AsyncRead + Send + Sync + Unpin>,
 }
 
 /// The read half of a stream, with the renewals of its connection.
@@ -70,8 +66,8 @@ impl AsyncRead for Incoming {
 /// Sends `request` to the agent that listens on `socket`.
 pub async fn send(socket: &Path, request: &Request) -> Result<ReplyStream, ClientError> {
     let mut stream = connect(socket).await?;
-    frame::write(&mut stream, request).await?;
-    Ok(ReplyStream { from: From::Local(stream) })
+    frame::write(&mut stream.outgoing, request).await?;
+    Ok(stream)
 }
 
 /// The same on the socket of a task. The first frame is the text of the file `credential`.
@@ -86,37 +82,31 @@ pub async fn send_as_task(
         let message = format_args!("cannot read the task's credential {}: {why}", credential.display());
         Refusal::new("denied", message, None)
     })?;
-    frame::write(&mut stream, &text.trim()).await?;
-    frame::write(&mut stream, request).await?;
-    Ok(ReplyStream { from: From::Local(stream) })
+    frame::write(&mut stream.outgoing, &text.trim()).await?;
+    frame::write(&mut stream.outgoing, request).await?;
+    Ok(stream)
 }
 
-async fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
+async fn connect(socket: &Path) -> Result<ReplyStream, ClientError> {
     let failed = |source| ClientError::Connect { path: socket.display().to_string(), source };
     let connected = timeout(CONNECT_TIMEOUT, UnixStream::connect(socket)).await;
-    connected.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?.map_err(failed)
+    let connected = connected.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
+    let (incoming, outgoing) = connected.map_err(failed)?.into_split();
+    Ok(ReplyStream { outgoing: Box::new(outgoing), incoming: Box::new(incoming) })
 }
 
 /// Sends `request` to the node that listens on `to`, as the principal of `me`.
+/// For a client that follows rotations of the cell's authority, `take` gets its new certificates while the replies are read.
 pub async fn send_to(
     to: SocketAddr,
     me: &ClientCredentials,
     request: &Request,
+    take: Option<OnRenewal>,
 ) -> Result<ReplyStream, ClientError> {
-    let mut stream = transport::request(to, me).await?;
+    let (mut stream, renewals) = transport::request(to, me, take).await?;
     stream.write(request).await?;
-    Ok(ReplyStream { from: From::Node(stream, None) })
-}
-
-/// The same for a client that follows rotations of the cell's authority: `take` gets its new certificates while the replies are read.
-pub async fn send_with_renewals(
-    to: SocketAddr,
-    (me, take): (&ClientCredentials, OnRenewal),
-    request: &Request,
-) -> Result<ReplyStream, ClientError> {
-    let (mut stream, renewals) = transport::request_with_renewals(to, me, take).await?;
-    stream.write(request).await?;
-    Ok(ReplyStream { from: From::Node(stream, Some(renewals)) })
+    let incoming = Box::new(Incoming { stream: stream.incoming, _renewals: renewals });
+    Ok(ReplyStream { outgoing: Box::new(stream.outgoing), incoming })
 }
 
 /// Both directions of a stream that continues with parts (`gossip::parts`): from the node, and to it.
@@ -125,24 +115,12 @@ pub type StreamHalves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite +
 impl ReplyStream {
     /// The rest of the stream, and its write half. Dropping the write half ends the connection.
     pub fn into_halves(self) -> StreamHalves {
-        match self.from {
-            From::Local(stream) => {
-                let (read, write) = stream.into_split();
-                (Box::new(read), Box::new(write))
-            }
-            From::Node(Stream { outgoing, incoming }, renewals) => {
-                (Box::new(Incoming { stream: incoming, _renewals: renewals }), Box::new(outgoing))
-            }
-        }
+        (self.incoming, self.outgoing)
     }
 
     /// The next reply; `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Reply>, ClientError> {
-        let read = match &mut self.from {
-            From::Local(stream) => frame::read(stream).await,
-            From::Node(stream, _) => stream.read().await,
-        };
-        match read? {
+        match frame::read(&mut self.incoming).await? {
             Some(Reply::End) => Ok(None),
             Some(Reply::Error(refusal)) => Err(refusal.into()),
             Some(reply) => Ok(Some(reply)),

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use placement::ids::NodeId;
 use tokio::{
     sync::{mpsc, watch},
+    task::JoinSet,
     time::{Instant, sleep, sleep_until},
 };
 
@@ -55,10 +56,6 @@ pub enum MembershipEvent {
     Up(Peer),
     /// A member is dead or has left.
     Down(Peer),
-    /// At least one other member is alive.
-    Connected,
-    /// No other member is alive, or the others have just declared this node dead.
-    Isolated,
     /// Another process uses this node's key, from a copy of its data directory. `first`: it started before this one. If
     /// not, it will be told about this one.
     DuplicateNode { addr: SocketAddr, first: bool },
@@ -120,7 +117,6 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
             let membership = Membership::new(me, settings.seed, Duration::ZERO);
             let _ = ready.send(Ok(transport.clone()));
             let (seen, heard) = mpsc::channel(16);
-            let (sought, found) = mpsc::unbounded_channel();
             let members_loop = MembershipLoop {
                 membership,
                 transport,
@@ -130,9 +126,9 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
                 suspects,
                 incoming,
                 seen,
-                sought,
+                sought: JoinSet::new(),
             };
-            members_loop.run(settings.seeds, events, heard, found, command_receiver).await;
+            members_loop.run(settings.seeds, events, heard, command_receiver).await;
         });
         // Remaining tasks are not needed any more.
         runtime.shutdown_background();
@@ -183,9 +179,9 @@ struct MembershipLoop {
     suspects: watch::Sender<BTreeSet<NodeId>>,
     incoming: mpsc::Sender<Event>,
     /// Results of state syncs.
-    seen: mpsc::Sender<(NodeId, Vec<MemberState>)>,
+    seen: state_sync::Seen,
     /// Results of the search for a duplicate of this node: its address, and whether it is there and started first.
-    sought: mpsc::UnboundedSender<(Peer, Option<bool>)>,
+    sought: JoinSet<(Peer, Option<bool>)>,
 }
 
 impl MembershipLoop {
@@ -194,7 +190,6 @@ impl MembershipLoop {
         seeds: Vec<SocketAddr>,
         mut events: mpsc::Receiver<Event>,
         mut heard: mpsc::Receiver<(NodeId, Vec<MemberState>)>,
-        mut found: mpsc::UnboundedReceiver<(Peer, Option<bool>)>,
         mut commands: mpsc::UnboundedReceiver<DriverCommand>,
     ) {
         self.handle(Input::Announce(seeds));
@@ -221,7 +216,7 @@ impl MembershipLoop {
                     true => self.handle(Input::WorkerState(seen)),
                     false => self.handle(Input::State(seen)),
                 },
-                Some((later, there)) = found.recv() => self.found(later, there),
+                Some(Ok((later, there))) = self.sought.join_next() => self.found(later, there),
                 () = sleep_until(wake.unwrap_or(later)) => self.handle(Input::Wake),
             }
         }
@@ -234,7 +229,7 @@ impl MembershipLoop {
             }
             Event::Datagram { from, bytes } => self.handle(Input::Datagram { from, bytes: bytes.into() }),
             Event::Stream { kind: StreamKind::StateSync, stream, from } => {
-                tokio::spawn(state_sync::answer((from, stream), self.local_state(), self.seen.clone()));
+                tokio::spawn(state_sync::answer(from, stream, self.local_state(), self.seen.clone()));
             }
             // If the agent is too slow, streams are lost. The node still counts as alive.
             other => drop(self.incoming.try_send(other)),
@@ -253,7 +248,8 @@ impl MembershipLoop {
     }
 
     fn local_state(&self) -> state_sync::LocalState {
-        state_sync::LocalState { digest: self.membership.digest(), members: self.membership.state() }
+        let digest = format!("{:016x}", self.membership.digest());
+        state_sync::LocalState { digest, members: self.membership.state() }
     }
 
     fn handle(&mut self, input: Input) {
@@ -271,33 +267,26 @@ impl MembershipLoop {
         }
     }
 
-    fn output(&self, output: Output) {
+    fn output(&mut self, output: Output) {
         let changes = match output {
             Output::Datagram { to, bytes } => return self.transport.datagram(to, Bytes::from(bytes)),
             Output::Preconnect(peer) => return self.transport.preconnect(peer),
             Output::SyncState { with } => {
-                let (transport, local_state, seen) =
-                    (self.transport.clone(), self.local_state(), self.seen.clone());
-                return drop(tokio::spawn(state_sync::ask(transport, with, local_state, seen)));
+                let sync =
+                    state_sync::ask(self.transport.clone(), with, self.local_state(), self.seen.clone());
+                return drop(tokio::spawn(sync));
             }
             Output::Up(peer) => MembershipEvent::Up(peer),
             Output::Down(peer) => {
                 self.transport.disconnect(peer.id);
                 MembershipEvent::Down(peer)
             }
-            Output::Connected => MembershipEvent::Connected,
-            Output::Isolated => MembershipEvent::Isolated,
             Output::DuplicateNode(later) => {
-                let (transport, sought, local_state) =
-                    (self.transport.clone(), self.sought.clone(), self.membership.me());
-                return drop(tokio::spawn(async move {
+                let (transport, own) = (self.transport.clone(), self.membership.me().addr);
+                return drop(self.sought.spawn(async move {
                     // The address is this node's own, so there is no duplicate.
-                    let there = if later.addr == local_state.addr {
-                        None
-                    } else {
-                        transport.duplicate_at(later.addr).await
-                    };
-                    let _ = sought.send((later, there.map(|age| age >= transport.uptime())));
+                    let age = if later.addr == own { None } else { transport.duplicate_at(later.addr).await };
+                    (later, age.map(|age| age >= transport.uptime()))
                 }));
             }
             Output::InvalidMessage(why) => MembershipEvent::InvalidMessage(why),

@@ -6,7 +6,6 @@
 //! joined (`reunion`); gossip as soon as there is news; a node that was paused does not blame the others; and verdicts
 //! that depend on the health of both sides (`verdict`, `suspicion`).
 
-mod effects;
 mod hearsay;
 mod packet;
 mod reunion;
@@ -17,7 +16,9 @@ mod verdict;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use foca::{Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer};
+use foca::{
+    AccumulatingRuntime, Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer,
+};
 use placement::{fnv::fnv1a, ids::NodeId};
 use rand_chacha::{
     ChaCha8Rng,
@@ -27,7 +28,7 @@ use rand_chacha::{
 pub use seen::{Health, MemberState, StateSync};
 pub use timing::MIN_SUSPICION;
 
-use self::{effects::Effects, packet::Packet, suspicion::Suspicions};
+use self::{packet::Packet, suspicion::Suspicions};
 use crate::peer::Peer;
 
 /// Time since an arbitrary fixed moment, on a monotonic clock.
@@ -68,10 +69,6 @@ pub enum Output {
     SyncState { with: Peer },
     /// This member will be probed next. Opening a connection now saves the handshake then.
     Preconnect(Peer),
-    /// At least one other member is alive.
-    Connected,
-    /// No other member is alive, or this node was declared dead and rejoins.
-    Isolated,
     /// The other members know this node's id with a greater epoch: from a copy of its data directory that runs
     /// elsewhere, or from this directory before it was restored from a backup. Reported once for each.
     DuplicateNode(Peer),
@@ -104,7 +101,7 @@ enum Due {
 
 /// One node's view of the membership.
 pub struct Membership {
-    foca: Foca<Peer, PostcardCodec, ChaCha8Rng, NoCustomBroadcast>,
+    foca: MyFoca,
     rng: ChaCha8Rng,
     /// Ordered by time, then by order of scheduling.
     due: BTreeMap<(Duration, u64), Due>,
@@ -201,8 +198,8 @@ impl Membership {
         let now = self.own_time(now);
         match input {
             Input::Wake => {}
-            Input::Datagram { from, bytes } => self.datagram((from, false), &bytes, now, &mut out),
-            Input::WorkerDatagram { from, bytes } => self.datagram((from, true), &bytes, now, &mut out),
+            Input::Datagram { from, bytes } => self.datagram(from, false, &bytes, now, &mut out),
+            Input::WorkerDatagram { from, bytes } => self.datagram(from, true, &bytes, now, &mut out),
             Input::WorkerState(seen) => self.apply_workers_state(seen, now, &mut out),
             Input::Announce(addrs) => {
                 self.seeds = addrs;
@@ -218,8 +215,7 @@ impl Membership {
             }
             Input::Supersede(_) => {}
             Input::Leave => {
-                let done = |foca: &mut MyFoca, e: &mut Effects| foca.leave_cluster(e);
-                let _ = self.call_foca(now, &mut out, done);
+                let _ = self.call_foca(now, &mut out, |foca, effects| foca.leave_cluster(effects));
                 self.left = true;
                 self.due.clear();
                 return out;
@@ -262,7 +258,8 @@ impl Membership {
 
     fn datagram(
         &mut self,
-        (from, is_worker): (NodeId, bool),
+        from: NodeId,
+        is_worker: bool,
         bytes: &[u8],
         now: Duration,
         out: &mut Vec<Output>,
@@ -359,19 +356,19 @@ impl Membership {
         &mut self,
         now: Duration,
         out: &mut Vec<Output>,
-        call: impl FnOnce(&mut MyFoca, &mut Effects) -> Result<(), foca::Error>,
+        call: impl FnOnce(&mut MyFoca, &mut AccumulatingRuntime<Peer>) -> Result<(), foca::Error>,
     ) -> Result<(), foca::Error> {
-        let mut effects = Effects::default();
+        let mut effects = AccumulatingRuntime::new();
         let result = call(&mut self.foca, &mut effects);
         // foca stores earlier epochs of this node as dead members, and would send announcements to them.
         let me = self.me().id;
-        let others = effects.sent.into_iter().filter(|(to, _)| to.id != me);
-        out.extend(others.map(|(to, bytes)| Output::Datagram { to, bytes }));
-        for event in effects.events {
+        let others = std::iter::from_fn(|| effects.to_send()).filter(|(to, _)| to.id != me);
+        out.extend(others.map(|(to, bytes)| Output::Datagram { to, bytes: bytes.into() }));
+        while let Some(event) = effects.to_notify() {
             self.event(event, now, out);
         }
         self.update_suspicions(now);
-        for (timer, after) in effects.timers {
+        while let Some((after, timer)) = effects.to_schedule() {
             match timer {
                 // A probe of this node has failed.
                 Timer::ChangeSuspectToDown { member_id, .. } => self.check(member_id.id, now),
@@ -417,14 +414,12 @@ impl Membership {
             }
             OwnedNotification::Active => {
                 self.active = true;
-                out.push(Output::Connected);
                 self.sync_state(now, out);
             }
             OwnedNotification::Idle | OwnedNotification::Rejoin(_) | OwnedNotification::Defunct => {
                 self.active = false;
                 // The fault was probably this node's.
                 self.suspicions.open.clear();
-                out.push(Output::Isolated);
             }
         }
     }

@@ -49,7 +49,6 @@ impl Part {
     /// # Errors
     /// It is too long.
     pub fn encode(&self) -> Result<Vec<u8>, FrameError> {
-        let json = |value: &Value| serde_json::to_vec(value).map_err(FrameError::Malformed);
         let (kind, bytes) = match self {
             Part::In(bytes) => (1, bytes.clone()),
             Part::InEnd => (2, Vec::new()),
@@ -59,17 +58,13 @@ impl Part {
             Part::Err(bytes) => (17, bytes.clone()),
             Part::OutEnd => (18, Vec::new()),
             Part::Taken(bytes) => (19, bytes.to_be_bytes().to_vec()),
-            Part::End(document) => (20, json(document)?),
+            Part::End(document) => (20, serde_json::to_vec(document).map_err(FrameError::Malformed)?),
             Part::Failed(refusal) => (21, serde_json::to_vec(refusal).map_err(FrameError::Malformed)?),
         };
         if bytes.len() > MAX_PART_BYTES {
             return Err(FrameError::TooLong(bytes.len()));
         }
-        let mut whole = Vec::with_capacity(HEADER_BYTES + bytes.len());
-        whole.push(kind);
-        whole.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
-        whole.extend_from_slice(&bytes);
-        Ok(whole)
+        Ok([&[kind][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat())
     }
 
     /// `None`: the kind is unknown.
@@ -125,10 +120,8 @@ impl<R: AsyncRead + Unpin> Parts<R> {
                 }
                 let part = Part::decode(self.held[0], &self.held[HEADER_BYTES..HEADER_BYTES + length]);
                 self.held.drain(..HEADER_BYTES + length);
-                match part {
-                    Ok(Some(part)) => return Ok(Some(part)),
-                    Ok(None) => {}
-                    Err(error) => return Err(error),
+                if let Some(part) = part? {
+                    return Ok(Some(part));
                 }
             }
             self.held.reserve(HEADER_BYTES + MAX_PART_BYTES);

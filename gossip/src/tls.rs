@@ -28,10 +28,10 @@ pub use authority::{Authority, NODE_CERTIFICATE_LIFETIME, PRINCIPAL_CERTIFICATE_
 pub use key::{Binding, Key, Verify};
 pub use principal::ClientCredentials;
 pub use recovery::is_recovered;
-pub use subject::{BadSubject, CertificateIdentity, Subject};
+pub use subject::{BadSubject, CertificateIdentity, Subject, any_server_name};
 pub(crate) use subject::{is_of_worker, key_of};
 pub(crate) use verify::Clients;
-pub use verify::{PinnedAuthority, validity};
+pub use verify::{Servers, validity};
 
 /// ALPN protocol between members of the cell, which both have certificates.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();
@@ -76,10 +76,9 @@ impl Credentials {
     /// has expired is not checked here; the peers do that.
     pub fn new(key: &str, certificate: &str, authority: &str) -> Result<Credentials, TlsError> {
         let owner = Key::from_pem(key)?.node();
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|source| TlsError::Pem { what: "the node's key", source })?;
-        let certificate = authority::certificate(certificate, "the node's certificate")?;
-        let authority = authority::certificate(authority, "the authority's certificate")?;
+        let key = from_pem(key, "the node's key")?;
+        let certificate = from_pem(certificate, "the node's certificate")?;
+        let authority = from_pem(authority, "the authority's certificate")?;
         let cell = subject::cell_of(&authority)?;
         let subject = Subject::read(&certificate, &cell)?;
         if subject.node != owner {
@@ -177,45 +176,36 @@ fn member_config(
     key: &PrivateKeyDer<'static>,
     cell: &CellId,
 ) -> Result<ClientConfig, TlsError> {
-    let provider = provider();
-    let what = "the own certificate";
-    let authority = chain.last().ok_or(TlsError::Subject(BadSubject::NoAuthority))?;
-    let verifier = verify::Servers::of(authority, cell, &provider)?;
-    let tls = |source| TlsError::Tls { what, source };
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(tls)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(chain.to_vec(), key.clone_key())
-        .map_err(tls)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
-    config.resumption = Resumption::disabled();
-    Ok(config)
+    let authority = chain.last().ok_or(BadSubject::NoAuthority)?;
+    client_config(Arc::new(Servers::of(authority, cell)?), Some((chain.to_vec(), key.clone_key())))
 }
 
 /// The configuration for a client with only a token: the server must show an authority with this fingerprint, and a
 /// certificate issued by it.
 pub fn join_config(cell: &CellId) -> Result<ClientConfig, TlsError> {
-    pinned(Arc::new(PinnedAuthority::new(cell.clone())))
+    client_config(Arc::new(Servers::pinned(cell.clone())), None)
 }
 
-pub(crate) fn pinned(verifier: Arc<PinnedAuthority>) -> Result<ClientConfig, TlsError> {
-    let provider = provider();
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(|source| TlsError::Tls { what: "to join", source })?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+/// Without an `own` chain and key, the client can only join.
+pub(crate) fn client_config(
+    verifier: Arc<Servers>,
+    own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+) -> Result<ClientConfig, TlsError> {
+    let (what, protocol) = if own.is_some() { ("the own certificate", ALPN) } else { ("to join", ALPN_JOIN) };
+    let tls = |source| TlsError::Tls { what, source };
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+    let builder = builder.map_err(tls)?.dangerous().with_custom_certificate_verifier(verifier);
+    let mut config = match own {
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(tls)?,
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![protocol.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-/// The server name that every member of the cell accepts.
-pub fn any_server_name(cell: &CellId) -> String {
-    subject::any_name(cell)
+fn from_pem<T: PemObject>(pem: &str, what: &'static str) -> Result<T, TlsError> {
+    T::from_pem_slice(pem.as_bytes()).map_err(|source| TlsError::Pem { what, source })
 }
 
 /// Passed explicitly. The process's default panics if a dependency adds a second provider.

@@ -29,8 +29,8 @@ use std::{
 use bytes::Bytes;
 use placement::ids::{CellId, NodeId, Principal};
 use quinn::{
-    ClientConfig, Connection, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, IdleTimeout,
-    ServerConfig, TransportConfig, VarInt,
+    ClientConfig, Connection, ConnectionError, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
+    IdleTimeout, ServerConfig, TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
     udp::UdpSocketState,
 };
@@ -46,12 +46,12 @@ use wire::{PublicKey, rotation::RenewedLogin};
 
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
-pub use sole_member::{duplicate_at, join, request, request_with_renewals};
+pub use sole_member::{duplicate_at, join, request};
 pub use stream::{Stream, StreamKind};
 
 use crate::{
     peer::Peer,
-    tls::{self, BadSubject, Binding, CertificateIdentity, Credentials, Subject},
+    tls::{self, Binding, Credentials, Subject},
 };
 use authorities::Trusted;
 use conflicts::Conflicts;
@@ -91,6 +91,18 @@ pub enum CloseCode {
     Removed = 4,
     /// Both ends have the same key: one of them runs from a copy of the other's data directory.
     DuplicateNode = 5,
+}
+
+impl CloseCode {
+    fn close(self, connection: &Connection, why: &str) {
+        connection.close(VarInt::from_u32(self as u32), why.as_bytes());
+    }
+
+    /// The other side's reason, if it has closed the connection with this code.
+    fn reason(self, ended: &ConnectionError) -> Option<&str> {
+        let ConnectionError::ApplicationClosed(closed) = ended else { return None };
+        str::from_utf8(&closed.reason).ok().filter(|_| closed.error_code == VarInt::from_u32(self as u32))
+    }
 }
 
 /// Incoming messages and events.
@@ -178,24 +190,17 @@ impl Transport {
         let reset = hmac::Key::new(hmac::HMAC_SHA256, me.derived("covey quic reset").as_ref());
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.cid_generator(|| Box::new(RandomIds));
-        let mut endpoint = Endpoint::new(config, Some(server(me)?), socket, runtime).map_err(port)?;
-        endpoint.set_default_client_config(client(me.client_config()?)?);
+        let endpoint = Endpoint::new(config, Some(server(me)?), socket, runtime).map_err(port)?;
         let (teller, receiver) = mpsc::channel(1024);
-        let events = teller.downgrade();
-        let links = Links::new(me.subject.node);
-        let runtime = Handle::current();
-        let (trusted, waiting, revoked) =
-            (watch::Sender::new(Trusted::of(me)?), AtomicUsize::new(0), watch::Sender::default());
-        let begun = Instant::now();
         let shared = Shared {
             endpoint,
-            runtime,
-            trusted,
-            links,
-            waiting,
-            begun,
-            events,
-            revoked,
+            runtime: Handle::current(),
+            trusted: watch::Sender::new(Trusted::of(me)?),
+            links: Links::new(me.subject.node),
+            waiting: AtomicUsize::new(0),
+            begun: Instant::now(),
+            events: teller.downgrade(),
+            revoked: watch::Sender::default(),
             open: ConnectionLimit::default(),
             conflicts: Conflicts::default(),
             began_as_worker: me.is_of_worker(),
@@ -265,9 +270,7 @@ impl Transport {
                 connection.await.map_err(|_| ConnectError::Stopped)??
             }
         };
-        let lost = |source| ConnectError::Lost { to: to.to_string(), source };
-        let (send, recv) = connection.open_bi().await.map_err(lost)?;
-        Stream::begin(send, recv, kind).await.map_err(|_| ConnectError::Stream { to: to.to_string() })
+        Stream::open(&connection, to, kind).await
     }
 
     /// Closes the connections to a dead node, so that pending requests fail at once.
@@ -311,42 +314,39 @@ impl Transport {
     }
 
     async fn dial(&self, to: Peer) -> Result<(NodeId, CellId, Connection), ConnectError> {
-        let (cell, renewed) = {
-            // Both change under this lock.
-            let trusted = self.shared.trusted.borrow();
-            (trusted.cell.clone(), self.shared.links.renewed())
-        };
+        let (cell, config) = self.shared.trusted.borrow().dialling();
         let name = match to.known_id() {
             Some(node) => Subject::server_name(node, &cell),
             None => tls::any_server_name(&cell),
         };
-        let connecting = match renewed {
-            Some(config) => self.shared.endpoint.connect_with(config, to.addr, &name),
-            None => self.shared.endpoint.connect(to.addr, &name),
-        };
-        let connecting = connecting.map_err(|source| ConnectError::Dial { to: to.to_string(), source })?;
-        match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-            Err(_) => Err(ConnectError::Silent { to: to.to_string() }),
-            Ok(Err(source)) => {
-                if let Some(node) = to.known_id() {
-                    self.shared.conflicts.note(node, Some(&source));
-                }
-                Err(ConnectError::Lost { to: to.to_string(), source })
-            }
-            Ok(Ok(connection)) => match accept::who(&connection, &cell) {
-                Some(Ok(CertificateIdentity::Node(subject))) if self.is_revoked(subject.node) => {
-                    self.turn_away(subject.node, &connection);
-                    Err(ConnectError::Removed { to: to.to_string() })
-                }
-                Some(Ok(CertificateIdentity::Node(subject))) => Ok((subject.node, cell, connection)),
-                // Unreachable: rustls has verified that the server is a node.
-                Some(Ok(CertificateIdentity::Principal(_))) | None => {
-                    Err(ConnectError::Subject { to: to.to_string(), source: BadSubject::NoAuthority })
-                }
-                Some(Err(source)) => Err(ConnectError::Subject { to: to.to_string(), source }),
-            },
+        let connected = connect(&self.shared.endpoint, config, to.addr, &name, to).await;
+        if let (Err(ConnectError::Lost { source, .. }), Some(node)) = (&connected, to.known_id()) {
+            self.shared.conflicts.note(node, Some(source));
         }
+        let connection = connected?;
+        let node = accept::server_node(&connection, &cell)
+            .map_err(|source| ConnectError::Subject { to: to.to_string(), source })?;
+        if self.is_revoked(node) {
+            self.turn_away(node, &connection);
+            return Err(ConnectError::Removed { to: to.to_string() });
+        }
+        Ok((node, cell, connection))
     }
+}
+
+/// Connects to the server of this `name`. Errors call it `to`.
+async fn connect(
+    endpoint: &Endpoint,
+    config: ClientConfig,
+    addr: SocketAddr,
+    name: &str,
+    to: impl ToString,
+) -> Result<Connection, ConnectError> {
+    let connecting = endpoint.connect_with(config, addr, name);
+    let connecting = connecting.map_err(|source| ConnectError::Dial { to: to.to_string(), source })?;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+    let connected = connected.map_err(|_| ConnectError::Silent { to: to.to_string() })?;
+    connected.map_err(|source| ConnectError::Lost { to: to.to_string(), source })
 }
 
 fn binding(connection: &Connection) -> Option<Binding> {
@@ -384,7 +384,7 @@ fn server(me: &Credentials) -> Result<ServerConfig, BindError> {
     Ok(config)
 }
 
-fn client(tls: rustls::ClientConfig) -> Result<ClientConfig, quinn::crypto::rustls::NoInitialCipherSuite> {
+fn client(tls: rustls::ClientConfig) -> Result<ClientConfig, BindError> {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
     config.transport_config(Arc::new(settings()));
     Ok(config)

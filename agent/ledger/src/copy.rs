@@ -4,7 +4,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use host::private_files;
@@ -73,19 +73,16 @@ impl LedgerCopy {
     /// Opens or creates the file. Parts that cannot be read are copied again. A damaged file is renamed to
     /// `copy.damaged`, and a new one is created: other nodes have the same entries.
     pub(super) fn open(path: &Path, view: Arc<LedgerView>) -> Result<LedgerCopy, CopyError> {
+        let make_again = |why: String| {
+            tracing::warn!("the copy of the ledger is damaged, and is made again: {why}");
+            // If that fails, the second attempt reports the damage.
+            let _ = fs::rename(path, path.with_extension("damaged"));
+            open_file(path)
+        };
         let (db, ledger) = match guarded(|| open_file(path)) {
-            Ok(Ok(opened)) => opened,
-            Ok(Err(error)) if !error.is_damage() => return Err(error),
-            damaged => {
-                let why = damaged.map_or_else(
-                    |panic| panic,
-                    |error| error.err().map_or_else(String::new, |e| e.to_string()),
-                );
-                tracing::warn!("the copy of the ledger is damaged, and is made again: {why}");
-                // If that fails, the second attempt reports the damage.
-                let _ = fs::rename(path, path.with_extension("damaged"));
-                open_file(path)?
-            }
+            Ok(Err(error)) if error.is_damage() => make_again(error.to_string())?,
+            Ok(opened) => opened?,
+            Err(panic) => make_again(panic)?,
         };
         let kept = ledger.applied;
         let (generation, entered) = (ledger.cell_generation(), view.ledger().cell_generation());
@@ -112,7 +109,7 @@ impl LedgerCopy {
     /// Adds entries. The first one has the index `first`.
     pub fn append(&mut self, first: u64, entries: &[Value]) -> Result<(), CopyError> {
         let view = self.view.clone();
-        let _copying = view.copying.lock().unwrap_or_else(PoisonError::into_inner);
+        let _copying = view.copying.lock();
         let mut ledger = self.view.ledger();
         self.check_generation(&ledger)?;
         let has = ledger.applied;
@@ -141,7 +138,7 @@ impl LedgerCopy {
     pub fn replace(&mut self, text: &str) -> Result<(), CopyError> {
         let ledger: Ledger = serde_json::from_str(text)?;
         let view = self.view.clone();
-        let _copying = view.copying.lock().unwrap_or_else(PoisonError::into_inner);
+        let _copying = view.copying.lock();
         self.check_generation(&ledger).and(self.check_generation(&view.ledger()))?;
         if ledger.applied > self.view.ledger().applied {
             self.store(Some(&ledger), &[])?;
@@ -203,20 +200,17 @@ fn open_file(path: &Path) -> Result<(Database, Ledger), CopyError> {
 fn read(db: &Database) -> Result<Ledger, redb::Error> {
     let write = db.begin_write()?;
     let mut ledger = Ledger::default();
-    {
-        let whole = write.open_table(FULL)?;
-        if let Some(text) = whole.get("ledger")? {
-            ledger = serde_json::from_slice(text.value()).unwrap_or_default();
+    if let Some(text) = write.open_table(FULL)?.get("ledger")? {
+        ledger = serde_json::from_slice(text.value()).unwrap_or_default();
+    }
+    for row in write.open_table(ENTRIES)?.iter()? {
+        let (index, text) = row?;
+        if index.value() != ledger.applied + 1 {
+            continue;
         }
-        for row in write.open_table(ENTRIES)?.iter()? {
-            let (index, text) = row?;
-            if index.value() != ledger.applied + 1 {
-                continue;
-            }
-            match serde_json::from_slice::<Entry>(text.value()) {
-                Ok(entry) => drop(ledger.apply(index.value(), &entry)),
-                Err(_) => break,
-            }
+        match serde_json::from_slice::<Entry>(text.value()) {
+            Ok(entry) => drop(ledger.apply(index.value(), &entry)),
+            Err(_) => break,
         }
     }
     write.commit()?;

@@ -7,7 +7,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
@@ -20,6 +20,7 @@ use host::{
     private_files,
     supervision::unsupervised,
 };
+use parking_lot::{Mutex, RwLock};
 use placement::ids::NodeId;
 use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition,
@@ -42,6 +43,8 @@ const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 /// The only snapshot, under `current`.
 const SNAPSHOT: TableDefinition<&str, &[u8]> = TableDefinition::new("snapshot");
+
+type Log = redb::ReadOnlyTable<u64, &'static [u8]>;
 
 const HEAD: &str = "head";
 const COMMITS: &str = "commits";
@@ -126,12 +129,7 @@ impl LedgerFile {
     /// Whether the log is larger than any normal one. A ledger with much content has a large snapshot, but no
     /// large log.
     pub(crate) fn has_large_log(&self) -> bool {
-        let bytes = || {
-            self.inner.read(|database| match database.begin_read()?.open_table(LOG) {
-                Err(TableError::TableDoesNotExist(_)) => Ok(0),
-                table => Ok(table?.stats()?.stored_bytes()),
-            })
-        };
+        let bytes = || self.inner.read_log(|log| Ok(log.stats()?.stored_bytes()));
         is_large(&self.inner.path) && bytes().is_ok_and(|bytes| bytes > MIN_COMPACT_BYTES)
     }
 
@@ -147,7 +145,7 @@ impl LedgerFile {
 
     /// The first error since the file was opened.
     pub fn failure(&self) -> Option<DiskError> {
-        lock(&self.inner.failure).clone()
+        self.inner.failure.lock().clone()
     }
 }
 
@@ -168,29 +166,11 @@ impl Disk for LedgerFile {
     }
 
     fn log_entries(&self, range: Range<u64>) -> Result<Vec<Vec<u8>>, DiskError> {
-        self.inner.read(|database| {
-            let read = database.begin_read()?;
-            let table = match read.open_table(LOG) {
-                Err(TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
-                table => table?,
-            };
-            let mut found = Vec::new();
-            for entry in table.range(range)? {
-                found.push(entry?.1.value().to_vec());
-            }
-            Ok(found)
-        })
+        self.inner.read_log(|log| log.range(range)?.map(|entry| Ok(entry?.1.value().to_vec())).collect())
     }
 
     fn last_log_entry(&self) -> Result<Option<Vec<u8>>, DiskError> {
-        self.inner.read(|database| {
-            let read = database.begin_read()?;
-            let table = match read.open_table(LOG) {
-                Err(TableError::TableDoesNotExist(_)) => return Ok(None),
-                table => table?,
-            };
-            Ok(table.last()?.map(|(_, record)| record.value().to_vec()))
-        })
+        self.inner.read_log(|log| Ok(log.last()?.map(|(_, record)| record.value().to_vec())))
     }
 
     fn meta(&self, note: MetaKey) -> Result<Option<Vec<u8>>, DiskError> {
@@ -235,74 +215,61 @@ fn write_all(inner: &Inner, jobs: &mpsc::Receiver<Job>) {
 
 impl Inner {
     fn open(&self) -> Result<(), DiskError> {
-        let mut database = guarded(|| {
-            let mut builder = Database::builder();
-            // The file is small, so all of it is read once, to detect damaged pages.
-            builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-            private_files::open_database(&builder, &self.path)
-        })
-        .map_err(|panic| self.damaged("the file", panic))?
-        .map_err(|e| self.cannot_open(e))?;
-        if let Some(head) = guarded(|| get(&database, META, HEAD))
-            .map_err(|panic| self.damaged("the file header", panic))?
-            .map_err(|e| self.foreign(&e))?
-        {
+        let mut builder = Database::builder();
+        // The file is small, so all of it is read once, to detect damaged pages.
+        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
+        let opened = self.guard("the file", || private_files::open_database(&builder, &self.path))?;
+        let mut database = opened.map_err(|e| self.cannot_open(e))?;
+        let meta = |what, key| self.guard(what, || get(&database, META, key))?.map_err(|e| self.foreign(e));
+        if let Some(head) = meta("the file header", HEAD)? {
             self.check_head(&head)?;
         }
-        let commits = guarded(|| get(&database, META, COMMITS))
-            .map_err(|panic| self.damaged("the number of commits", panic))?
-            .map_err(|e| self.foreign(&e))?;
-        match commits.as_deref().map(number) {
+        match meta("the number of commits", COMMITS)?.as_deref().map(number) {
             Some(commits) if self.commits.is_one_ahead_of(commits) => {
                 return Err(DiskError::LastCommitLost { path: self.path.clone() });
             }
             commits => self.commits.set(commits.unwrap_or(0)),
         }
-        guarded(|| compact(&self.path, &mut database))
-            .map_err(|panic| self.damaged("the file", panic))?
-            .map_err(|e| self.cannot_write(e))?;
+        self.guard("the file", || compact(&self.path, &mut database))?.map_err(|e| self.cannot_write(e))?;
         // Records which version wrote last, and proves that writing works.
         let head =
             serde_json::to_vec(&FileHeader { format: FORMAT, written_by: written_by(), node: self.node })
                 .map_err(|e| self.damaged("the file header", e.to_string()))?;
-        guarded(|| {
+        self.guard("the file", || {
             let write = database.begin_write()?;
             write.open_table(META)?.insert(HEAD, head.as_slice())?;
             Ok(write.commit()?)
-        })
-        .map_err(|panic| self.damaged("the file", panic))?
+        })?
         .map_err(|e: redb::Error| self.cannot_write(e))?;
-        *lock(&self.failure) = None;
-        *self.database.write().unwrap_or_else(PoisonError::into_inner) = Some(database);
+        *self.failure.lock() = None;
+        *self.database.write() = Some(database);
         Ok(())
+    }
+
+    /// A panic of the job counts as damage of `what`.
+    fn guard<T>(&self, what: &str, job: impl FnOnce() -> T) -> Result<T, DiskError> {
+        guarded(job).map_err(|panic| self.damaged(what, panic))
     }
 
     fn close(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
-        *self.database.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.database.write() = None;
     }
 
     fn check_head(&self, head: &[u8]) -> Result<(), DiskError> {
-        let head: FileHeader = serde_json::from_slice(head).map_err(|e| DiskError::NotALedger {
-            path: self.path.clone(),
-            why: format!("the file header: {e}"),
-        })?;
-        if head.format > FORMAT {
-            return Err(DiskError::Newer {
-                path: self.path.clone(),
-                format: head.format,
-                known: FORMAT,
-                written_by: head.written_by,
-            });
+        let FileHeader { format, written_by, node } =
+            serde_json::from_slice(head).map_err(|e| self.foreign(format!("the file header: {e}")))?;
+        if format > FORMAT {
+            return Err(DiskError::Newer { path: self.path.clone(), format, known: FORMAT, written_by });
         }
-        if head.node != self.node {
-            return Err(DiskError::OtherNode { path: self.path.clone(), owner: head.node, node: self.node });
+        if node != self.node {
+            return Err(DiskError::OtherNode { path: self.path.clone(), owner: node, node: self.node });
         }
         Ok(())
     }
 
     fn read<T>(&self, job: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Result<T, DiskError> {
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.read();
         let database = database.as_ref().ok_or_else(|| DiskError::Closed { path: self.path.clone() })?;
         let error = match guarded(|| job(database)) {
             Ok(Ok(found)) => return Ok(found),
@@ -312,34 +279,35 @@ impl Inner {
         Err(self.remember(error))
     }
 
+    /// Returns the default if the file has no log yet.
+    fn read_log<T: Default>(&self, job: impl FnOnce(Log) -> Result<T, redb::Error>) -> Result<T, DiskError> {
+        self.read(|database| match database.begin_read()?.open_table(LOG) {
+            Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
+            log => job(log?),
+        })
+    }
+
     /// Commits the changes in one durable transaction.
     fn commit<'a>(&self, changes: impl Iterator<Item = &'a DiskChange>) -> Result<(), DiskError> {
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.read();
         let database = database.as_ref().ok_or_else(|| DiskError::Closed { path: self.path.clone() })?;
-        let error = match guarded(|| commit(database, changes)) {
-            Ok(Ok(commits)) => {
-                self.commits.set(commits);
-                return Ok(());
-            }
-            Ok(Err(e)) => self.cannot_write(e),
-            Err(panic) => self.damaged("a page", panic),
-        };
-        Err(self.remember(error))
+        let written = self.guard("a page", || commit(database, changes).map_err(|e| self.cannot_write(e)));
+        self.commits.set(written.flatten().map_err(|error| self.remember(error))?);
+        Ok(())
     }
 
     fn remember(&self, error: DiskError) -> DiskError {
-        lock(&self.failure).get_or_insert(error).clone()
+        self.failure.lock().get_or_insert(error).clone()
     }
 
     fn cannot_open(&self, error: DatabaseError) -> DiskError {
         match error {
             DatabaseError::DatabaseAlreadyOpen => DiskError::InUse { path: self.path.clone() },
-            DatabaseError::UpgradeRequired(version) => DiskError::NotALedger {
-                path: self.path.clone(),
-                why: format!("a redb file of the old version {version}"),
-            },
+            DatabaseError::UpgradeRequired(version) => {
+                self.foreign(format!("a redb file of the old version {version}"))
+            }
             DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::InvalidData => {
-                DiskError::NotALedger { path: self.path.clone(), why: e.to_string() }
+                self.foreign(e)
             }
             DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof => {
                 self.damaged("the file", "it is cut short".into())
@@ -352,8 +320,8 @@ impl Inner {
         }
     }
 
-    fn foreign(&self, error: &redb::Error) -> DiskError {
-        DiskError::NotALedger { path: self.path.clone(), why: error.to_string() }
+    fn foreign(&self, why: impl ToString) -> DiskError {
+        DiskError::NotALedger { path: self.path.clone(), why: why.to_string() }
     }
 
     fn cannot_write(&self, error: redb::Error) -> DiskError {
@@ -428,8 +396,4 @@ pub(super) fn guarded<T>(job: impl FnOnce() -> T) -> Result<T, String> {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("redb panicked").to_owned()
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

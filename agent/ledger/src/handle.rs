@@ -17,18 +17,20 @@ use placement::{
     ledger::{Answer, CellGeneration, Entry, Ledger},
     voters::{Unresponsive, VoterSet, VoterStep},
 };
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot, watch},
+    task::spawn_blocking,
+};
 
 use super::{
     Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
     SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, generation, handle_rpc,
-    network::RaftTransport,
     no_transport,
     quorum_clock::QuorumClock,
     raft_config,
     responses::{ResponseTracker, track_responses},
     rpc::is_empty,
-    supervisor::{Halt, RaftSupervisor, Request},
+    supervisor::{Halt, RaftSupervisor, Request, Setup},
     voter_set,
 };
 
@@ -78,6 +80,12 @@ pub enum ProposeError {
     Closed,
 }
 
+impl ProposeError {
+    pub(super) fn core(why: impl ToString) -> ProposeError {
+        ProposeError::Core { why: why.to_string() }
+    }
+}
+
 /// A handle of the ledger. Clones share it. It stops when the last one is dropped, but only
 /// [`LedgerHandle::shutdown`] waits for that.
 #[derive(Clone)]
@@ -97,7 +105,7 @@ pub struct LedgerHandle {
     changing_voters: Arc<Semaphore>,
     /// Held while a call is noted, and from the check of the silence until the core has the order to campaign.
     campaigning: Arc<tokio::sync::Mutex<()>>,
-    stop: Arc<watch::Sender<bool>>,
+    stop: watch::Sender<bool>,
 }
 
 impl fmt::Debug for LedgerHandle {
@@ -128,50 +136,45 @@ impl LedgerHandle {
         config: openraft::Config,
         ask: SendRpc,
     ) -> Result<LedgerHandle, ProposeError> {
-        let config = config.validate().map_err(|e| ProposeError::Core { why: e.to_string() })?;
-        let file = {
-            let path = path.to_owned();
-            tokio::task::spawn_blocking(move || LedgerFile::open(&path, node))
-                .await
-                .map_err(|_| ProposeError::Closed)??
-        };
+        let config = config.validate().map_err(ProposeError::core)?;
+        let path = path.to_owned();
+        let opened = spawn_blocking(move || LedgerFile::open(&path, node)).await;
+        let file = opened.map_err(|_| ProposeError::Closed)??;
         let (requests, queue) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let view = Arc::<LedgerView>::default();
         let quorum_clock = Arc::<QuorumClock>::default();
-        let (role, roles) = watch::channel(Role::Follower { leader: None });
         let (stop, stopped) = watch::channel(false);
         let responses = ResponseTracker::default();
         let tracked = track_responses(ask, responses.clone(), || clock::now().mono_ms);
-        let transport = RaftTransport(unless_isolated(tracked, quorum_clock.clone()));
-        let supervisor = RaftSupervisor::start(
-            file.clone(),
+        let setup = Setup {
+            file: file.clone(),
             node,
-            config,
-            view.clone(),
-            quorum_clock.clone(),
-            role,
-            transport,
-        )
-        .await?;
-        let (core, generation) = (supervisor.core(), supervisor.generation());
+            config: Arc::new(config),
+            view: Arc::default(),
+            quorum_clock: quorum_clock.clone(),
+            role: watch::Sender::new(Role::Follower { leader: None }),
+            send: unless_isolated(tracked, quorum_clock.clone()),
+            core: watch::Sender::default(),
+            generation: watch::Sender::default(),
+        };
         let (halts, halted) = mpsc::channel(1);
-        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
-        let (stop, changing_voters) = (Arc::new(stop), Arc::new(Semaphore::new(1)));
-        Ok(LedgerHandle {
+        let handle = LedgerHandle {
             file,
             requests,
             halts,
-            generation,
-            view,
-            role: roles,
+            generation: setup.generation.subscribe(),
+            view: setup.view.clone(),
+            role: setup.role.subscribe(),
             quorum_clock,
             responses,
-            core,
+            core: setup.core.subscribe(),
             admitted: Arc::default(),
-            changing_voters,
+            changing_voters: Arc::new(Semaphore::new(1)),
             campaigning: Arc::default(),
             stop,
-        })
+        };
+        let supervisor = RaftSupervisor::start(setup).await?;
+        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
+        Ok(handle)
     }
 
     /// Makes this node the sole voter of a new ledger and proposes its first entries. It can be repeated: it
@@ -197,7 +200,7 @@ impl LedgerHandle {
             return Err(stall.into());
         }
         let mut answers = self.send(encode(entry)?, false).await?;
-        answers.pop().ok_or_else(|| ProposeError::Core { why: "the state machine gave no answer".into() })
+        answers.pop().ok_or_else(|| ProposeError::core("the state machine gave no answer"))
     }
 
     async fn send(&self, batch: Batch, initialize: bool) -> Result<Vec<Answer>, ProposeError> {
@@ -253,10 +256,7 @@ impl LedgerHandle {
     /// Voters and learners, for [`placement::voters::next_step`]. `None` unless this node leads, a majority has
     /// just answered, and no change is under way.
     pub fn voter_set(&self) -> Option<VoterSet> {
-        let core = self.core.borrow();
-        let metrics = core.as_ref()?.metrics();
-        let metrics = metrics.borrow();
-        voter_set(&metrics)
+        voter_set(&self.core.borrow().as_ref()?.metrics().borrow())
     }
 
     /// Reports a node that has answered none of this leader's calls for long enough.
@@ -284,9 +284,7 @@ impl LedgerHandle {
     /// returns the copy if it is newer.
     pub async fn open_copy(&self, path: &Path) -> Result<LedgerCopy, CopyError> {
         let (path, view) = (path.to_owned(), self.view.clone());
-        tokio::task::spawn_blocking(move || LedgerCopy::open(&path, view))
-            .await
-            .map_err(|_| CopyError::TaskFailed)?
+        spawn_blocking(move || LedgerCopy::open(&path, view)).await.map_err(|_| CopyError::TaskFailed)?
     }
 
     /// Makes one change of the voters and waits until it is committed. A second one at the same time is
@@ -355,7 +353,7 @@ impl LedgerHandle {
     /// are served one at a time.
     pub async fn halt(&self) -> Result<Halted, ProposeError> {
         if *self.role.borrow() == Role::Broken {
-            return Err(ProposeError::Core { why: "its disk cannot be written to".into() });
+            return Err(ProposeError::core("its disk cannot be written to"));
         }
         let (caller, halted) = oneshot::channel();
         self.halts.send(caller).await.map_err(|_| ProposeError::Closed)?;

@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Debug,
-    ops::{Bound, Range, RangeBounds},
+    ops::{Bound, RangeBounds},
 };
 
 use openraft::{
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::{
     Disk, DiskChange, DiskError, LedgerTypeConfig, MetaKey,
-    network::MAX_APPEND_BYTES,
+    network::{MAX_APPEND_BYTES, size},
     record::{LogPosition, LogRecord, VoteRecord},
 };
 
@@ -39,42 +39,6 @@ impl<D: Disk> RaftLog<D> {
     fn note<T: DeserializeOwned>(&self, note: MetaKey) -> Result<Option<T>, DiskError> {
         self.disk.meta(note)?.map(|text| decode(&self.disk, &text, note.name())).transpose()
     }
-
-    fn entries<C: LedgerTypeConfig>(&self, range: Range<u64>) -> Result<Vec<Entry<C>>, DiskError> {
-        let records = self.disk.log_entries(range)?;
-        records
-            .iter()
-            .map(|text| Ok(decode::<LogRecord>(&self.disk, text, "a log entry")?.into_entry()))
-            .collect()
-    }
-
-    fn state<C: LedgerTypeConfig>(&self) -> Result<LogState<C>, DiskError> {
-        let purged = self.note::<LogPosition>(MetaKey::Purged)?.map(LogId::from);
-        let last = self.disk.last_log_entry()?;
-        let last =
-            last.map(|text| decode::<LogRecord>(&self.disk, &text, "the last log entry")).transpose()?;
-        Ok(LogState {
-            last_purged_log_id: purged,
-            last_log_id: last.map(|record| record.at.into()).or(purged),
-        })
-    }
-
-    async fn append_all<C: LedgerTypeConfig>(
-        &mut self,
-        entries: impl Iterator<Item = Entry<C>>,
-    ) -> Result<(), DiskError> {
-        let mut changes = Vec::new();
-        for entry in entries {
-            changes.push(DiskChange::Append(entry.log_id.index, encode(&self.disk, &LogRecord::new(entry))?));
-        }
-        if let Some(committed) = self.committed.take() {
-            changes.push(DiskChange::Meta(
-                MetaKey::Committed,
-                encode(&self.disk, &LogPosition::from(committed))?,
-            ));
-        }
-        self.disk.write(changes).await
-    }
 }
 
 impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
@@ -95,7 +59,11 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
         if start >= end {
             return Ok(Vec::new());
         }
-        self.entries(start..end).map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        let failed = |e| failed(ErrorSubject::Logs, ErrorVerb::Read, &e);
+        let records = self.disk.log_entries(start..end).map_err(failed)?;
+        let entries =
+            records.iter().map(|text| decode(&self.disk, text, "a log entry").map(LogRecord::into_entry));
+        entries.collect::<Result<_, _>>().map_err(failed)
     }
 
     /// Entries for another voter. A leader that was deposed and then took a snapshot may still run a
@@ -112,9 +80,7 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
         for index in start..end {
             let next: Vec<Entry<C>> = self.try_get_log_entries(index..=index).await?;
             let Some(entry) = next.into_iter().next() else { break };
-            if let openraft::EntryPayload::Normal(batch) = &entry.payload {
-                bytes += batch.size();
-            }
+            bytes += size(&entry);
             entries.push(entry);
             if bytes >= MAX_APPEND_BYTES {
                 break;
@@ -128,7 +94,12 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogStorage<C> for RaftLog<D> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<NodeId>> {
-        self.state().map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        let failed = |e| failed(ErrorSubject::Logs, ErrorVerb::Read, &e);
+        let purged = self.note::<LogPosition>(MetaKey::Purged).map_err(failed)?.map(LogId::from);
+        let last = self.disk.last_log_entry().map_err(failed)?;
+        let last = last.map(|text| decode::<LogRecord>(&self.disk, &text, "the last log entry"));
+        let last = last.transpose().map_err(failed)?.map(|record| record.at.into());
+        Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -161,9 +132,17 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogStorage<C> for RaftLog<D> {
         I: IntoIterator<Item = Entry<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let failed = |e| failed(ErrorSubject::Logs, ErrorVerb::Write, &e);
+        let mut changes = Vec::new();
+        for record in entries.into_iter().map(LogRecord::new) {
+            changes.push(DiskChange::Append(record.at.index, encode(&self.disk, &record).map_err(failed)?));
+        }
+        if let Some(committed) = self.committed.take() {
+            let mark = encode(&self.disk, &LogPosition::from(committed)).map_err(failed)?;
+            changes.push(DiskChange::Meta(MetaKey::Committed, mark));
+        }
         // openraft 0.9 does nothing until the callback, so an earlier return would gain nothing.
-        let written = self.append_all(entries.into_iter()).await;
-        written.map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Write, &e))?;
+        self.disk.write(changes).await.map_err(failed)?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }
@@ -181,10 +160,8 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogStorage<C> for RaftLog<D> {
         }
         let failed = |e| failed(ErrorSubject::Log(to), ErrorVerb::Delete, &e);
         let mark = encode(&self.disk, &LogPosition::from(to)).map_err(failed)?;
-        self.disk
-            .write(vec![DiskChange::PurgeUpTo(to.index), DiskChange::Meta(MetaKey::Purged, mark)])
-            .await
-            .map_err(failed)
+        let changes = vec![DiskChange::PurgeUpTo(to.index), DiskChange::Meta(MetaKey::Purged, mark)];
+        self.disk.write(changes).await.map_err(failed)
     }
 }
 

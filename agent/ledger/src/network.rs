@@ -1,12 +1,7 @@
 //! openraft's network between voters, over any transport that carries a request to a node and returns its
 //! reply.
 
-use std::{
-    future::Future,
-    pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use openraft::{
     AsyncRuntime, EmptyNode, EntryPayload, LogId, RaftNetwork, RaftNetworkFactory,
@@ -19,6 +14,7 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use placement::ids::NodeId;
 
 use super::{
@@ -113,7 +109,7 @@ impl VoterConnection {
             }
         };
         let large = self.large.insert(LargeEntry { waits: large.waits + 1, ..large });
-        let reply = large.reply.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let reply = large.reply.get_mut();
         let Ok(answer) = C::AsyncRuntime::timeout(LARGE_ENTRY_WAIT, reply).await else { return Ok(None) };
         self.large = None;
         self.reply(answer).map(Some)
@@ -170,7 +166,7 @@ fn hold_removal<C: LedgerTypeConfig>(request: &mut AppendEntriesRequest<C>, to: 
 }
 
 /// In bytes.
-fn size<C: LedgerTypeConfig>(entry: &openraft::Entry<C>) -> usize {
+pub(super) fn size<C: LedgerTypeConfig>(entry: &openraft::Entry<C>) -> usize {
     match &entry.payload {
         EntryPayload::Normal(batch) => batch.size(),
         _ => 0,
@@ -243,8 +239,7 @@ impl<C: LedgerTypeConfig> RaftNetwork<C> for VoterConnection {
     ) -> Result<VoteResponse<NodeId>, RpcError> {
         match self.call(&RaftCall::vote(&request), &[]).await? {
             RaftReply::Voted { vote, granted, last } => {
-                let vote: openraft::Vote<NodeId> = vote.into();
-                Ok(VoteResponse { vote, vote_granted: granted, last_log_id: last.map(Into::into) })
+                Ok(VoteResponse::new(openraft::Vote::from(vote), last.map(Into::into), granted))
             }
             other => Err(unexpected_reply(&other)),
         }

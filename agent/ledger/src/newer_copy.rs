@@ -1,8 +1,6 @@
 //! The only voter has lost entries that a copy still has (PROTOCOL 143): its file was damaged, or restored from a backup. It then takes
 //! no more entries, until the cell is recovered from that copy.
 
-use std::sync::{MutexGuard, PoisonError};
-
 use placement::{
     ids::NodeId,
     ledger::{CellGeneration, Refusal},
@@ -36,14 +34,14 @@ impl LedgerHandle {
         let is_comparable = copy.generation == ledger.cell_generation() && role == *self.role().borrow();
         let is_news = differs && is_comparable && self.newer_copy().is_none();
         if is_news {
-            *self.found_copy() = Some(copy);
+            *self.view.newer_copy.lock() = Some(copy);
         }
         is_news
     }
 
     /// The copy that has entries which this ledger has lost. A restart of the agent forgets it.
     pub fn newer_copy(&self) -> Option<NewerCopy> {
-        let found = *self.found_copy();
+        let found = *self.view.newer_copy.lock();
         found.filter(|copy| copy.generation == self.generation())
     }
 
@@ -57,9 +55,5 @@ impl LedgerHandle {
             self.state().roster.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone());
         let message = format_args!("the ledger of the only voter has lost changes that {name} still has");
         Err(Refusal::new("conflict", message, Some(&format!("run `covey recover` on {name}"))))
-    }
-
-    fn found_copy(&self) -> MutexGuard<'_, Option<NewerCopy>> {
-        self.view.newer_copy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

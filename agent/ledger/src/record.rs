@@ -64,11 +64,7 @@ impl From<Vote<NodeId>> for VoteRecord {
 
 impl From<VoteRecord> for Vote<NodeId> {
     fn from(vote: VoteRecord) -> Vote<NodeId> {
-        if vote.committed {
-            Vote::new_committed(vote.term, vote.node)
-        } else {
-            Vote::new(vote.term, vote.node)
-        }
+        Vote { committed: vote.committed, ..Vote::new(vote.term, vote.node) }
     }
 }
 

@@ -2,8 +2,9 @@
 //! unresponsive one long before SWIM does. No I/O here.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use placement::{ids::NodeId, voters::Unresponsive};
 
 use super::{network::SendRpc, rpc::is_not_admitted};
@@ -24,7 +25,7 @@ const LOST_LEDGER_EXPIRY_MS: u64 = 700;
 #[derive(Debug, Clone, Default)]
 pub struct ResponseTracker(Arc<Mutex<BTreeMap<NodeId, Calls>>>);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Calls {
     last_ms: u64,
     /// The time of the first call since the last answer.
@@ -35,12 +36,8 @@ struct Calls {
 
 impl ResponseTracker {
     fn record_call(&self, node: NodeId, now_ms: u64) {
-        let mut all = self.all();
-        let calls = all.entry(node).or_insert(Calls {
-            last_ms: now_ms,
-            unanswered_since_ms: None,
-            lost_ledger_ms: None,
-        });
+        let mut all = self.0.lock();
+        let calls = all.entry(node).or_default();
         if calls.unanswered_since_ms.is_none() || now_ms > calls.last_ms.saturating_add(MAX_CALL_GAP_MS) {
             calls.unanswered_since_ms = Some(now_ms);
         }
@@ -48,7 +45,7 @@ impl ResponseTracker {
     }
 
     fn record_answer(&self, node: NodeId, lost_ledger: bool, now_ms: u64) {
-        if let Some(calls) = self.all().get_mut(&node) {
+        if let Some(calls) = self.0.lock().get_mut(&node) {
             (calls.unanswered_since_ms, calls.lost_ledger_ms) = (None, lost_ledger.then_some(now_ms));
         }
     }
@@ -58,24 +55,20 @@ impl ResponseTracker {
         let recent = |calls: &Calls| {
             calls.lost_ledger_ms.is_some_and(|at| calls.last_ms <= at.saturating_add(LOST_LEDGER_EXPIRY_MS))
         };
-        self.all().get(&node).is_some_and(recent)
+        self.0.lock().get(&node).is_some_and(recent)
     }
 
     /// Forgets the answers of a node that is admitted again.
     pub fn forget(&self, node: NodeId) {
-        self.all().remove(&node);
+        self.0.lock().remove(&node);
     }
 
     /// Reports a node that has answered no call for long enough.
     pub fn unresponsive(&self, node: NodeId, now_ms: u64) -> Option<Unresponsive> {
-        let calls = self.all().get(&node).copied()?;
+        let calls = self.0.lock().get(&node).copied()?;
         let silence = Unresponsive { since_ms: calls.unanswered_since_ms?, called_ms: calls.last_ms };
         let counts = now_ms >= silence.since_ms.saturating_add(UNRESPONSIVE_TIMEOUT_MS);
         (counts && now_ms <= calls.last_ms.saturating_add(EXPIRY_MS)).then_some(silence)
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Calls>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

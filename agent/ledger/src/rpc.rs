@@ -3,7 +3,7 @@
 
 use openraft::{
     Raft, SnapshotMeta, SnapshotSegmentId, StoredMembership,
-    error::{InstallSnapshotError, RaftError, SnapshotMismatch},
+    error::{InstallSnapshotError, RaftError},
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
         VoteRequest, VoteResponse,
@@ -229,10 +229,9 @@ pub async fn handle_rpc<C: LedgerTypeConfig>(
                 InstallSnapshotRequest { vote: vote.into(), meta, offset, data: chunk.to_vec(), done };
             match raft.install_snapshot(request).await {
                 Ok(InstallSnapshotResponse { vote }) => RaftReply::Installed { vote: vote.into() },
-                Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(SnapshotMismatch {
-                    expect,
-                    got,
-                }))) => RaftReply::OffsetMismatch { expected: expect.into(), got: got.into() },
+                Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(it))) => {
+                    RaftReply::OffsetMismatch { expected: it.expect.into(), got: it.got.into() }
+                }
                 Err(RaftError::Fatal(e)) => return Err(RaftCallError::Core { why: e.to_string() }),
             }
         }

@@ -3,13 +3,14 @@
 use std::{
     collections::VecDeque,
     io::Cursor,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use openraft::{
     EmptyNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftSnapshotBuilder,
     SnapshotMeta, StorageError, StoredMembership, storage::RaftStateMachine,
 };
+use parking_lot::{Mutex, RwLock};
 use placement::{
     ids::NodeId,
     ledger::{Answer, Ledger},
@@ -32,7 +33,7 @@ const MAX_RECENT_BYTES: usize = 4 << 20;
 pub const MAX_UPDATE_ENTRIES: usize = 512;
 
 /// The applied ledger. Reading clones an `Arc`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LedgerView {
     ledger: RwLock<Arc<Ledger>>,
     /// The copy from other nodes, while this node does not vote.
@@ -63,27 +64,12 @@ pub enum LedgerUpdate {
     Full(Arc<Ledger>),
 }
 
-impl Default for LedgerView {
-    fn default() -> LedgerView {
-        LedgerView {
-            ledger: RwLock::default(),
-            copy: RwLock::default(),
-            members: RwLock::default(),
-            applied: watch::Sender::new(0),
-            recent: Mutex::default(),
-            log_bytes: Arc::default(),
-            copying: Mutex::default(),
-            newer_copy: Mutex::default(),
-        }
-    }
-}
-
 impl LedgerView {
     /// The applied ledger or the copy, whichever is newer.
     pub fn ledger(&self) -> Arc<Ledger> {
         // The copy first: it is dropped once the applied ledger has caught up.
-        let copy = self.copy.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let applied = self.ledger.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let copy = self.copy.read().clone();
+        let applied = self.ledger.read().clone();
         if version(&copy) > version(&applied) { copy } else { applied }
     }
 
@@ -94,20 +80,20 @@ impl LedgerView {
 
     /// Voters and learners, as applied.
     pub fn members(&self) -> StoredMembership<NodeId, EmptyNode> {
-        self.members.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.members.read().clone()
     }
 
     fn set_members(&self, members: StoredMembership<NodeId, EmptyNode>) {
-        *self.members.write().unwrap_or_else(PoisonError::into_inner) = members;
+        *self.members.write() = members;
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Arc<Ledger>) -> T) -> T {
-        let mut ledger = self.ledger.write().unwrap_or_else(PoisonError::into_inner);
+        let mut ledger = self.ledger.write();
         let result = change(&mut ledger);
         let applied = version(&ledger);
         drop(ledger);
         // A node that has become a voter keeps no second ledger in memory.
-        let mut copy = self.copy.write().unwrap_or_else(PoisonError::into_inner);
+        let mut copy = self.copy.write();
         if copy.applied > 0 && version(&copy) <= applied {
             *copy = Arc::default();
         }
@@ -118,15 +104,15 @@ impl LedgerView {
 
     /// Replaces the copy by a newer one.
     pub(super) fn set_copy(&self, ledger: Arc<Ledger>) {
-        *self.copy.write().unwrap_or_else(PoisonError::into_inner) = ledger;
+        *self.copy.write() = ledger;
         self.publish_index();
     }
 
     /// Forgets all of the present cell generation, if `ledger` is of another one.
     pub(super) fn enter(&self, ledger: Arc<Ledger>) {
-        let _copying = self.copying.lock().unwrap_or_else(PoisonError::into_inner);
+        let _copying = self.copying.lock();
         if self.ledger().cell_generation() != ledger.cell_generation() {
-            *self.recent() = Recent::default();
+            *self.recent.lock() = Recent::default();
             self.set_copy(ledger);
             self.update(|applied| *applied = Arc::default());
             self.applied.send_modify(|_| {});
@@ -144,34 +130,27 @@ impl LedgerView {
         if ledger.applied <= after {
             return LedgerUpdate::Entries(Vec::new());
         }
-        let recent = self.recent();
+        let recent = self.recent.lock();
         let from = recent.entries.partition_point(|(index, ..)| *index <= after);
-        match recent.entries.get(from) {
-            Some((first, ..)) if *first == after + 1 => {
-                let texts: Vec<_> = recent
-                    .entries
-                    .range(from..)
-                    .take(MAX_UPDATE_ENTRIES)
-                    .map(|(_, text, _)| text.clone())
-                    .collect();
-                drop(recent);
-                // These texts were parsed before, when they were applied.
-                LedgerUpdate::Entries(
-                    texts.iter().map(|text| serde_json::from_str(text).unwrap_or_default()).collect(),
-                )
-            }
-            _ => LedgerUpdate::Full(ledger),
+        if recent.entries.get(from).is_none_or(|(first, ..)| *first != after + 1) {
+            return LedgerUpdate::Full(ledger);
         }
+        let next = recent.entries.range(from..).take(MAX_UPDATE_ENTRIES);
+        let texts: Vec<_> = next.map(|(_, text, _)| text.clone()).collect();
+        drop(recent);
+        // These texts were parsed before, when they were applied.
+        let entries = texts.iter().map(|text| serde_json::from_str(text).unwrap_or_default());
+        LedgerUpdate::Entries(entries.collect())
     }
 
     /// The ledger's clock after an entry, if that is still in memory.
     pub(super) fn clock_after(&self, index: u64) -> Option<u64> {
-        let entries = &self.recent().entries;
+        let entries = &self.recent.lock().entries;
         entries.binary_search_by_key(&index, |(index, ..)| *index).ok().map(|at| entries[at].2)
     }
 
     pub(super) fn add_recent(&self, index: u64, text: &str, clock_ms: u64) {
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         match recent.entries.back() {
             Some((last, ..)) if index <= *last => return,
             Some((last, ..)) if index > last + 1 => *recent = Recent::default(),
@@ -183,10 +162,6 @@ impl LedgerView {
             let oldest = recent.entries.pop_front();
             recent.size -= oldest.map_or(0, |(_, text, _)| text.len());
         }
-    }
-
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -228,13 +203,8 @@ pub struct StateMachine<D> {
 impl<D: Disk> StateMachine<D> {
     /// Loads the snapshot from disk. openraft then applies the log entries after it.
     pub fn open(disk: D, view: Arc<LedgerView>) -> Result<StateMachine<D>, DiskError> {
-        let mut machine = StateMachine {
-            disk,
-            stored: Arc::default(),
-            view,
-            last: None,
-            members: StoredMembership::default(),
-        };
+        let members = StoredMembership::default();
+        let mut machine = StateMachine { disk, stored: Arc::default(), view, last: None, members };
         match machine.disk.snapshot()? {
             Some(stored) => {
                 let snapshot = decode(&machine.disk, &stored, "the snapshot")?;
@@ -301,7 +271,7 @@ impl<D: Disk> StateMachine<D> {
             members_at: self.members.log_id().map(Into::into),
             members: self.members.membership().into(),
             // Not the copy: it may contain entries after `last`, which would be applied twice.
-            ledger: self.view.ledger.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            ledger: self.view.ledger.read().clone(),
         }
     }
 }

@@ -22,7 +22,7 @@ use tokio::{
 
 pub(super) use self::halt::Halt;
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, StateMachine, TokioTypeConfig, generation,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig, generation,
     log_limit::limit_log, network::RaftTransport, quorum_clock::QuorumClock,
 };
 
@@ -45,19 +45,25 @@ pub(super) struct Request {
 
 type Metrics = RaftMetrics<NodeId, EmptyNode>;
 
+/// What is needed to start a Raft core, and where it is published.
+pub(super) struct Setup {
+    pub file: LedgerFile,
+    pub node: NodeId,
+    pub config: Arc<Config>,
+    pub view: Arc<LedgerView>,
+    pub quorum_clock: Arc<QuorumClock>,
+    pub role: watch::Sender<Role>,
+    pub send: SendRpc,
+    /// The current core; `None` while it is broken.
+    pub core: watch::Sender<Option<Raft<TokioTypeConfig>>>,
+    /// The cell generation of the log. It changes only while there is no core.
+    pub generation: watch::Sender<CellGeneration>,
+}
+
 /// The Raft core, and what is needed to restart it.
 pub(super) struct RaftSupervisor {
-    file: LedgerFile,
-    node: NodeId,
-    config: Arc<Config>,
-    view: Arc<LedgerView>,
-    quorum_clock: Arc<QuorumClock>,
-    role: Arc<watch::Sender<Role>>,
-    transport: RaftTransport,
+    setup: Setup,
     raft: Raft<TokioTypeConfig>,
-    core: watch::Sender<Option<Raft<TokioTypeConfig>>>,
-    /// The cell generation of the log. It changes only while there is no core.
-    generation: watch::Sender<CellGeneration>,
     starts: u64,
     started: Instant,
     /// Publishes the role of the current core.
@@ -71,46 +77,10 @@ enum End {
 }
 
 impl RaftSupervisor {
-    pub(super) async fn start(
-        file: LedgerFile,
-        node: NodeId,
-        config: Config,
-        view: Arc<LedgerView>,
-        quorum_clock: Arc<QuorumClock>,
-        role: watch::Sender<Role>,
-        transport: RaftTransport,
-    ) -> Result<RaftSupervisor, ProposeError> {
-        let config = Arc::new(config);
-        let (raft, generation) = start_core(&file, node, config.clone(), &view, &transport).await?;
-        let core = watch::Sender::new(Some(raft.clone()));
-        let role = Arc::new(role);
-        let role_task = publish_role(&raft, &file, role.clone(), quorum_clock.clone(), 1);
-        let started = Instant::now();
-        Ok(RaftSupervisor {
-            file,
-            node,
-            config,
-            view,
-            quorum_clock,
-            role,
-            transport,
-            raft,
-            core,
-            generation: watch::Sender::new(generation),
-            starts: 1,
-            started,
-            role_task,
-        })
-    }
-
-    /// The current core; `None` while it is broken.
-    pub(super) fn core(&self) -> watch::Receiver<Option<Raft<TokioTypeConfig>>> {
-        self.core.subscribe()
-    }
-
-    /// The cell generation of the log.
-    pub(super) fn generation(&self) -> watch::Receiver<CellGeneration> {
-        self.generation.subscribe()
+    pub(super) async fn start(setup: Setup) -> Result<RaftSupervisor, ProposeError> {
+        let raft = start_core(&setup).await?;
+        let role_task = publish_role(&raft, &setup, 1);
+        Ok(RaftSupervisor { setup, raft, starts: 1, started: Instant::now(), role_task })
     }
 
     /// Runs until stopped, or until the last handle is dropped.
@@ -129,7 +99,7 @@ impl RaftSupervisor {
                 Some(caller) = halts.recv() => match self.halt(caller, &mut queue).await {
                     Ok(()) => continue,
                     Err(error) => {
-                        self.role.send_replace(Role::Broken);
+                        self.setup.role.send_replace(Role::Broken);
                         error
                     }
                 },
@@ -140,11 +110,11 @@ impl RaftSupervisor {
             }
             tracing::info!("the ledger accepts entries again");
         }
-        self.core.send_replace(None);
+        self.setup.core.send_replace(None);
         // Fails only if the core panicked; then it has ended too.
         let _ = self.raft.shutdown().await;
-        self.role.send_replace(Role::Follower { leader: None });
-        let file = self.file;
+        self.setup.role.send_replace(Role::Follower { leader: None });
+        let file = self.setup.file;
         let _ = spawn_blocking(move || file.close()).await;
         // The queue is dropped here, last: `LedgerHandle::shutdown` waits for that.
     }
@@ -194,10 +164,10 @@ impl RaftSupervisor {
 
     async fn commit(&self, batch: Batch, initialize: bool) -> Result<Vec<Answer>, ProposeError> {
         if initialize && !self.raft.is_initialized().await.map_err(|e| self.reason(&e))? {
-            let alone = BTreeMap::from([(self.node, EmptyNode {})]);
+            let alone = BTreeMap::from([(self.setup.node, EmptyNode {})]);
             match self.raft.initialize(alone).await {
-                Ok(()) => caught_up(&self.raft, self.node).await.map_err(|e| self.reason(&e))?,
-                Err(RaftError::APIError(e)) => return Err(ProposeError::Core { why: e.to_string() }),
+                Ok(()) => caught_up(&self.raft, self.setup.node).await.map_err(|e| self.reason(&e))?,
+                Err(RaftError::APIError(e)) => return Err(ProposeError::core(e)),
                 Err(RaftError::Fatal(e)) => return Err(self.reason(&e)),
             }
         }
@@ -206,7 +176,7 @@ impl RaftSupervisor {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 Err(ProposeError::NotLeader { leader: to.leader_id })
             }
-            Err(RaftError::APIError(e)) => Err(ProposeError::Core { why: e.to_string() }),
+            Err(RaftError::APIError(e)) => Err(ProposeError::core(e)),
             Err(RaftError::Fatal(e)) => Err(self.reason(&e)),
         }
     }
@@ -247,58 +217,45 @@ impl RaftSupervisor {
 
     /// Called once for each core.
     async fn mark_broken(&mut self) {
-        self.core.send_replace(None);
+        self.setup.core.send_replace(None);
         self.role_task.abort();
         // Aborted, or already ended.
         let _ = (&mut self.role_task).await;
-        self.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
+        self.setup.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
     }
 
     async fn reopen(&mut self) -> Result<(), ProposeError> {
-        let mut file = self.file.clone();
-        let (file, opened) = spawn_blocking(move || {
-            let opened = file.reopen();
-            (file, opened)
-        })
-        .await
-        .map_err(|e| ProposeError::Core { why: e.to_string() })?;
-        self.file = file;
+        let mut file = self.setup.file.clone();
+        let (opened, file) =
+            spawn_blocking(move || (file.reopen(), file)).await.map_err(ProposeError::core)?;
+        self.setup.file = file;
         Ok(opened?)
     }
 
     async fn restart(&mut self) -> Result<(), ProposeError> {
         self.reopen().await?;
-        let (raft, generation) =
-            start_core(&self.file, self.node, self.config.clone(), &self.view, &self.transport).await?;
-        self.raft = raft;
-        self.generation.send_replace(generation);
-        self.core.send_replace(Some(self.raft.clone()));
+        self.raft = start_core(&self.setup).await?;
         self.starts += 1;
         self.started = Instant::now();
-        self.role_task =
-            publish_role(&self.raft, &self.file, self.role.clone(), self.quorum_clock.clone(), self.starts);
+        self.role_task = publish_role(&self.raft, &self.setup, self.starts);
         Ok(())
     }
 
     fn reason(&self, fatal: &Fatal<NodeId>) -> ProposeError {
-        reason(&self.file, fatal)
+        reason(&self.setup.file, fatal)
     }
 }
 
 /// Updates role and quorum clock from the core's metrics, until the core ends. A core that waits for its disk does not notice
 /// that another leader was elected, so it has no role meanwhile.
-fn publish_role(
-    raft: &Raft<TokioTypeConfig>,
-    file: &LedgerFile,
-    role: Arc<watch::Sender<Role>>,
-    quorum_clock: Arc<QuorumClock>,
-    start: u64,
-) -> JoinHandle<()> {
-    let (mut metrics, mut stalled) = (raft.metrics(), file.stalled());
+fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> JoinHandle<()> {
+    let (mut metrics, mut stalled) = (raft.metrics(), setup.file.stalled());
+    let (role, quorum_clock) = (setup.role.clone(), setup.quorum_clock.clone());
     let (shown, core, raft) = (role.clone(), raft.clone(), raft.clone());
     let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
-        quorum_clock.update(metrics.millis_since_quorum_ack, sole_voter(metrics), leads);
+        let is_sole_voter = metrics.membership_config.voter_ids().count() == 1;
+        quorum_clock.update(metrics.millis_since_quorum_ack, is_sole_voter, leads);
         // A leader without other voters or learners needs neither heartbeats nor elections.
         let is_alone = metrics.membership_config.nodes().all(|(node, _)| *node == metrics.id);
         core.runtime_config().tick(stalled || !leads || !is_alone);
@@ -331,13 +288,8 @@ fn publish_role(
     })
 }
 
-async fn start_core(
-    file: &LedgerFile,
-    node: NodeId,
-    config: Arc<Config>,
-    view: &Arc<LedgerView>,
-    transport: &RaftTransport,
-) -> Result<(Raft<TokioTypeConfig>, CellGeneration), ProposeError> {
+async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError> {
+    let Setup { file, node, config, view, .. } = setup;
     let (disk, shown) = (file.clone(), view.clone());
     let open = move || {
         let entered = generation::entered(&disk)?;
@@ -345,12 +297,11 @@ async fn start_core(
         entered.into_iter().for_each(|ledger| shown.enter(ledger));
         StateMachine::open(disk, shown).map(|machine| (machine, generation))
     };
-    let (machine, generation) =
-        spawn_blocking(open).await.map_err(|e| ProposeError::Core { why: e.to_string() })??;
-    let transport = RaftTransport(generation::marked(transport.0.clone(), generation));
-    let raft =
-        Raft::new(node, config, transport, machine.log(), machine).await.map_err(|e| reason(file, &e))?;
-    caught_up(&raft, node).await.map_err(|e| reason(file, &e))?;
+    let (machine, generation) = spawn_blocking(open).await.map_err(ProposeError::core)??;
+    let transport = RaftTransport(generation::marked(setup.send.clone(), generation));
+    let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
+    let raft = raft.map_err(|e| reason(file, &e))?;
+    caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
     if file.has_large_log() {
         // After the timeout it continues in the background.
         let _ = timeout(COMPACT_LOG_TIMEOUT, compact_log(&raft)).await;
@@ -358,7 +309,9 @@ async fn start_core(
     if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
-    Ok((raft, generation))
+    setup.generation.send_replace(generation);
+    setup.core.send_replace(Some(raft.clone()));
+    Ok(raft)
 }
 
 /// Writes a snapshot and purges the log before it. Earlier versions accepted request ids of any length, and
@@ -387,13 +340,9 @@ async fn caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fat
     metrics.running_state.clone()
 }
 
-fn sole_voter(metrics: &Metrics) -> bool {
-    metrics.membership_config.membership().voter_ids().count() == 1
-}
-
 /// Why the core stopped: the disk's error if there is one, else openraft's.
 fn reason(file: &LedgerFile, fatal: &Fatal<NodeId>) -> ProposeError {
-    file.failure().map_or_else(|| ProposeError::Core { why: fatal.to_string() }, ProposeError::Disk)
+    file.failure().map_or_else(|| ProposeError::core(fatal), ProposeError::Disk)
 }
 
 async fn stopped(stop: &mut watch::Receiver<bool>) {

@@ -91,10 +91,8 @@ pub async fn change_voters<C: LedgerTypeConfig>(
         let shown = raft.metrics().wait_for(|now| includes(now, changed.log_id)).await.map(drop);
         shown.map_err(|_| RaftError::Fatal(Fatal::Stopped))
     };
-    match C::AsyncRuntime::timeout(CHANGE_TIMEOUT, change)
-        .await
-        .map_err(|_| VoterChangeError::Timeout { step })?
-    {
+    let changed = C::AsyncRuntime::timeout(CHANGE_TIMEOUT, change).await;
+    match changed.map_err(|_| VoterChangeError::Timeout { step })? {
         Ok(()) => Ok(()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
             Err(VoterChangeError::NotLeader { leader: to.leader_id })
@@ -113,15 +111,10 @@ fn includes(metrics: &RaftMetrics<NodeId, EmptyNode>, change: LogId<NodeId>) -> 
 fn change(now: &VoterSet, step: VoterStep) -> Result<ChangeMembers<NodeId, EmptyNode>, VoterChangeError> {
     let impossible = |why: &str| VoterChangeError::Impossible { step, why: why.into() };
     let half_done = !now.old_voters.is_empty();
-    if half_done != (step == VoterStep::Finish) {
-        return Err(impossible(if half_done {
-            "a change of voters is incomplete"
-        } else {
-            "no change of voters is incomplete"
-        }));
-    }
     Ok(match step {
-        VoterStep::Finish => ChangeMembers::ReplaceAllVoters(now.voters.clone()),
+        VoterStep::Finish if half_done => ChangeMembers::ReplaceAllVoters(now.voters.clone()),
+        VoterStep::Finish => return Err(impossible("no change of voters is incomplete")),
+        _ if half_done => return Err(impossible("a change of voters is incomplete")),
         VoterStep::AddLearner(id) if now.voters.contains(&id) => return Err(impossible("it is a voter")),
         VoterStep::AddLearner(id) => ChangeMembers::AddNodes([(id, EmptyNode {})].into()),
         VoterStep::Promote(id) if now.learners.get(&id) != Some(&true) => {

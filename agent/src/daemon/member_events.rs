@@ -76,7 +76,6 @@ pub(super) async fn note(
                 }
             }
             MembershipEvent::InvalidMessage(why) => tracing::debug!("membership: {why}"),
-            MembershipEvent::Connected | MembershipEvent::Isolated => {}
         }
     }
 }

@@ -6,7 +6,7 @@ use placement::ledger::Refusal;
 use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
-    documents::node::{self, Pruned},
+    documents::node::Pruned,
     peer_request::{PeerRequest, PeerResponse},
 };
 
@@ -20,7 +20,7 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Value, Refusal> {
     let (cell, ledger) = (&services.cell, services.cell.state());
     let id = node.map_or(Ok(cell.me()), |name| find(&ledger, name))?;
-    let ended = if id == cell.me() {
+    let items = if id == cell.me() {
         here(services).await?
     } else {
         match cell.peers.ask_within(id, &PeerRequest::EndOrphans, PRUNE_TIMEOUT).await {
@@ -30,8 +30,6 @@ pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Val
             Err(error) => return Err(unreachable(&cell.name(id), &error.of_it())),
         }
     };
-    let item = |Orphan { node, dir, containers }| node::Orphan { node, dir, containers };
-    let items: Vec<node::Orphan> = ended.into_iter().map(item).collect();
     Ok(json!(Pruned { id, name: cell.name(id), changed: !items.is_empty(), items }))
 }
 

@@ -200,7 +200,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
             let (principal, id) = (Some(Principal("root".into())), RequestId(number.to_string()));
             let request = Request { protocol: PROTOCOL.into(), principal, id, call };
             let mut answer = match &credentials {
-                Some(me) => client::send_to(addresses[0].parse().unwrap(), me, &request).await.unwrap(),
+                Some(me) => client::send_to(addresses[0].parse().unwrap(), me, &request, None).await.unwrap(),
                 None => client::send(&temp.path().join("n1.sock"), &request).await.unwrap(),
             };
             let is_denied = loop {

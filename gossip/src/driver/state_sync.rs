@@ -10,22 +10,20 @@ use super::{MemberState, NodeId, Peer, Stream, StreamKind, Transport};
 /// For a whole sync. The next one is with another member.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Takes the member lists of other nodes.
+pub(super) type Seen = mpsc::Sender<(NodeId, Vec<MemberState>)>;
+
 /// This node's member list when the sync began.
 pub(super) struct LocalState {
-    pub(super) digest: u64,
+    pub(super) digest: String,
     pub(super) members: Vec<MemberState>,
 }
 
 /// Errors are ignored, since the next sync makes up for a failed one.
-pub(super) async fn ask(
-    transport: Transport,
-    with: Peer,
-    local: LocalState,
-    seen: mpsc::Sender<(NodeId, Vec<MemberState>)>,
-) {
+pub(super) async fn ask(transport: Transport, with: Peer, local: LocalState, seen: Seen) {
     let talk = async {
         let mut stream = transport.open(with, StreamKind::StateSync).await.ok()?;
-        stream.write(&StateSync::Compare { digest: hex(local.digest) }).await.ok()?;
+        stream.write(&StateSync::Compare { digest: local.digest }).await.ok()?;
         if let StateSync::Members { members } = stream.read().await.ok()?? {
             seen.send((with.id, members)).await.ok()?;
             stream.write(&StateSync::Members { members: local.members }).await.ok()?;
@@ -36,14 +34,10 @@ pub(super) async fn ask(
     let _ = timeout(SYNC_TIMEOUT, talk).await;
 }
 
-pub(super) async fn answer(
-    (from, mut stream): (NodeId, Stream),
-    local: LocalState,
-    seen: mpsc::Sender<(NodeId, Vec<MemberState>)>,
-) {
+pub(super) async fn answer(from: NodeId, mut stream: Stream, local: LocalState, seen: Seen) {
     let talk = async {
         let StateSync::Compare { digest } = stream.read().await.ok()?? else { return None };
-        if digest == hex(local.digest) {
+        if digest == local.digest {
             stream.write(&StateSync::Same).await.ok()?;
         } else {
             stream.write(&StateSync::Members { members: local.members }).await.ok()?;
@@ -55,8 +49,4 @@ pub(super) async fn answer(
         Some(())
     };
     let _ = timeout(SYNC_TIMEOUT, talk).await;
-}
-
-fn hex(digest: u64) -> String {
-    format!("{digest:016x}")
 }

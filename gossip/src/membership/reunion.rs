@@ -14,10 +14,7 @@ impl Membership {
         who.extend(self.seeds.iter().map(|addr| Peer::unknown_at(*addr)));
         let me = self.me();
         who.retain(|peer| peer.addr != me.addr && peer.id != me.id);
-        for _ in 0..timing::MAX_ANNOUNCED {
-            if who.is_empty() {
-                break;
-            }
+        for _ in 0..timing::MAX_ANNOUNCED.min(who.len()) {
             let to = who.swap_remove(self.below(who.len()));
             let _ = self.call_foca(now, out, |foca, effects| foca.announce(to, effects));
         }

@@ -63,21 +63,12 @@ pub(crate) const PARTITION_CHECK_TICKS: u64 = 5;
 
 /// How often each member repeats an update: more than log N times, since packets are lost.
 fn repeats(members: usize) -> NonZeroU8 {
-    NonZeroU8::new(3 + (4.0 * decimal_magnitude(members)) as u8).unwrap_or(NonZeroU8::MIN)
-}
-
-fn decimal_magnitude(members: usize) -> f64 {
-    (members.clamp(1, 1 << 20) as f64 + 1.0).log10()
+    let magnitude = (members.clamp(1, 1 << 20) as f64 + 1.0).log10();
+    NonZeroU8::new(3 + (4.0 * magnitude) as u8).unwrap_or(NonZeroU8::MIN)
 }
 
 /// foca's settings for a cell with this number of members.
 pub(crate) fn config(members: usize) -> Config {
-    let each = |frequency, members| {
-        Some(PeriodicParams {
-            frequency,
-            num_members: NonZeroUsize::new(members).unwrap_or(NonZeroUsize::MIN),
-        })
-    };
     Config {
         probe_period: PROBE_INTERVAL,
         probe_rtt: PROBE_TIMEOUT,
@@ -90,7 +81,10 @@ pub(crate) fn config(members: usize) -> Config {
         notify_down_members: true,
         // The state sync replaces this.
         periodic_announce: None,
-        periodic_announce_to_down_members: each(ANNOUNCE_TO_DOWN_INTERVAL, 2),
+        periodic_announce_to_down_members: Some(PeriodicParams {
+            frequency: ANNOUNCE_TO_DOWN_INTERVAL,
+            num_members: NonZeroUsize::MIN.saturating_add(1),
+        }),
         periodic_gossip: None,
     }
 }

@@ -7,11 +7,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
 };
-use rustls::pki_types::{CertificateDer, pem::PemObject};
 use wire::{AuthorityKey, PublicKey};
 
 use super::{
-    Key, TlsError, Verify,
+    Key, TlsError, Verify, from_pem,
     subject::{self, Subject},
 };
 
@@ -50,7 +49,7 @@ impl Authority {
         let what = "the authority's key";
         let signing = Key::from_pem(key)?;
         let key = KeyPair::from_pem(key).map_err(|source| TlsError::Make { what, source })?;
-        let der = self::certificate(certificate, "the authority's certificate")?;
+        let der = from_pem(certificate, "the authority's certificate")?;
         let cell = subject::cell_of(&der)?;
         let parsed = webpki::EndEntityCert::try_from(&der).map_err(|_| TlsError::OtherAuthority)?;
         // Issued certificates contain exactly this issuer name.
@@ -60,12 +59,8 @@ impl Authority {
         if subject::fingerprint(key.public_key_raw()) != cell || again.subject() != parsed.subject() {
             return Err(TlsError::OtherAuthority);
         }
-        Ok(Authority {
-            issuer: Issuer::new(params, key),
-            key: signing,
-            cell,
-            certificate: certificate.clone(),
-        })
+        let issuer = Issuer::new(params, key);
+        Ok(Authority { issuer, key: signing, cell, certificate: certificate.clone() })
     }
 
     /// The authority's certificate (PEM), which members trust.
@@ -143,11 +138,6 @@ fn params(cell_name: &str) -> CertificateParams {
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, format!("covey cell {cell_name}"));
     params
-}
-
-/// Reads PEM.
-pub(super) fn certificate(pem: &str, what: &'static str) -> Result<CertificateDer<'static>, TlsError> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|source| TlsError::Pem { what, source })
 }
 
 /// A public key without its private key.

@@ -5,10 +5,10 @@ use std::time::SystemTime;
 use placement::ids::{CellId, Principal};
 use rustls::{
     ClientConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer},
 };
 
-use super::{BadSubject, CertificateIdentity, TlsError, authority, member_config, subject, verify};
+use super::{BadSubject, CertificateIdentity, TlsError, from_pem, member_config, subject, verify};
 
 /// A principal's certificate, the authority's certificate, and the private key.
 #[derive(Debug)]
@@ -22,10 +22,9 @@ pub struct ClientCredentials {
 impl ClientCredentials {
     /// From the certificates in `wire::join::NewPrincipal` (PEM) and their private key (PKCS#8).
     pub fn new(key: &str, certificate: &str, authority: &str) -> Result<ClientCredentials, TlsError> {
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|source| TlsError::Pem { what: "the key", source })?;
-        let certificate = authority::certificate(certificate, "the certificate")?;
-        let authority = authority::certificate(authority, "the authority's certificate")?;
+        let key = from_pem(key, "the key")?;
+        let certificate = from_pem(certificate, "the certificate")?;
+        let authority = from_pem(authority, "the authority's certificate")?;
         let cell = subject::cell_of(&authority)?;
         match CertificateIdentity::read(&certificate, &cell)? {
             CertificateIdentity::Principal(principal) => {

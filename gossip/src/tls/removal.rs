@@ -5,7 +5,6 @@
 //! change it.
 
 use placement::ids::NodeId;
-use wire::PublicKey;
 
 use super::{Authority, Credentials, TlsError, Verify, subject};
 
@@ -27,15 +26,10 @@ impl Authority {
 impl Credentials {
     /// Whether `proof` is valid for the removal of the node with these credentials.
     pub fn is_removal(&self, proof: &str) -> bool {
-        self.all().any(|credentials| credentials.has_signed_removal(proof))
-    }
-
-    fn has_signed_removal(&self, proof: &str) -> bool {
-        let signed = message(&self.cell.0, self.subject.node);
-        subject::public_key(self.authority())
-            .ok()
-            .and_then(|key| PublicKey::try_from(key.as_slice()).ok())
-            .is_some_and(|authority| authority.has_signed(&signed, proof))
+        self.all().any(|it| {
+            let signed = message(&it.cell.0, it.subject.node);
+            subject::key_of(it.authority()).is_some_and(|authority| authority.has_signed(&signed, proof))
+        })
     }
 }
 

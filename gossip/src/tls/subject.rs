@@ -65,8 +65,7 @@ impl fmt::Debug for BadSubject {
 impl CertificateIdentity {
     /// Reads the identity from `certificate`. Does not verify the authority's signature.
     pub fn read(certificate: &CertificateDer<'_>, cell: &CellId) -> Result<CertificateIdentity, BadSubject> {
-        let parsed =
-            EndEntityCert::try_from(certificate).map_err(|e| BadSubject::Unreadable(e.to_string()))?;
+        let parsed = parse(certificate)?;
         let by_principal = principal_suffix(cell);
         let named = parsed.valid_dns_names().find_map(|dns| dns.strip_suffix(&by_principal));
         match named {
@@ -75,14 +74,16 @@ impl CertificateIdentity {
                 Ok(CertificateIdentity::Principal(Principal(name.to_string())))
             }
             Some(name) => Err(BadSubject::Name(name.to_string())),
-            None => {
-                Subject::read(certificate, cell).map(CertificateIdentity::Node).map_err(|bad| match bad {
-                    BadSubject::OtherCell(cell) => BadSubject::NotOfCell(cell),
-                    other => other,
-                })
-            }
+            None => match Subject::read(certificate, cell) {
+                Err(BadSubject::OtherCell(cell)) => Err(BadSubject::NotOfCell(cell)),
+                read => read.map(CertificateIdentity::Node),
+            },
         }
     }
+}
+
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<EndEntityCert<'a>, BadSubject> {
+    EndEntityCert::try_from(certificate).map_err(|e| BadSubject::Unreadable(e.to_string()))
 }
 
 /// The DNS name of a principal.
@@ -100,8 +101,7 @@ fn principal_suffix(cell: &CellId) -> String {
 impl Subject {
     /// Reads the identity from `certificate`. Does not verify the authority's signature.
     pub fn read(certificate: &CertificateDer<'_>, cell: &CellId) -> Result<Subject, BadSubject> {
-        let parsed =
-            EndEntityCert::try_from(certificate).map_err(|e| BadSubject::Unreadable(e.to_string()))?;
+        let parsed = parse(certificate)?;
         let (by_id, by_name) = (format!(".{}", suffix(cell)), format!(".name.{}", suffix(cell)));
         let (mut node, mut name) = (None, None);
         for dns in parsed.valid_dns_names() {
@@ -132,7 +132,7 @@ impl Subject {
 
     /// Checks that this node is meant by the server name that a client used.
     pub(super) fn answers_to(&self, server_name: &str, cell: &CellId) -> Result<(), BadSubject> {
-        if server_name == any_name(cell) || server_name == Subject::server_name(self.node, cell) {
+        if server_name == any_server_name(cell) || server_name == Subject::server_name(self.node, cell) {
             return Ok(());
         }
         let wanted = server_name.split('.').next().unwrap_or_default().to_string();
@@ -145,11 +145,11 @@ pub(super) const WORKER_NAME: &str = "worker.role.covey";
 
 /// Whether this is the certificate of a worker.
 pub(crate) fn is_of_worker(certificate: &CertificateDer<'_>) -> bool {
-    EndEntityCert::try_from(certificate)
-        .is_ok_and(|parsed| parsed.valid_dns_names().any(|dns| dns == WORKER_NAME))
+    parse(certificate).is_ok_and(|parsed| parsed.valid_dns_names().any(|dns| dns == WORKER_NAME))
 }
 
-pub(super) fn any_name(cell: &CellId) -> String {
+/// The server name that every member of the cell accepts.
+pub fn any_server_name(cell: &CellId) -> String {
     format!("any.{}", suffix(cell))
 }
 
@@ -184,6 +184,6 @@ pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, Ba
         0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
         0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
     ];
-    let parsed = EndEntityCert::try_from(certificate).map_err(|e| BadSubject::Unreadable(e.to_string()))?;
+    let parsed = parse(certificate)?;
     parsed.subject_public_key_info().strip_prefix(&P256).map(<[u8]>::to_vec).ok_or(BadSubject::Key)
 }

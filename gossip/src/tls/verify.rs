@@ -53,12 +53,10 @@ pub fn validity(
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], now, algorithms.all) {
             Ok(()) => Ok(now),
-            Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => {
-                Ok(not_before)
-            }
-            Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-                Ok(not_after)
-            }
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidYetContext { not_before: limit, .. }
+                | CertificateError::ExpiredContext { not_after: limit, .. },
+            )) => Ok(limit),
             Err(other) => Err(tls(other)),
         }
     };
@@ -67,22 +65,43 @@ pub fn validity(
     Ok((wall(at(0)?), wall(at(253_402_300_800)?)))
 }
 
-/// Verifies members that this one connects to.
+/// Verifies the members that this process connects to.
 #[derive(Debug)]
-pub(super) struct Servers {
-    roots: RootCertStore,
+pub struct Servers {
+    /// None: a new client, which knows the authority by its fingerprint alone.
+    roots: Option<RootCertStore>,
     cell: CellId,
     algorithms: WebPkiSupportedAlgorithms,
+    /// The last error, since QUIC returns only its text.
+    other: OnceLock<BadSubject>,
 }
 
 impl Servers {
-    pub(super) fn of(
-        authority: &CertificateDer<'static>,
-        cell: &CellId,
-        provider: &CryptoProvider,
-    ) -> Result<Servers, TlsError> {
+    pub(super) fn of(authority: &CertificateDer<'static>, cell: &CellId) -> Result<Servers, TlsError> {
         let roots = roots(authority).map_err(|source| TlsError::Tls { what: "the authority", source })?;
-        Ok(Servers { roots, cell: cell.clone(), algorithms: provider.signature_verification_algorithms })
+        Ok(Servers { roots: Some(roots), ..Servers::pinned(cell.clone()) })
+    }
+
+    /// For a new client: trusts any member of the cell with this id.
+    pub fn pinned(cell: CellId) -> Servers {
+        let algorithms = super::provider().signature_verification_algorithms;
+        Servers { roots: None, cell, algorithms, other: OnceLock::new() }
+    }
+
+    /// For a new client: the error if the server belongs to another cell.
+    pub fn other(&self) -> Option<&BadSubject> {
+        self.other.get()
+    }
+
+    /// The authority that a server shows, if it has the cell's fingerprint.
+    fn shown_authority(&self, chain: &[CertificateDer<'_>]) -> Result<CertificateDer<'static>, BadSubject> {
+        let authority = chain.last().ok_or(BadSubject::NoAuthority)?;
+        let found = subject::cell_of(authority)?;
+        if found != self.cell {
+            let other = BadSubject::OtherAuthority { found: found.0, wanted: self.cell.0.clone() };
+            return Err(self.other.get_or_init(|| other).clone());
+        }
+        Ok(authority.clone().into_owned())
     }
 }
 
@@ -90,17 +109,25 @@ impl ServerCertVerifier for Servers {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let verify = |roots: &RootCertStore| {
+            let parsed = ParsedCertificate::try_from(end_entity)?;
+            verify_server_cert_signed_by_trust_anchor(&parsed, roots, &[], now, self.algorithms.all)
+        };
+        let Some(known) = &self.roots else {
+            verify(&roots(&self.shown_authority(intermediates).map_err(refused)?)?)?;
+            Subject::read(end_entity, &self.cell).map_err(refused)?;
+            return Ok(ServerCertVerified::assertion());
+        };
         let is_wanted_node = || {
             let node = subject::public_key(end_entity).map(|key| subject::node_of(&key));
             node.is_ok_and(|node| Subject::server_name(node, &self.cell) == server_name.to_str())
         };
-        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, &[], now, self.algorithms.all) {
+        match verify(known) {
             // It has an alert of its own, by which `Transport::has_other_authority` knows it.
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -111,79 +138,6 @@ impl ServerCertVerifier for Servers {
         }
         let subject = Subject::read(end_entity, &self.cell).map_err(refused)?;
         subject.answers_to(&server_name.to_str(), &self.cell).map_err(refused)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(PeerIncompatible::Tls12NotOffered.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-/// Verifies the node that a new client joins through, by the authority's fingerprint alone.
-#[derive(Debug)]
-pub struct PinnedAuthority {
-    cell: CellId,
-    algorithms: WebPkiSupportedAlgorithms,
-    /// The last error, since QUIC returns only its text.
-    other: OnceLock<BadSubject>,
-}
-
-impl PinnedAuthority {
-    /// Trusts only the cell with this id.
-    pub fn new(cell: CellId) -> PinnedAuthority {
-        let algorithms = super::provider().signature_verification_algorithms;
-        PinnedAuthority { cell, algorithms, other: OnceLock::new() }
-    }
-
-    /// The error if the server belongs to another cell.
-    pub fn other(&self) -> Option<&BadSubject> {
-        self.other.get()
-    }
-}
-
-impl ServerCertVerifier for PinnedAuthority {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let authority =
-            intermediates.last().ok_or_else(|| refused(BadSubject::NoAuthority))?.clone().into_owned();
-        let found = subject::cell_of(&authority).map_err(refused)?;
-        if found != self.cell {
-            let other = BadSubject::OtherAuthority { found: found.0, wanted: self.cell.0.clone() };
-            return Err(refused(self.other.get_or_init(|| other).clone()));
-        }
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &roots(&authority)?,
-            &[],
-            now,
-            self.algorithms.all,
-        )?;
-        Subject::read(end_entity, &self.cell).map_err(refused)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -248,10 +202,8 @@ impl Clients {
         for (cell, chain) in &self.chains {
             match chain.verify_client_cert(certificate, &[], now) {
                 Ok(_) => {
-                    return Ok((
-                        cell.clone(),
-                        CertificateIdentity::read(certificate, cell).map_err(refused)?,
-                    ));
+                    let identity = CertificateIdentity::read(certificate, cell).map_err(refused)?;
+                    return Ok((cell.clone(), identity));
                 }
                 Err(error) => failed = error,
             }

@@ -1,10 +1,11 @@
 //! Handles incoming connections, streams and datagrams.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
+use parking_lot::Mutex;
 use placement::ids::{CellId, NodeId, Principal};
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt, crypto::rustls::HandshakeData};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -30,10 +31,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For all that a client without a certificate does.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(40);
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Serves the endpoint until it is closed. Drops `_events` then, which the receiver notices.
 pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
     let begun = Instant::now();
@@ -41,7 +38,7 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
     let limit = Arc::new(Mutex::new(AttemptLimit::default()));
     while let Some(incoming) = transport.shared.endpoint.accept().await {
         let from = incoming.remote_address().ip().to_canonical();
-        let admission = lock(&handshakes).admit(from, incoming.remote_address_validated(), begun.elapsed());
+        let admission = handshakes.lock().admit(from, incoming.remote_address_validated(), begun.elapsed());
         let permit = match admission {
             Admission::Begin(permit) => permit,
             Admission::Retry => {
@@ -56,35 +53,30 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
         let (transport, limit, handshakes) = (transport.clone(), Arc::clone(&limit), Arc::clone(&handshakes));
         tokio::spawn(async move {
             let from = incoming.remote_address();
-            let attempt = || lock(&limit).attempt(from.ip().to_canonical(), begun.elapsed());
+            let attempt = || limit.lock().attempt(from.ip().to_canonical(), begun.elapsed());
             let shaken = tokio::select! {
                 biased;
                 shaken = handshake(&transport, incoming, attempt) => shaken,
                 _ = permit => Err(Refused::Crowded),
             };
             match shaken {
-                Ok((connection, Some((_, CertificateIdentity::Node(subject)))))
-                    if transport.is_revoked(subject.node) =>
-                {
-                    transport.turn_away(subject.node, &connection);
-                    let why = Refused::Removed(subject.node);
-                    transport.send_event(Event::Refused { from, why }).await;
-                }
-                Ok((connection, Some((_, CertificateIdentity::Node(Subject { node, .. })))))
-                    if node == transport.shared.links.me() =>
-                {
-                    duplicate_node::turn_away(&connection, transport.shared.begun.elapsed());
-                    transport.send_event(Event::Refused { from, why: Refused::DuplicateNode }).await;
-                }
                 Ok((connection, Some((issuer, CertificateIdentity::Node(Subject { node, .. }))))) => {
-                    transport.shared.links.add(node, connection.clone(), false);
-                    member(transport, node, issuer, connection).await;
+                    if transport.is_revoked(node) {
+                        transport.turn_away(node, &connection);
+                        transport.send_event(Event::Refused { from, why: Refused::Removed(node) }).await;
+                    } else if node == transport.shared.links.me {
+                        duplicate_node::turn_away(&connection, transport.uptime());
+                        transport.send_event(Event::Refused { from, why: Refused::DuplicateNode }).await;
+                    } else {
+                        transport.shared.links.add(node, connection.clone(), false);
+                        member(transport, node, issuer, connection).await;
+                    }
                 }
                 Ok((connection, Some((issuer, CertificateIdentity::Principal(who))))) => {
                     principal(transport, who, issuer, connection).await
                 }
                 Ok((connection, None)) => {
-                    let permit = lock(&handshakes).admit_stranger(from.ip().to_canonical(), begun.elapsed());
+                    let permit = handshakes.lock().admit_stranger(from.ip().to_canonical(), begun.elapsed());
                     stranger(&transport, connection, permit).await
                 }
                 Err(why) => transport.send_event(Event::Refused { from, why }).await,
@@ -104,7 +96,6 @@ async fn handshake(
     let connecting = incoming.accept().map_err(Refused::Handshake)?;
     let connection =
         timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(Refused::Handshake)?;
-    let close = |code: CloseCode, why: &str| connection.close(VarInt::from_u32(code as u32), why.as_bytes());
     // Verified again: the authorities may have changed during the handshake.
     let verifier = transport.shared.trusted.borrow().verifier.clone();
     let who = certificate(&connection).and_then(|it| verifier.identify(&it, UnixTime::now()).ok());
@@ -113,15 +104,13 @@ async fn handshake(
         (Some(ALPN_JOIN), _) => match attempt() {
             Ok(()) => Ok((connection, None)),
             Err(wait) => {
-                close(
-                    CloseCode::RateLimited,
-                    &format!("too many attempts to join: try again in {} s", wait.as_secs() + 1),
-                );
+                let why = format!("too many attempts to join: try again in {} s", wait.as_secs() + 1);
+                CloseCode::RateLimited.close(&connection, &why);
                 Err(Refused::RateLimited(wait))
             }
         },
         _ => {
-            close(CloseCode::NotAMember, "no certificate of this cell: join it first");
+            CloseCode::NotAMember.close(&connection, "no certificate of this cell: join it first");
             Err(Refused::NotAMember)
         }
     }
@@ -131,14 +120,20 @@ fn protocol(connection: &Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// The identity in the other side's certificate, which rustls has verified. None if it has no certificate.
-pub(super) fn who(connection: &Connection, cell: &CellId) -> Option<Result<CertificateIdentity, BadSubject>> {
-    certificate(connection).map(|certificate| CertificateIdentity::read(&certificate, cell))
+/// The node that has accepted the connection. Errors are unreachable: rustls has verified that the server is a node.
+pub(super) fn server_node(connection: &Connection, cell: &CellId) -> Result<NodeId, BadSubject> {
+    match CertificateIdentity::read(&certificate(connection).ok_or(BadSubject::NoAuthority)?, cell)? {
+        CertificateIdentity::Node(subject) => Ok(subject.node),
+        CertificateIdentity::Principal(_) => Err(BadSubject::NoAuthority),
+    }
+}
+
+pub(super) fn chain(connection: &Connection) -> Option<Vec<CertificateDer<'static>>> {
+    connection.peer_identity()?.downcast().ok().map(|chain| *chain)
 }
 
 pub(super) fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.into_iter().next()
+    chain(connection)?.into_iter().next()
 }
 
 /// Serves a member's connection, in either direction, until it ends or the member is removed. `issuer`: the authority of its certificate.
@@ -173,12 +168,8 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
                 Ok((send, recv)) => {
                     let (transport, from) = (transport.clone(), connection.remote_address());
                     tokio::spawn(async move {
-                        let event = match first_byte(send, recv).await {
-                            Ok((kind, stream)) if kind != StreamKind::Join => Event::Stream { from: node, kind, stream },
-                            Ok((kind, stream)) => {
-                                stream.refuse();
-                                Event::Refused { from, why: Refused::StreamKind(kind as u8) }
-                            }
+                        let event = match first_byte(send, recv, |kind| kind != StreamKind::Join).await {
+                            Ok((kind, stream)) => Event::Stream { from: node, kind, stream },
                             Err(why) => Event::Refused { from, why },
                         };
                         transport.send_event(event).await;
@@ -195,7 +186,7 @@ async fn principal(transport: Transport, who: Principal, issuer: CellId, connect
     let from = connection.remote_address();
     let Some(_one) = transport.shared.open.acquire(&who) else {
         let why = format!("too many connections: a user may have {}", connection_limit::MAX_PER_PRINCIPAL);
-        connection.close(VarInt::from_u32(CloseCode::RateLimited as u32), why.as_bytes());
+        CloseCode::RateLimited.close(&connection, &why);
         return transport.send_event(Event::Refused { from, why: Refused::TooManyConnections(who.0) }).await;
     };
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_REQUESTS));
@@ -214,16 +205,13 @@ async fn principal(transport: Transport, who: Principal, issuer: CellId, connect
         }
     };
     if timeout(time_left(&connection).unwrap_or_default(), serve).await.is_err() {
-        connection.close(
-            VarInt::from_u32(CloseCode::NotAMember as u32),
-            b"the certificate has expired: log in again",
-        );
+        CloseCode::NotAMember.close(&connection, "the certificate has expired: log in again");
     }
 }
 
 /// The time until the other side's certificate expires. None: it has, or the authority's certificate was not sent with it.
 fn time_left(connection: &Connection) -> Option<Duration> {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    let chain = chain(connection)?;
     let (_, until) = validity(chain.first()?, chain.get(1)?).ok()?;
     until.duration_since(SystemTime::now()).ok()
 }
@@ -233,12 +221,8 @@ async fn requests(transport: &Transport, (who, key): (Principal, String), connec
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (transport, who, key) = (transport.clone(), who.clone(), key.clone());
         tokio::spawn(async move {
-            let event = match first_byte(send, recv).await {
-                Ok((StreamKind::Request, stream)) => Event::Request { from: who, key, stream },
-                Ok((kind, stream)) => {
-                    stream.refuse();
-                    Event::Refused { from, why: Refused::StreamKind(kind as u8) }
-                }
+            let event = match first_byte(send, recv, |kind| kind == StreamKind::Request).await {
+                Ok((_, stream)) => Event::Request { from: who, key, stream },
                 Err(why) => Event::Refused { from, why },
             };
             transport.send_event(event).await;
@@ -253,12 +237,11 @@ async fn drop_datagrams(connection: &Connection) {
 
 /// Serves a client without a certificate until it has its answer, or until another one needs its place.
 async fn stranger(transport: &Transport, connection: Connection, permit: Option<Permit>) {
-    let close = |code: CloseCode, why: &str| connection.close(VarInt::from_u32(code as u32), why.as_bytes());
-    let give_way = || close(CloseCode::RateLimited, "too many clients join at once: try again");
+    let give_way = || CloseCode::RateLimited.close(&connection, "too many clients join at once: try again");
     let Some(permit) = permit else { return give_way() };
     let serve = async {
         let _ = timeout(STRANGER_TIMEOUT, join_request(transport, &connection)).await;
-        close(CloseCode::Done, "");
+        CloseCode::Done.close(&connection, "");
     };
     tokio::select! {
         _ = async { tokio::join!(serve, drop_datagrams(&connection)) } => {}
@@ -271,7 +254,7 @@ async fn join_request(transport: &Transport, connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
     let from = connection.remote_address();
     let opened = match timeout(HANDSHAKE_TIMEOUT, connection.accept_bi()).await {
-        Ok(Ok((send, recv))) => first_byte(send, recv).await,
+        Ok(Ok((send, recv))) => first_byte(send, recv, |_| true).await,
         Ok(Err(_)) => return,
         Err(_) => Err(Refused::Silent),
     };
@@ -284,10 +267,7 @@ async fn join_request(transport: &Transport, connection: &Connection) {
         }
         (Ok((kind, stream)), _) => {
             stream.refuse();
-            connection.close(
-                VarInt::from_u32(CloseCode::NotAMember as u32),
-                b"without a certificate only joining is allowed",
-            );
+            CloseCode::NotAMember.close(connection, "without a certificate only joining is allowed");
             Event::Refused { from, why: Refused::StreamKind(kind as u8) }
         }
         (Err(why), _) => Event::Refused { from, why },
@@ -295,22 +275,22 @@ async fn join_request(transport: &Transport, connection: &Connection) {
     transport.send_event(event).await;
 }
 
-async fn first_byte(send: SendStream, recv: RecvStream) -> Result<(StreamKind, Stream), Refused> {
+async fn first_byte(
+    send: SendStream,
+    recv: RecvStream,
+    is_allowed: fn(StreamKind) -> bool,
+) -> Result<(StreamKind, Stream), Refused> {
     let mut stream = Stream { outgoing: send, incoming: recv };
     let mut byte = [0];
-    match timeout(HANDSHAKE_TIMEOUT, stream.incoming.read_exact(&mut byte)).await {
+    let why = match timeout(HANDSHAKE_TIMEOUT, stream.incoming.read_exact(&mut byte)).await {
         Ok(Ok(())) => match StreamKind::read(byte[0]) {
-            Some(kind) => Ok((kind, stream)),
-            None => {
-                stream.refuse();
-                Err(Refused::StreamKind(byte[0]))
-            }
+            Some(kind) if is_allowed(kind) => return Ok((kind, stream)),
+            _ => Refused::StreamKind(byte[0]),
         },
-        _ => {
-            stream.refuse();
-            Err(Refused::Silent)
-        }
-    }
+        _ => Refused::Silent,
+    };
+    stream.refuse();
+    Err(why)
 }
 
 impl Transport {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
 use placement::ids::{CellId, NodeId, Principal};
-use quinn::{Connection, VarInt};
+use quinn::{ClientConfig, Connection};
 use tokio::{
     sync::oneshot,
     task::AbortHandle,
@@ -22,6 +22,7 @@ const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Trusted {
     /// The fingerprint of the authority with which it connects to others.
     pub(super) cell: CellId,
+    client: ClientConfig,
     pub(super) verifier: Arc<Clients>,
     /// Open connections with these nodes outlive the authority of their certificates.
     members: BTreeSet<NodeId>,
@@ -29,7 +30,13 @@ pub(super) struct Trusted {
 
 impl Trusted {
     pub(super) fn of(me: &Credentials) -> Result<Trusted, BindError> {
-        Ok(Trusted { cell: me.cell.clone(), verifier: me.verifier()?, members: BTreeSet::new() })
+        let client = super::client(me.client_config()?)?;
+        Ok(Trusted { cell: me.cell.clone(), client, verifier: me.verifier()?, members: BTreeSet::new() })
+    }
+
+    /// The authority and the configuration for a new connection.
+    pub(super) fn dialling(&self) -> (CellId, ClientConfig) {
+        (self.cell.clone(), self.client.clone())
     }
 }
 
@@ -43,12 +50,8 @@ impl Transport {
     /// Accepts only the authorities of `me` from now on. Open connections of any other one are closed, except those with `members`, and
     /// with users who have got a new certificate: the handshake has proved their own keys.
     pub fn trust(&self, me: &Credentials, members: BTreeSet<NodeId>) -> Result<(), BindError> {
-        let (server, client) = (super::server(me)?, super::client(me.client_config()?)?);
-        let new = Trusted { members, ..Trusted::of(me)? };
-        self.shared.trusted.send_modify(|trusted| {
-            *trusted = new;
-            self.shared.links.renew(client);
-        });
+        let server = super::server(me)?;
+        self.shared.trusted.send_replace(Trusted { members, ..Trusted::of(me)? });
         self.shared.endpoint.set_server_config(Some(server));
         Ok(())
     }
@@ -62,8 +65,7 @@ impl Transport {
 
 /// Closes a connection whose certificate is of an authority that is not accepted any more.
 pub(super) fn turn_away(connection: &Connection) {
-    let why = b"the cell's authority was replaced: a new token is needed";
-    connection.close(VarInt::from_u32(CloseCode::NotAMember as u32), why);
+    CloseCode::NotAMember.close(connection, "the cell's authority was replaced: a new token is needed");
 }
 
 /// The connection of a user.
@@ -108,9 +110,8 @@ impl Login<'_> {
 
     async fn offer(&self) -> Option<bool> {
         let (answer, renewed) = oneshot::channel();
-        self.transport
-            .send_event(Event::OldLogin { from: self.who.clone(), key: self.key.clone()?, answer })
-            .await;
+        let event = Event::OldLogin { from: self.who.clone(), key: self.key.clone()?, answer };
+        self.transport.send_event(event).await;
         let renewed = renewed.await.ok()?;
         let (outgoing, incoming) = self.connection.open_bi().await.ok()?;
         let mut stream = Stream { outgoing, incoming };

@@ -1,10 +1,8 @@
 //! Members with which the last connection has failed because of a certificate.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use placement::ids::NodeId;
 use quinn::{ConnectionError, TransportErrorCode};
 
@@ -32,18 +30,14 @@ impl Conflicts {
     pub(super) fn note(&self, node: NodeId, ended: Option<&ConnectionError>) {
         let is = |alert| ended.is_some_and(|ended| is_alert(ended, alert));
         if is(CERTIFICATE_EXPIRED) {
-            self.nodes().insert(node, Conflict::Clock);
+            self.0.lock().insert(node, Conflict::Clock);
         } else if is(OTHER_AUTHORITY) {
-            self.nodes().insert(node, Conflict::OtherAuthority);
+            self.0.lock().insert(node, Conflict::OtherAuthority);
         } else if OTHER_CELL.into_iter().any(is) {
-            self.nodes().insert(node, Conflict::OtherCell);
+            self.0.lock().insert(node, Conflict::OtherCell);
         } else {
-            self.nodes().remove(&node);
+            self.0.lock().remove(&node);
         }
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Conflict>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -72,17 +66,17 @@ impl Transport {
     /// Whether the last connection with `node` failed because a certificate was expired or not valid yet: the clock of one of the
     /// two nodes is wrong.
     pub fn has_clock_conflict(&self, node: NodeId) -> bool {
-        self.shared.conflicts.nodes().get(&node) == Some(&Conflict::Clock)
+        self.shared.conflicts.0.lock().get(&node) == Some(&Conflict::Clock)
     }
 
     /// Whether the last connection to the address of `node` was answered with a certificate of another cell.
     pub fn has_met_other_cell(&self, node: NodeId) -> bool {
-        self.shared.conflicts.nodes().get(&node) == Some(&Conflict::OtherCell)
+        self.shared.conflicts.0.lock().get(&node) == Some(&Conflict::OtherCell)
     }
 
     /// Whether `node` has answered the last connection with a certificate of another authority, as after `covey recover
     /// --new-authority`. The handshake has ended before the node has proved that it has the key.
     pub fn has_other_authority(&self, node: NodeId) -> bool {
-        self.shared.conflicts.nodes().get(&node) == Some(&Conflict::OtherAuthority)
+        self.shared.conflicts.0.lock().get(&node) == Some(&Conflict::OtherAuthority)
     }
 }

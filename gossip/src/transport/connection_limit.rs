@@ -1,10 +1,8 @@
 //! Limits the open connections of principals, since each can block some MiB of unread data.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use placement::ids::Principal;
 
 /// Maximum for one principal. A command uses one.
@@ -25,7 +23,7 @@ pub(super) struct ConnectionPermit {
 impl ConnectionLimit {
     /// None if there are too many already.
     pub(super) fn acquire(&self, of: &Principal) -> Option<ConnectionPermit> {
-        let mut open = self.lock();
+        let mut open = self.0.lock();
         if open.get(of).is_some_and(|own| *own >= MAX_PER_PRINCIPAL)
             || open.values().sum::<usize>() >= MAX_TOTAL
         {
@@ -34,15 +32,11 @@ impl ConnectionLimit {
         *open.entry(of.clone()).or_default() += 1;
         Some(ConnectionPermit { open: self.clone(), of: of.clone() })
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Principal, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut open = self.open.lock();
+        let mut open = self.open.0.lock();
         match open.get_mut(&self.of) {
             Some(own) if *own > 1 => *own -= 1,
             _ => drop(open.remove(&self.of)),
@@ -65,6 +59,6 @@ mod tests {
         let others: Vec<_> = (0..MAX_TOTAL).map(|n| ask(&format!("p{n}"))).collect();
         assert_eq!(others.iter().flatten().count(), MAX_TOTAL - MAX_PER_PRINCIPAL + 1);
         drop((ann, others));
-        assert!(open.lock().is_empty());
+        assert!(open.0.lock().is_empty());
     }
 }

@@ -3,32 +3,25 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use quinn::{Connection, ConnectionError, VarInt};
+use quinn::Connection;
 use tokio::time::timeout;
 
-use super::{CloseCode, Transport, accept};
-use crate::tls::{CertificateIdentity, Subject};
+use super::{CloseCode, Transport, accept, connect};
+use crate::tls::Subject;
 
 /// For the close message after the handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Closes the connection and tells the other agent this one's uptime.
 pub(super) fn turn_away(connection: &Connection, here_for: Duration) {
-    let text = here_for.as_millis().to_string();
-    connection.close(VarInt::from_u32(CloseCode::DuplicateNode as u32), text.as_bytes());
+    CloseCode::DuplicateNode.close(connection, &here_for.as_millis().to_string());
 }
 
 /// The uptime of the other agent, which has this node's key. If it does not tell, it counts as the older one.
 pub(super) async fn age(connection: &Connection) -> Duration {
-    match timeout(CLOSE_TIMEOUT, connection.closed()).await {
-        Ok(ConnectionError::ApplicationClosed(close))
-            if close.error_code == VarInt::from_u32(CloseCode::DuplicateNode as u32) =>
-        {
-            let said = std::str::from_utf8(&close.reason).ok().and_then(|text| text.parse().ok());
-            said.map_or(Duration::MAX, Duration::from_millis)
-        }
-        _ => Duration::MAX,
-    }
+    let ended = timeout(CLOSE_TIMEOUT, connection.closed()).await.ok();
+    let said = ended.and_then(|ended| CloseCode::DuplicateNode.reason(&ended)?.parse().ok());
+    said.map_or(Duration::MAX, Duration::from_millis)
 }
 
 impl Transport {
@@ -39,17 +32,10 @@ impl Transport {
 
     /// The uptime of an agent with this node's own key at this address. None if there is none.
     pub async fn duplicate_at(&self, addr: SocketAddr) -> Option<Duration> {
-        let name = Subject::server_name(self.shared.links.me(), &self.cell());
-        let connecting = match self.shared.links.renewed() {
-            Some(config) => self.shared.endpoint.connect_with(config, addr, &name),
-            None => self.shared.endpoint.connect(addr, &name),
-        };
-        let connection = timeout(super::CONNECT_TIMEOUT, connecting.ok()?).await.ok()?.ok()?;
-        match accept::who(&connection, &self.cell()) {
-            Some(Ok(CertificateIdentity::Node(subject))) if subject.node == self.shared.links.me() => {
-                Some(age(&connection).await)
-            }
-            _ => None,
-        }
+        let (cell, config) = self.shared.trusted.borrow().dialling();
+        let name = Subject::server_name(self.shared.links.me, &cell);
+        let connection = connect(&self.shared.endpoint, config, addr, &name, addr).await.ok()?;
+        let is_me = accept::server_node(&connection, &self.cell()) == Ok(self.shared.links.me);
+        if is_me { Some(age(&connection).await) } else { None }
     }
 }

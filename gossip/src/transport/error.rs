@@ -95,9 +95,3 @@ impl From<TlsError> for JoinError {
         JoinError::Bind(error.into())
     }
 }
-
-impl From<NoInitialCipherSuite> for JoinError {
-    fn from(error: NoInitialCipherSuite) -> JoinError {
-        JoinError::Bind(error.into())
-    }
-}

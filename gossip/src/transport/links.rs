@@ -3,12 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use placement::ids::NodeId;
-use quinn::{ClientConfig, Connection, VarInt};
+use quinn::Connection;
 
 use super::CloseCode;
 use crate::peer::Peer;
@@ -38,7 +39,7 @@ impl Link {
 
 /// One connection for each peer. Locked only for map operations, never across an await.
 pub(super) struct Links {
-    me: NodeId,
+    pub(super) me: NodeId,
     table: Mutex<Table>,
 }
 
@@ -49,7 +50,6 @@ struct Table {
     added: usize,
     /// Callers that want a connection to the same peer wait for the first one's attempt.
     attempts: BTreeMap<(Option<NodeId>, SocketAddr), Arc<tokio::sync::Mutex<()>>>,
-    renewed: Option<ClientConfig>,
     /// The nodes whose last certificate was a worker's. They stay when the connection ends: its streams may still be read.
     workers: BTreeSet<NodeId>,
 }
@@ -59,19 +59,10 @@ impl Links {
         Links { me, table: Mutex::default() }
     }
 
-    pub(super) fn me(&self) -> NodeId {
-        self.me
-    }
-
-    /// A panic elsewhere does not corrupt the maps.
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The open connection to `to`, if it has the same address. A connection to another address belongs to an earlier
     /// epoch.
     pub(super) fn get(&self, to: &Peer) -> Option<Connection> {
-        let table = self.table();
+        let table = self.table.lock();
         let open =
             |link: &&Link| is_open(&link.connection) && same(link.connection.remote_address(), to.addr);
         let link = match to.known_id() {
@@ -82,7 +73,7 @@ impl Links {
     }
 
     pub(super) fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        let addr = self.table().links.get(&node)?.connection.remote_address();
+        let addr = self.table.lock().links.get(&node)?.connection.remote_address();
         Some(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
     }
 
@@ -90,7 +81,7 @@ impl Links {
     /// the smaller id opened. The other one ends by its idle timeout or by `forget`, since it may be in use.
     pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {
         let is_worker = super::workers::leads_to_worker(&connection);
-        let mut table = self.table();
+        let mut table = self.table.lock();
         match is_worker {
             true => table.workers.insert(node),
             false => table.workers.remove(&node),
@@ -123,36 +114,28 @@ impl Links {
 
     /// The last connection to a node, which may be closed.
     pub(super) fn last(&self, node: NodeId) -> Option<Connection> {
-        self.table().links.get(&node).map(|link| link.connection.clone())
+        self.table.lock().links.get(&node).map(|link| link.connection.clone())
     }
 
     pub(super) fn shows_worker(&self, node: NodeId) -> bool {
-        self.table().workers.contains(&node)
+        self.table.lock().workers.contains(&node)
     }
 
     /// Closes all connections to a node.
     pub(super) fn forget(&self, node: NodeId) {
-        let Some(link) = self.table().links.remove(&node) else { return };
+        let Some(link) = self.table.lock().links.remove(&node) else { return };
         for connection in link.others.into_iter().chain([link.connection]) {
-            connection.close(VarInt::from_u32(CloseCode::Dead as u32), b"declared dead");
+            CloseCode::Dead.close(&connection, "declared dead");
         }
     }
 
     pub(super) fn attempt(&self, to: &Peer) -> Arc<tokio::sync::Mutex<()>> {
-        Arc::clone(self.table().attempts.entry((to.known_id(), to.addr)).or_default())
+        Arc::clone(self.table.lock().attempts.entry((to.known_id(), to.addr)).or_default())
     }
 
     /// The attempt is over. Waiting callers still hold its lock.
     pub(super) fn attempted(&self, to: &Peer) {
-        self.table().attempts.remove(&(to.known_id(), to.addr));
-    }
-
-    pub(super) fn renew(&self, config: ClientConfig) {
-        self.table().renewed = Some(config);
-    }
-
-    pub(super) fn renewed(&self) -> Option<ClientConfig> {
-        self.table().renewed.clone()
+        self.table.lock().attempts.remove(&(to.known_id(), to.addr));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use placement::ids::NodeId;
-use quinn::{Connection, ConnectionError, VarInt};
+use quinn::{Connection, ConnectionError};
 
 use super::{CloseCode, Transport};
 
@@ -31,20 +31,12 @@ impl Transport {
     pub(super) fn turn_away(&self, node: NodeId, connection: &Connection) {
         let proof = self.shared.revoked.borrow().get(&node).cloned().flatten();
         let why = proof.map_or_else(|| WHY.to_string(), |proof| format!("{WHY}{PROOF}{proof}"));
-        connection.close(VarInt::from_u32(CloseCode::Removed as u32), why.as_bytes());
+        CloseCode::Removed.close(connection, &why);
     }
 }
 
 /// The proof of this node's removal, if the other side sent one when it closed the connection. The caller must verify
 /// it.
 pub(super) fn proof(ended: &ConnectionError) -> Option<String> {
-    match ended {
-        ConnectionError::ApplicationClosed(closed)
-            if closed.error_code == VarInt::from_u32(CloseCode::Removed as u32) =>
-        {
-            let why = std::str::from_utf8(&closed.reason).ok()?;
-            why.rsplit_once(PROOF).map(|(_, proof)| proof.to_string())
-        }
-        _ => None,
-    }
+    CloseCode::Removed.reason(ended)?.rsplit_once(PROOF).map(|(_, proof)| proof.to_string())
 }

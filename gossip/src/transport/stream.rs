@@ -1,8 +1,9 @@
 //! Streams between nodes, and their kinds.
 
-use quinn::{RecvStream, SendStream, VarInt};
+use quinn::{Connection, RecvStream, SendStream, VarInt};
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::ConnectError;
 use crate::frame::{self, FrameError};
 
 /// The kind of a stream, sent as its first byte.
@@ -25,16 +26,8 @@ pub enum StreamKind {
 impl StreamKind {
     /// The kind with this first byte.
     pub fn read(byte: u8) -> Option<StreamKind> {
-        [
-            StreamKind::Request,
-            StreamKind::Session,
-            StreamKind::Raft,
-            StreamKind::StateSync,
-            StreamKind::Join,
-            StreamKind::PeerRequest,
-        ]
-        .into_iter()
-        .find(|l| *l as u8 == byte)
+        use StreamKind::{Join, PeerRequest, Raft, Request, Session, StateSync};
+        [Request, Session, Raft, StateSync, Join, PeerRequest].into_iter().find(|kind| *kind as u8 == byte)
     }
 }
 
@@ -47,15 +40,17 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub(super) async fn begin(
-        outgoing: SendStream,
-        incoming: RecvStream,
+    /// Errors call the other side `to`.
+    pub(super) async fn open(
+        connection: &Connection,
+        to: impl ToString,
         kind: StreamKind,
-    ) -> Result<Stream, FrameError> {
-        let mut stream = Stream { outgoing, incoming };
-        let byte = [kind as u8];
-        stream.outgoing.write_all(&byte).await.map_err(|e| FrameError::Broken(e.into()))?;
-        Ok(stream)
+    ) -> Result<Stream, ConnectError> {
+        let opened = connection.open_bi().await;
+        let (mut outgoing, incoming) =
+            opened.map_err(|source| ConnectError::Lost { to: to.to_string(), source })?;
+        outgoing.write_all(&[kind as u8]).await.map_err(|_| ConnectError::Stream { to: to.to_string() })?;
+        Ok(Stream { outgoing, incoming })
     }
 
     /// Sends one message.

@@ -8,7 +8,6 @@ use std::{
 
 use placement::ids::NodeId;
 use quinn::Connection;
-use rustls::pki_types::CertificateDer;
 use serde::{Serialize, de::IgnoredAny};
 use tokio::time::timeout;
 use wire::{PublicKey, worker::Passage};
@@ -41,8 +40,7 @@ impl Transport {
 
     /// When the certificate of a connected node was issued, rounded down to a second.
     pub fn certificate_issued(&self, node: NodeId) -> Option<SystemTime> {
-        let chain =
-            self.shared.links.last(node)?.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+        let chain = accept::chain(&self.shared.links.last(node)?)?;
         let (_, ends) = validity(chain.first()?, chain.last()?).ok()?;
         ends.checked_sub(NODE_CERTIFICATE_LIFETIME)
     }

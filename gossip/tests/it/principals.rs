@@ -63,7 +63,7 @@ async fn a_principal_asks_any_node_and_is_known_by_name() {
     let own = Key::generate().unwrap();
     let ann = principal_with(&cell, "ann", &own);
     let mut node = Node::new(&cell.node("n1"));
-    let mut answer = client::send_to(node.peer.addr, &ann, &request()).await.unwrap();
+    let mut answer = client::send_to(node.peer.addr, &ann, &request(), None).await.unwrap();
     let Event::Request { from, key, mut stream } = node.next().await else { panic!("no request") };
     // As the ledger stores it at the login.
     assert_eq!((from, key), (Principal("ann".into()), own.public().hash()));
@@ -184,11 +184,13 @@ async fn whom_a_certificate_names_cannot_be_forged_by_a_name() {
 async fn a_principal_of_another_cell_is_refused_by_both() {
     let (ours, theirs) = (Cell::new("covey"), Cell::new("covey"));
     let mut node = Node::new(&ours.node("n1"));
-    let error = client::send_to(node.peer.addr, &principal(&theirs, "ann"), &request()).await.err().unwrap();
+    let error =
+        client::send_to(node.peer.addr, &principal(&theirs, "ann"), &request(), None).await.err().unwrap();
     assert!(matches!(error, ClientError::Reach(JoinError::Connect(ConnectError::Lost { .. }))), "{error:?}");
     assert!(matches!(node.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let silent = client::send_to(nobody.local_addr().unwrap(), &principal(&ours, "ann"), &request()).await;
+    let silent =
+        client::send_to(nobody.local_addr().unwrap(), &principal(&ours, "ann"), &request(), None).await;
     let error = silent.err().unwrap().to_string();
     assert!(error.contains("does not answer"), "{error}");
 }
@@ -243,7 +245,8 @@ fn broken(read: Result<Option<String>, FrameError>) -> String {
 async fn a_request_of_a_principal_may_be_dropped() {
     let cell = Cell::new("covey");
     let mut node = Node::new(&cell.node("n1"));
-    let mut answer = client::send_to(node.peer.addr, &principal(&cell, "ann"), &request()).await.unwrap();
+    let mut answer =
+        client::send_to(node.peer.addr, &principal(&cell, "ann"), &request(), None).await.unwrap();
     let Event::Request { stream, .. } = node.next().await else { panic!("no request") };
     drop::<Stream>(stream);
     assert!(matches!(
@@ -262,7 +265,7 @@ async fn first_packets(of: &ClientCredentials, number: usize) -> Vec<Vec<u8>> {
         let mut packet = vec![0; 2_048];
         let asked = request();
         let length = tokio::select! {
-            answer = client::send_to(to, of, &asked) => panic!("nobody answers, but: {:?}", answer.err()),
+            answer = client::send_to(to, of, &asked, None) => panic!("nobody answers, but: {:?}", answer.err()),
             caught = trap.recv_from(&mut packet) => caught.unwrap().0,
         };
         packet.truncate(length);
@@ -284,7 +287,7 @@ async fn forged_packets_do_not_keep_a_user_from_connecting() {
         sender.send_to(&packet, node.peer.addr).await.unwrap();
         senders.push(sender);
     }
-    let _answer = client::send_to(node.peer.addr, &ann, &request()).await.unwrap();
+    let _answer = client::send_to(node.peer.addr, &ann, &request(), None).await.unwrap();
     loop {
         match node.next().await {
             Event::Request { from, .. } => return assert_eq!(from, Principal("ann".into())),
@@ -302,7 +305,7 @@ async fn a_connection_ends_with_its_certificate() {
     let issued = std::time::SystemTime::now() - tls::PRINCIPAL_CERTIFICATE_LIFETIME + Duration::from_secs(4);
     let certificate = cell.authority.issue_principal(key.public(), &Principal("ann".into()), issued).unwrap();
     let ann = ClientCredentials::new(&key.pem(), &certificate, &cell.certificate).unwrap();
-    let mut answer = client::send_to(node.peer.addr, &ann, &request()).await.unwrap();
+    let mut answer = client::send_to(node.peer.addr, &ann, &request(), None).await.unwrap();
     let _open = node.next().await;
     let ended = tokio::time::timeout(Duration::from_secs(20), answer.next()).await.unwrap();
     assert!(format!("{ended:?}").contains("has expired"), "{ended:?}");

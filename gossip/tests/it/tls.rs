@@ -87,7 +87,7 @@ fn another_cell_is_refused_by_both() {
 /// A client with a certificate from `own` that trusts `trusted`.
 fn forger(own: &Cell, trusted: &Cell) -> ClientConfig {
     let mut config = own.node("n1").client_config().unwrap();
-    config.dangerous().set_certificate_verifier(Arc::new(tls::PinnedAuthority::new(trusted.id())));
+    config.dangerous().set_certificate_verifier(Arc::new(tls::Servers::pinned(trusted.id())));
     config
 }
 

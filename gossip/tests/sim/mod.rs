@@ -354,7 +354,7 @@ impl Sim {
                 assert_eq!(before, Some(peer), "{peer} is down that was not up");
             }
             Output::SyncState { with } => self.push(ms(2), Event::Compare { asking: node, asked: with.addr }),
-            Output::Preconnect(_) | Output::Connected | Output::Isolated => {}
+            Output::Preconnect(_) => {}
             Output::DuplicateNode(_) => panic!("{} met itself", Sim::id(node)),
             Output::InvalidMessage(why) => panic!("{} made nonsense: {why}", Sim::id(node)),
         }

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::JobName;
 
 /// Opens a stream of bytes into a task. The task's node answers, and then both sides send parts (`gossip::parts`).
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AttachCall {
@@ -20,13 +22,10 @@ pub enum AttachCall {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         env: BTreeMap<String, String>,
         /// `USER[:GROUP]`. None: the task's user.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         user: Option<String>,
         /// None: the task's working directory.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         workdir: Option<String>,
         /// Use a terminal of this size instead of three pipes.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         terminal: Option<TerminalSize>,
     },
     /// Opens a connection to a port of a running task, by name or number: a `documents::attach::PortForwarded`,
@@ -36,27 +35,14 @@ pub enum AttachCall {
         index: u32,
         port: String,
         /// Only find out whether the user may, and whether the task and its port exist.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         check: bool,
     },
     /// Copies a file or directory of a task as a tar archive: a `documents::attach::CopyStarted`, then parts. The source is
     /// the running container. If none runs, or with `previous`, it is the files that the last one left; then `over` is true.
-    CopyOut {
-        job: JobName,
-        index: u32,
-        path: String,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        previous: bool,
-    },
+    CopyOut { job: JobName, index: u32, path: String, previous: bool },
     /// Copies an archive into a task: its only entry to `path` (or below it, if that is a directory), or with `all`
     /// everything below the directory `path`. A `documents::attach::CopyStarted`, then parts.
-    CopyIn {
-        job: JobName,
-        index: u32,
-        path: String,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        all: bool,
-    },
+    CopyIn { job: JobName, index: u32, path: String, all: bool },
 }
 
 impl AttachCall {

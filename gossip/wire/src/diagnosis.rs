@@ -1,7 +1,5 @@
 //! The diagnosis that each node makes of itself for `covey doctor`, including whether it reaches the other nodes.
 
-use std::fmt;
-
 use placement::{
     ids::{JobKey, NodeId},
     resources::Resources,
@@ -9,7 +7,10 @@ use placement::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use crate::documents::node::Orphan;
+
 /// The diagnosis of one node.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeDiagnosis {
     pub node: NodeId,
@@ -31,31 +32,24 @@ pub struct NodeDiagnosis {
     #[serde(default)]
     pub ledger_failed: bool,
     /// It is the only voter, and the copy of that node has entries that its ledger has lost.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newer_copy: Option<NodeId>,
     /// Another process uses its id.
     #[serde(default)]
     pub duplicate: bool,
     /// The file system of its data directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskState>,
     /// Under disk pressure: the bytes that must stay free. The node refuses and evicts batch and free tasks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_free_disk: Option<u64>,
     /// What its latency-sensitive tasks wait for, if the node has become slow.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow: Option<SlowPart>,
     /// From when on its certificate is valid, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_begins_ms: Option<u64>,
     /// When its certificate expires, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_ends_ms: Option<u64>,
     /// If it is the placer: members that are alive and do not report to it.
     #[serde(default)]
     pub not_reporting: Vec<NodeId>,
     /// If it is the placer, and the brake is on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brake: Option<BrakeState>,
     /// If it is the placer: the jobs whose tasks are held after a recovery.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -72,11 +66,10 @@ pub struct NodeDiagnosis {
     /// Whether it was removed from the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
-    /// Orphaned containers on its host.
+    /// Orphaned containers on its host. An item without containers stands for a node's packet rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orphans: Vec<Orphan>,
     /// None: an older version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<ServiceDiagnosis>,
 }
 
@@ -100,28 +93,6 @@ pub struct BlockingFirewall {
     pub name: String,
     /// They let the connections through.
     pub commands: Vec<String>,
-}
-
-/// Containers of a node that no agent manages any more: its data directory is gone or holds another node. Without
-/// containers: its packet rules.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Orphan {
-    pub node: NodeId,
-    /// The data directory that the node's agent used.
-    pub dir: String,
-    pub containers: u64,
-}
-
-impl fmt::Display for Orphan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Orphan { node, dir, containers } = self;
-        match containers {
-            0 => write!(f, "the packet rules")?,
-            1 => write!(f, "1 container")?,
-            more => write!(f, "{more} containers")?,
-        }
-        write!(f, " of the node {node}, whose data directory {dir} is gone or holds another node")
-    }
 }
 
 /// A task that lost processes to OOM kills.
@@ -151,18 +122,15 @@ pub struct DiskState {
 }
 
 /// Whether a node reaches another one: the round-trip time, or an error.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reachability {
     pub node: NodeId,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtt_us: Option<u64>,
     /// How far the other node's wall clock is ahead, in milliseconds. Accurate to half the round-trip time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
     /// Index of the last ledger entry that the other node has applied.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 

@@ -104,9 +104,7 @@ pub struct ImageName {
     /// The node made the image from its own binary. Other nodes keep no copies of it.
     #[serde(default)]
     pub made: bool,
-    #[serde(default)]
     pub size_bytes: Option<u64>,
-    #[serde(default)]
     pub layers: Option<usize>,
 }
 

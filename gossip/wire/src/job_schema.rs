@@ -11,8 +11,8 @@ pub fn job_schema() -> Value {
 fn table(keys: &Keys) -> Value {
     let property = |key: &Key| {
         let mut schema = value(key.form);
-        schema.insert("description".into(), key.about.into());
-        (key.name.to_owned(), Value::Object(schema))
+        schema["description"] = key.about.into();
+        (key.name.to_owned(), schema)
     };
     let required: Vec<&str> = keys.known.iter().filter(|key| key.required).map(|key| key.name).collect();
     json!({
@@ -23,8 +23,8 @@ fn table(keys: &Keys) -> Value {
     })
 }
 
-fn value(form: Form) -> Map<String, Value> {
-    let schema = match form {
+fn value(form: Form) -> Value {
+    match form {
         Form::Text | Form::Time => json!({"type": "string"}),
         Form::Flag => json!({"type": "boolean"}),
         Form::Whole => json!({"type": "integer", "minimum": 0}),
@@ -36,9 +36,5 @@ fn value(form: Form) -> Map<String, Value> {
         Form::Named(keys) => json!({"anyOf": [{"type": "string"}, table(keys)]}),
         Form::Table(keys) => table(keys),
         Form::Map(item) => json!({"type": "object", "additionalProperties": value(*item)}),
-    };
-    match schema {
-        Value::Object(map) => map,
-        _ => Map::new(),
     }
 }

@@ -30,19 +30,17 @@ use crate::{AuthorityKey, PublicKey};
 
 /// A client's request that a node forwards to another. The forwarding node has authenticated `request.principal`.
 /// Requests are forwarded only once.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ForwardedRequest {
     pub request: Request,
     pub to: ForwardTarget,
     /// For `Run`: the digests that the forwarding node resolved the images to: reference → digest.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<BTreeMap<String, String>>,
     /// For `Logs` and calls that connect to a task: which task is meant, since the receiving node's ledger may be
     /// behind.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskKey>,
     /// For `Logs`: the run. None: the newest.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
 }
 

@@ -10,11 +10,12 @@ use placement::{
 use serde::{Deserialize, Serialize};
 
 /// A job with ports, of a stack, or on which others depend.
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub job: JobKey,
     /// The number of its service address in the cell's range. None: the cell's ledger assigns none yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<u16>,
     /// The numbers that clients use with the service address, by port name. None: the port is only found by its name.
     pub ports: BTreeMap<String, Option<u16>>,
@@ -24,21 +25,16 @@ pub struct Service {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starting: bool,
     /// Since when no task is ready, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready_since_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<Box<StackMember>>,
     /// The ports of all nodes that lead to it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<Published>,
     /// Pairs of port numbers: a task that does not have the first gets its connections at the second.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moved_ports: Vec<(u16, u16)>,
     /// The ports of its tasks refuse clients outside the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
     /// If others depend on it: how far it has come, on the two nodes where that is furthest.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reached: Vec<Reached>,
 }
 
@@ -73,26 +69,20 @@ pub struct Endpoint {
 }
 
 /// Changes of the list, from the placer to a node.
+#[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ServiceChanges {
     /// New and changed services, each complete.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<Service>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<JobKey>,
     /// Parts of the list (`agent_core::services`) that `changed` has completely: their other services are removed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub complete: Vec<u32>,
     /// Nodes that are gone since the last message, so that their tasks are started elsewhere: connections from them have ended.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_nodes: Vec<NodeId>,
 }
 
 impl ServiceChanges {
     pub fn is_empty(&self) -> bool {
-        self.changed.is_empty()
-            && self.removed.is_empty()
-            && self.complete.is_empty()
-            && self.lost_nodes.is_empty()
+        placement::is_default(self)
     }
 }

@@ -58,10 +58,10 @@ pub struct ToAgent {
 
 impl ToAgent {
     /// A command without profiles and services.
-    pub fn new(session: SessionId, order: PlacerCommand) -> Self {
+    pub fn new(session: SessionId, command: PlacerCommand) -> Self {
         ToAgent {
             session,
-            command: order,
+            command,
             profiles: Vec::new(),
             services: ServiceChanges::default(),
             needs_entry: 0,
@@ -108,6 +108,7 @@ pub enum PlacerCommand {
     Lease { key: TaskKey, generation: Generation, token: u64, asked_ms: u64 },
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
     pub key: TaskKey,
@@ -115,22 +116,17 @@ pub struct Offer {
     pub version: Version,
     pub spec: TaskSpec,
     /// A remark about this start for the job's owner. A sentence.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remark: Option<String>,
     /// From where the index moves, and why: `from n1, which was gone`. The second word is the node's name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved: Option<String>,
     /// Start it beside the copy of this generation, which ends once the new one is ready. None: start it alone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<Generation>,
     /// The usage profile of the index, or of other indexes of its job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Box<profile::JobProfile>>,
     /// The copies that make room for it, in the order in which they should go. The node spares those that need not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub victims: Vec<Victim>,
     /// What else the placer considered before it named victims. A clause, for the event.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alternatives: Option<String>,
 }
 

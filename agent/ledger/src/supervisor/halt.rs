@@ -23,10 +23,10 @@ impl RaftSupervisor {
         caller: Halt,
         queue: &mut mpsc::Receiver<Request>,
     ) -> Result<(), ProposeError> {
-        self.core.send_replace(None);
+        self.setup.core.send_replace(None);
         self.role_task.abort();
         let _ = (&mut self.role_task).await;
-        self.role.send_replace(Role::Follower { leader: None });
+        self.setup.role.send_replace(Role::Follower { leader: None });
         let _ = self.raft.shutdown().await;
         // From now on, writes that the core has left behind are rejected.
         let logged = match self.reopen().await {
@@ -40,7 +40,7 @@ impl RaftSupervisor {
                 return Err(error);
             }
         };
-        let committed = self.view.ledger();
+        let committed = self.setup.view.ledger();
         let is_newer =
             logged.cell_generation() == committed.cell_generation() && logged.applied > committed.applied;
         let newest = if is_newer { logged } else { committed.clone() };
@@ -48,10 +48,10 @@ impl RaftSupervisor {
         // If the caller is gone, `next` is dropped.
         drop(caller.send(Ok(Halted { committed, newest, next })));
         let Ok(Replacement { ledger, leads, done }) = replacement.await else { return self.restart().await };
-        let leader = leads.then_some(self.node);
+        let leader = leads.then_some(self.setup.node);
         let replaced = async {
             let changes = self.on_disk(move |file| generation::replacement(file, ledger, leader)).await?;
-            self.file.write(changes).await?;
+            self.setup.file.write(changes).await?;
             // These were made for the old generation.
             while let Ok(request) = queue.try_recv() {
                 let _ = request.reply.send(Err(ProposeError::NotLeader { leader: None }));
@@ -67,9 +67,7 @@ impl RaftSupervisor {
         &self,
         job: impl FnOnce(&LedgerFile) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, ProposeError> {
-        let file = self.file.clone();
-        Ok(spawn_blocking(move || job(&file))
-            .await
-            .map_err(|e| ProposeError::Core { why: e.to_string() })??)
+        let file = self.setup.file.clone();
+        Ok(spawn_blocking(move || job(&file)).await.map_err(ProposeError::core)??)
     }
 }

@@ -95,7 +95,7 @@ impl World {
                 self.log(|_| format!("n{} sees n{} no more", id.0, peer.id.0));
                 self.close_streams_between(id, peer.id);
             }
-            Output::Preconnect(_) | Output::Connected | Output::Isolated => {}
+            Output::Preconnect(_) => {}
             Output::DuplicateNode(_) | Output::InvalidMessage(_) => {
                 self.checks.fail("membership", format!("n{} at {}: {output:?}", id.0, now_ms()));
             }

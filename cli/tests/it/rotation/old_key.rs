@@ -62,7 +62,7 @@ async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
     let call = Call::Change(ChangeCall::Rotate(RotateCall::Finish));
     let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
     let take = std::sync::Arc::new(|_| panic!("he has got a certificate of the new authority"));
-    match client::send_with_renewals(at, (&me, take), &request).await {
+    match client::send_to(at, &me, &request, Some(take)).await {
         Ok(mut replies) => replies.next().await.unwrap_err().to_string(),
         Err(why) => why.to_string(),
     }

@@ -133,14 +133,8 @@ impl Asker<'_> {
     /// The agent sends requests to a receiver as root, so only admins may name one.
     fn sets_alerts(&self, owner: Option<&str>, document: &Value) -> Action {
         let verb = if document.get("receiver").is_some() { Verb::ReceiverSet } else { Verb::AlertSet };
-        let names = |key: &str| {
-            document
-                .get(key)
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(|it| it["name"].as_str())
-        };
+        let names =
+            |key: &str| document[key].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str());
         let owner = owner.unwrap_or(self.0);
         Asker(owner)
             .asks(verb)

@@ -34,14 +34,13 @@ pub struct Cell {
     pub changed: Option<bool>,
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellSettings {
     /// For how long a node may be silent before its tasks are placed elsewhere.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_after_ms: Option<u64>,
     /// Who may use the network of nodes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub host_network: Option<placement::ledger::HostNetwork>,
     #[serde(flatten)]
     pub node_loss: placement::ledger::NodeLossSettings,

@@ -29,7 +29,7 @@ pub struct JobSummary {
     pub running: u32,
     pub pending: u32,
     /// How many of its tasks a user has stopped by their index.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "placement::is_default")]
     pub stopped: u32,
     /// The number of its newest version.
     pub version: u64,
@@ -48,10 +48,6 @@ pub struct JobSummary {
     pub created: String,
     /// When its newest version was committed, RFC 3339.
     pub changed: String,
-}
-
-fn is_zero(count: &u32) -> bool {
-    *count == 0
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -250,11 +246,8 @@ impl JobDetails {
         if !self.document.is_object() {
             let owner = &self.job.owner;
             let hint = format!("an admin can grant it: covey grant {user} jobs:{owner}");
-            return Err(Refusal::new(
-                "denied",
-                format_args!("you may not change the jobs of `{owner}`"),
-                Some(&hint),
-            ));
+            let message = format_args!("you may not change the jobs of `{owner}`");
+            return Err(Refusal::new("denied", message, Some(&hint)));
         }
         let has_ended = matches!(
             self.job.state.known(),

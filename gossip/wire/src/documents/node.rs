@@ -1,6 +1,9 @@
 //! `covey nodes`, and changes of nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use placement::{ids::NodeId, resources::Resources};
 use schemars::JsonSchema;
@@ -199,4 +202,16 @@ pub struct Orphan {
     pub dir: String,
     /// How many.
     pub containers: u64,
+}
+
+impl fmt::Display for Orphan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Orphan { node, dir, containers } = self;
+        match containers {
+            0 => write!(f, "the packet rules")?,
+            1 => write!(f, "1 container")?,
+            more => write!(f, "{more} containers")?,
+        }
+        write!(f, " of the node {node}, whose data directory {dir} is gone or holds another node")
+    }
 }
