@@ -11,6 +11,7 @@ pub(crate) mod backups;
 mod cell;
 mod change;
 mod compute;
+mod context;
 mod decisions;
 mod doctor;
 mod endpoints;
@@ -37,7 +38,6 @@ mod reach;
 mod read;
 pub(crate) mod recover;
 mod registries;
-mod remark;
 mod request_limits;
 mod rotation;
 mod route;
@@ -55,6 +55,7 @@ mod watch;
 pub(crate) mod worker;
 
 use std::{
+    fmt::Display,
     io::ErrorKind,
     net::SocketAddr,
     sync::{Arc, OnceLock},
@@ -69,7 +70,7 @@ use gossip::{
 };
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{ROOT, Refusal, RequestStamp},
+    ledger::{ROOT, Refusal},
 };
 use serde_json::Value;
 use tokio::{
@@ -78,11 +79,7 @@ use tokio::{
     sync::{Notify, watch::Receiver},
     time::timeout,
 };
-use wire::{
-    Call, Reply, Request,
-    access::Action,
-    peer_request::{ForwardTarget, ForwardedRequest},
-};
+use wire::{Call, Reply, access::Action};
 
 pub(crate) use self::{
     audit::record_join,
@@ -91,7 +88,7 @@ pub(crate) use self::{
     request_limits::Intake,
     task_socket::serve_tasks,
 };
-use self::{forward::ForwardError, request_limits::admit};
+use self::{context::Context, forward::ForwardError, request_limits::admit};
 use crate::{
     audit::Audit,
     cell::Cell,
@@ -140,6 +137,11 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    /// This node's name in the roster.
+    fn name(&self) -> String {
+        self.cell.name(self.cell.me())
+    }
+
     /// The address of a node, or its last one if it is not alive.
     fn address(&self, node: NodeId) -> Option<SocketAddr> {
         match node == self.cell.me() {
@@ -153,6 +155,9 @@ impl Services {
 const MAX_REFUSED_BYTES: u64 = 64 << 10;
 /// How long to wait for a request that will be refused.
 const REFUSED_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Data from the client.
+type Incoming<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
 
 /// The destination of a call's answer. A write error means that the client has disconnected; it ends the
 /// call.
@@ -171,7 +176,7 @@ impl Out {
         Out { write: Box::new(write), has_replied: false, is_writing: false, frozen: None }
     }
 
-    pub(crate) async fn send(&mut self, reply: &Reply) -> Result<(), Stopped> {
+    pub(crate) async fn send(&mut self, reply: &Reply) -> Answered {
         (self.has_replied, self.is_writing) = (true, true);
         let written = frame::write(&mut self.write, reply).await;
         self.is_writing = false;
@@ -183,32 +188,50 @@ impl Out {
     }
 
     /// Sends a part of a stream that has started.
-    pub(crate) async fn part(&mut self, part: &Part) -> Result<(), Stopped> {
+    pub(crate) async fn part(&mut self, part: &Part) -> Answered {
         self.is_writing = true;
         let written = parts::write(&mut self.write, part).await;
         self.is_writing = false;
         written.map_err(Stopped::Frame)
     }
 
-    pub(crate) async fn item(&mut self, document: Value) -> Result<(), Stopped> {
+    pub(crate) async fn item(&mut self, document: Value) -> Answered {
         let frozen = self.frozen.as_deref().filter(|_| document.get("stale").is_some());
         let document = freeze::noted(document, frozen);
         self.send(&Reply::Item(document)).await
     }
+
+    async fn progress(&mut self, what: &str, done: u64, total: u64) -> Answered {
+        self.send(&Reply::Progress { what: what.into(), done, total }).await
+    }
+
+    /// Waits for `work`, and shows the client after each `interval` that it goes on.
+    async fn during<F: Future>(
+        &mut self,
+        what: &str,
+        interval: Duration,
+        work: F,
+    ) -> Result<F::Output, Stopped> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match timeout(interval, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(_) => self.progress(what, 0, 0).await?,
+            }
+        }
+    }
 }
 
 fn too_large(bytes: usize) -> Refusal {
-    let mib = |bytes: usize| bytes.div_ceil(1 << 20);
-    Refusal {
-        code: "too_large".into(),
-        message: format!(
-            "the answer has {} MiB, and one may have {}",
-            mib(bytes),
-            mib(frame::MAX_FRAME_BYTES)
-        ),
-        hint: Some("ask for less at a time: one job, or one task".into()),
-    }
+    let [has, most] = [bytes, frame::MAX_FRAME_BYTES].map(|bytes| bytes.div_ceil(1 << 20));
+    let message = format!("the answer has {has} MiB, and one may have {most}");
+    Refusal::new("too_large", message, Some("ask for less at a time: one job, or one task"))
 }
+
+/// How the answer to a call has ended.
+type Answered = Result<(), Stopped>;
+/// The placer's answer to a change.
+type Decided = Result<Value, ForwardError>;
 
 /// The reason why a call ended before its answer was complete.
 #[derive(Debug, thiserror::Error)]
@@ -272,7 +295,7 @@ struct Client {
 }
 
 async fn client(
-    mut read: &mut (dyn AsyncRead + Send + Unpin),
+    mut read: Incoming<'_>,
     mut out: Out,
     client: Client,
     services: &Services,
@@ -283,13 +306,13 @@ async fn client(
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
     };
-    let admitted =
-        worker::admits(services, &client, &request.call).and_then(|()| admit(&request, services.cell.me()));
-    let stamp =
-        match admitted.and_then(|stamp| removed::admits(&services.identity, &request.call).map(|()| stamp)) {
-            Ok(stamp) => stamp,
-            Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
-        };
+    let admitted = worker::admits(services, &client, &request.call)
+        .and_then(|()| admit(&request, services.cell.me()))
+        .and_then(|stamp| removed::admits(&services.identity, &request.call).map(|()| stamp));
+    let stamp = match admitted {
+        Ok(stamp) => stamp,
+        Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
+    };
     let action = Action::of(&request.call, client.principal.owner());
     let is_stream = matches!(request.call, Call::Attach(_));
     let access = access::Access::new(services, &client, &request.call, &action);
@@ -300,7 +323,7 @@ async fn client(
         Ok(()) => tokio::select! {
             biased;
             refusal = access.ended() => Err(refusal.into()),
-            result = execute(request, stamp, &client, services, &mut read, &mut out) => result,
+            result = execute(Context::new(services, request, stamp), &client, read, &mut out) => result,
         },
         Err(refusal) => Err(refusal.into()),
     };
@@ -320,35 +343,26 @@ async fn client(
 }
 
 /// Answers a request that the client may make.
-async fn execute(
-    request: Request,
-    stamp: RequestStamp,
-    client: &Client,
-    services: &Services,
-    read: &mut (impl AsyncRead + Send + Unpin),
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    if let Call::Attach(call) = &request.call {
-        let call = call.clone();
-        let forwarded =
-            ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
-        return attach::client(services, forwarded, call, &stamp, read, out).await;
-    }
-    if let Call::UpgradeUpload { digest, bytes } = &request.call {
-        return upgrade::upload(services, (digest, *bytes), read, out).await;
-    }
-    if let Call::ImageUpload { name, bytes } = &request.call {
-        return image::upload(services, &stamp, (name, *bytes), read, out).await;
-    }
-    tokio::select! {
-        result = route::route(request, stamp, client, services, out) => result,
-        () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
+async fn execute(cx: Context<'_>, client: &Client, read: Incoming<'_>, out: &mut Out) -> Answered {
+    match &cx.forwarded.request.call {
+        Call::Attach(call) => {
+            let call = call.clone();
+            attach::client(cx, call, read, out).await
+        }
+        Call::UpgradeUpload { digest, bytes } => {
+            upgrade::upload(cx.services, (digest, *bytes), read, out).await
+        }
+        Call::ImageUpload { name, bytes } => image::upload(&cx, (name, *bytes), read, out).await,
+        _ => tokio::select! {
+            result = route::route(cx, client, out) => result,
+            () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
+        },
     }
 }
 
 /// Returns when the client disconnects. A client sends one frame, so any later data, usually the end of the
 /// stream, means that it has disconnected.
-async fn gone(read: &mut (impl AsyncRead + Unpin)) {
+async fn gone(read: Incoming<'_>) {
     let _ = read.read(&mut [0]).await;
 }
 
@@ -361,22 +375,19 @@ async fn refuse(uid: u32, read: &mut OwnedReadHalf, out: &mut Out) -> Result<(),
 }
 
 fn not_root(uid: u32) -> Refusal {
-    Refusal {
-        code: "denied".into(),
-        message: format!("user {uid} may not use this agent: only root may, on the local socket"),
-        hint: Some("run it as root: sudo covey …".into()),
-    }
+    let message = format!("user {uid} may not use this agent: only root may, on the local socket");
+    Refusal::denied(message, "run it as root: sudo covey …")
 }
 
 /// Ends a stream. A stream that has started has its own last part, so only an error is sent here.
-async fn end_of_way(out: &mut Out, result: Result<(), Stopped>) -> Result<(), FrameError> {
+async fn end_of_way(out: &mut Out, result: Answered) -> Result<(), FrameError> {
     match result {
         Ok(()) => out.write.shutdown().await.map_err(FrameError::Broken),
         refused => finish(out, refused).await,
     }
 }
 
-async fn finish(out: &mut Out, result: Result<(), Stopped>) -> Result<(), FrameError> {
+async fn finish(out: &mut Out, result: Answered) -> Result<(), FrameError> {
     let last = match result {
         Ok(()) => Reply::End,
         Err(Stopped::Refused(refusal)) => Reply::Error(refusal),
@@ -388,24 +399,23 @@ async fn finish(out: &mut Out, result: Result<(), Stopped>) -> Result<(), FrameE
 }
 
 fn no_quorum(why: String) -> Refusal {
-    Refusal {
-        code: "no_quorum".into(),
-        message: why,
-        hint: Some(
-            "repeat the command later; `covey nodes` shows which nodes are alive and which vote".into(),
-        ),
-    }
+    let hint = "repeat the command later; `covey nodes` shows which nodes are alive and which vote";
+    Refusal { code: "no_quorum".into(), message: why, hint: Some(hint.into()) }
 }
 
 /// Runs work on the disk that may take long.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, Refusal> {
-    crate::own_thread::in_own_thread(work).await.flatten().map_err(|why| Refusal::new("failed", why, None))
+    crate::own_thread::in_own_thread(work).await.flatten().map_err(failed)
 }
 
-pub(crate) fn invalid(message: String) -> Refusal {
-    Refusal { code: "invalid".into(), message, hint: None }
+fn invalid(why: impl Display) -> Refusal {
+    Refusal { code: "invalid".into(), message: why.to_string(), hint: None }
+}
+
+fn failed(why: impl Display) -> Refusal {
+    Refusal::new("failed", why, None)
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ impl<'a> Access<'a> {
             }
             checked = rights;
             if readable() != at_first {
-                return denied(
+                return Refusal::denied(
                     format!("the rights of `{}` have changed", principal.name()),
                     "repeat the command",
                 );
@@ -120,10 +120,6 @@ impl<'a> Access<'a> {
     }
 }
 
-fn denied(message: String, hint: &str) -> Refusal {
-    Refusal::new("denied", message, Some(hint))
-}
-
 /// Checks what only the node that was asked knows: the client's key, and where the client is. A certificate is valid for 90 days, but
 /// its login may have been ended, or the name may be another person's by now.
 fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Action) -> Result<(), Refusal> {
@@ -133,15 +129,15 @@ fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Ac
     } else if principal.is_task() {
         check_task(ledger, principal, action)
     } else if !ledger.principals.contains_key(principal) {
-        Err(denied(format!("this cell knows no user `{who}`"), LOGIN_HINT))
+        Err(Refusal::denied(format!("this cell knows no user `{who}`"), LOGIN_HINT))
     } else if !ledger.has_login(principal, key) {
-        Err(denied(format!("this login of `{who}` was ended"), LOGIN_HINT))
+        Err(Refusal::denied(format!("this login of `{who}` was ended"), LOGIN_HINT))
     } else if action.verb == Verb::StopHere {
-        let message = "only a command on the node itself may stop its copy of a task".into();
-        Err(denied(message, "run the command there as root, or leave out --here"))
+        let message = "only a command on the node itself may stop its copy of a task";
+        Err(Refusal::denied(message, "run the command there as root, or leave out --here"))
     } else if action.verb.need() == Need::Local {
-        let message = "only a command on the node itself may make images of its files".into();
-        Err(denied(message, "run the command there as root; any node can then run the image"))
+        let message = "only a command on the node itself may make images of its files";
+        Err(Refusal::denied(message, "run the command there as root; any node can then run the image"))
     } else {
         Ok(())
     }
@@ -157,7 +153,7 @@ fn check_task(ledger: &Ledger, principal: &Principal, action: &Action) -> Result
     }
     let message =
         format!("`{}` is a task, and no task may use `covey {}`", principal.name(), action.verb.name());
-    Err(denied(message, "give the command as a user"))
+    Err(Refusal::denied(message, "give the command as a user"))
 }
 
 /// Checks that a principal has what the verb needs.
@@ -178,15 +174,17 @@ pub(super) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Acti
         Need::Login => Ok(()),
         Need::Read if ledger.may_read(principal, owner) => Ok(()),
         Need::Read if principal.is_task() => Err(of_task()),
-        Need::Read => Err(denied(
+        Need::Read => Err(Refusal::denied(
             format!("`{who}` may not see what the jobs of `{owner}` contain"),
             &format!("{}, or {READ_JOBS} for all jobs", grant()),
         )),
         Need::Change if ledger.may_change(principal, owner) => Ok(()),
         Need::Change if principal.is_task() => Err(of_task()),
-        Need::Change => Err(denied(format!("`{who}` may not change the jobs of `{owner}`"), &grant())),
+        Need::Change => {
+            Err(Refusal::denied(format!("`{who}` may not change the jobs of `{owner}`"), &grant()))
+        }
         Need::Admin | Need::Local if role == Role::Admin => Ok(()),
-        Need::Admin | Need::Local => Err(denied(
+        Need::Admin | Need::Local => Err(Refusal::denied(
             format!("`{who}` is not an admin; only admins may use `covey {}`", action.verb.name()),
             "ask an admin, or root on any node",
         )),

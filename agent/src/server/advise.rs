@@ -40,7 +40,7 @@ pub(super) async fn answer_history(
 
 async fn own(services: &Services, only: Option<JobKey>) -> Result<BTreeMap<JobKey, JobProfile>, Refusal> {
     let of = move |core: &NodeCore| core.job_profiles(only.as_ref());
-    services.node.read(of).await.ok_or_else(|| invalid("the agent is ending".to_string()))
+    services.node.read(of).await.ok_or_else(|| invalid("the agent is ending"))
 }
 
 /// Answers a client.

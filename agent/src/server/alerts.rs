@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use placement::{
     ids::JobKey,
     job::monitoring::{AlertFile, NewReceiver},
-    ledger::{Command, Monitoring, Receiver, Refusal, RequestStamp},
+    ledger::{Command, Monitoring, Receiver, Refusal},
 };
 use serde_json::{Value, json};
 use wire::{
@@ -17,26 +17,16 @@ use wire::{
 };
 
 pub(crate) use self::evaluate::{HandOver, run};
-use super::{
-    Services,
-    change::{commit, owner_of},
-    forward::ForwardError,
-    invalid,
-};
+use super::{Context, Decided, Services, change::owner_of, invalid};
 use crate::{journal::of_cell, secrets};
 
-pub(super) async fn set(
-    services: &Services,
-    stamp: &RequestStamp,
-    owner: Option<&String>,
-    document: &Value,
-) -> Result<Value, ForwardError> {
+pub(super) async fn set(cx: &Context<'_>, owner: Option<&String>, document: &Value) -> Decided {
     let AlertFile { rules, receivers } = AlertFile::from_document(document).map_err(Refusal::from)?;
     check_rules(&rules)?;
-    let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(services, new)?)));
+    let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(cx.services, new)?)));
     let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
     let names = (rules.iter().map(|rule| rule.name.clone()).collect(), receivers.keys().cloned().collect());
-    change(services, stamp, Monitoring::Set { owner: owner_of(stamp, owner)?, rules, receivers }, names).await
+    change(cx, Monitoring::Set { owner: owner_of(&cx.stamp, owner)?, rules, receivers }, names).await
 }
 
 /// Refuses a rule whose regular expressions the nodes could not use. The ledger checks only their syntax.
@@ -68,40 +58,30 @@ fn seal(
     Ok(Receiver { kind, url, origin: parsed.origin().ascii_serialization(), owners, index: 0 })
 }
 
-pub(super) async fn remove_rule(
-    services: &Services,
-    stamp: &RequestStamp,
-    JobKey { owner, name }: JobKey,
-) -> Result<Value, ForwardError> {
+pub(super) async fn remove_rule(cx: &Context<'_>, JobKey { owner, name }: JobKey) -> Decided {
     let names = (vec![name.clone()], Vec::new());
-    change(services, stamp, Monitoring::RemoveRule { owner, name }, names).await
+    change(cx, Monitoring::RemoveRule { owner, name }, names).await
 }
 
-pub(super) async fn remove_receiver(
-    services: &Services,
-    stamp: &RequestStamp,
-    name: &str,
-) -> Result<Value, ForwardError> {
-    change(services, stamp, Monitoring::RemoveReceiver { name: name.into() }, (Vec::new(), vec![name.into()]))
-        .await
+pub(super) async fn remove_receiver(cx: &Context<'_>, name: &str) -> Decided {
+    change(cx, Monitoring::RemoveReceiver { name: name.into() }, (Vec::new(), vec![name.into()])).await
 }
 
 /// Commits the change of the rules and receivers with these names, and records its event.
 async fn change(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     command: Monitoring,
     (rules, receivers): (Vec<String>, Vec<String>),
-) -> Result<Value, ForwardError> {
+) -> Decided {
     let is_set = matches!(command, Monitoring::Set { .. });
     let (kind, verb) = if is_set { ("alerts_set", "set") } else { ("alerts_removed", "removed") };
     let named = rules.iter().map(|name| format!("the rule {name}"));
     let named: Vec<String> =
         named.chain(receivers.iter().map(|name| format!("the receiver {name}"))).collect();
-    let text = format!("{} {verb} {}", stamp.principal.0, named.join(", "));
+    let text = format!("{} {verb} {}", cx.by(), named.join(", "));
     let event = EventRecord { owner: command.owner().cloned(), ..of_cell(kind, text) };
-    let changed = commit(services, stamp, Command::Monitoring(command), event).await?;
-    let has_receiver = !services.cell.state().settings.alerts.receivers.is_empty();
+    let changed = cx.commit(Command::Monitoring(command), event).await?;
+    let has_receiver = !cx.ledger().settings.alerts.receivers.is_empty();
     Ok(json!(AlertsChanged { rules, receivers, changed, has_receiver }))
 }
 

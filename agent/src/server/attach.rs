@@ -9,31 +9,22 @@ mod here;
 pub(super) mod left;
 
 use gossip::parts::{Part, Parts};
-use gossip::{
-    frame,
-    transport::{Stream, StreamKind},
-};
+use gossip::{frame, transport::Stream};
 use here::Here;
+use oci::exec::Exec;
 use placement::{
-    ids::{JobKey, NodeId, TaskKey},
-    ledger::{Refusal, RequestStamp},
+    ids::{JobKey, NodeId},
+    ledger::Refusal,
 };
-use tokio::io::{AsyncRead, AsyncWrite, copy as pass_bytes};
-use wire::{
-    AttachCall, Call, Reply,
-    access::Action,
-    documents::task::Task,
-    peer_request::{ForwardTarget, ForwardedRequest},
-};
+use tokio::io::{AsyncWrite, copy as pass_bytes};
+use wire::{AttachCall, Call, Reply, access::Action, documents::task::Task, peer_request::ForwardTarget};
 
 use super::{
-    Out, Services, Stopped, access, change,
+    Answered, Context, Incoming, Out, access,
+    forward::pass,
     locate::{Located, locate},
     read::task_key,
 };
-
-/// Data from the client.
-pub(super) type Incoming<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
 
 /// One index of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,15 +38,13 @@ struct About {
 /// # Errors
 /// The stream was not started.
 pub(super) async fn client(
-    services: &Services,
-    mut forwarded: ForwardedRequest,
+    mut cx: Context<'_>,
     call: AttachCall,
-    stamp: &RequestStamp,
     read: Incoming<'_>,
     out: &mut Out,
-) -> Result<(), Stopped> {
-    let about = admitted(services, &call, stamp)?;
-    let located = locate(services, &forwarded, &about.job, about.index).await?;
+) -> Answered {
+    let about = admitted(&cx, &call)?;
+    let located = locate(&cx, &about.job, about.index).await?;
     let task = located.task;
     let previous = matches!(call, AttachCall::CopyOut { previous: true, .. });
     let earlier = previous.then(|| about.job.clone());
@@ -69,18 +58,16 @@ pub(super) async fn client(
     let node = match node {
         Ok(node) => node,
         Err(nothing) => {
-            let (run, node) = left::find(services, task, earlier.as_ref(), nothing).await?;
-            forwarded.run = Some(run.to_string());
+            let (run, node) = left::find(cx.services, task, earlier.as_ref(), nothing).await?;
+            cx.forwarded.run = Some(run.to_string());
             node
         }
     };
-    (forwarded.to, forwarded.task) = (ForwardTarget::Node, Some(task));
-    if node == services.cell.me() {
-        let here = find(services, &forwarded, &call, about, task).await?;
-        begin(services, call, stamp, here, read, out).await
-    } else {
-        relay(services, &forwarded, node, read, out).await
+    (cx.forwarded.to, cx.forwarded.task) = (ForwardTarget::Node, Some(task));
+    if node != cx.cell.me() {
+        return relay(&cx, node, read, out).await;
     }
+    begin(&find(&cx, &call, about).await?, call, read, out).await
 }
 
 /// Serves a request that was forwarded by another node.
@@ -88,37 +75,24 @@ pub(super) async fn client(
 /// # Errors
 /// The stream was not started.
 pub(super) async fn passed_on(
-    services: &Services,
-    forwarded: ForwardedRequest,
+    cx: &Context<'_>,
     call: AttachCall,
-    stamp: &RequestStamp,
     read: Incoming<'_>,
     out: &mut Out,
-) -> Result<(), Stopped> {
-    let about = admitted(services, &call, stamp)?;
-    let task = match forwarded.task {
-        Some(task) => task,
-        None => task_key(&services.cell.state(), &about.job, about.index)?,
-    };
-    let here = find(services, &forwarded, &call, about, task).await?;
-    begin(services, call, stamp, here, read, out).await
+) -> Answered {
+    begin(&find(cx, &call, admitted(cx, &call)?).await?, call, read, out).await
 }
 
 /// The task on this node. To copy files out, also the retained files of its last run.
-async fn find(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    call: &AttachCall,
-    about: About,
-    task: TaskKey,
-) -> Result<Here, Refusal> {
+async fn find<'a>(cx: &'a Context<'a>, call: &AttachCall, about: About) -> Result<Here<'a>, Refusal> {
+    let task = task_key(cx, &about.job, about.index)?;
     let of_files = matches!(call, AttachCall::CopyOut { .. });
-    if let (true, Some(run)) = (of_files, forwarded.run.as_ref().and_then(|run| run.parse().ok())) {
-        return Here::left(services, about, run);
+    if let (true, Some(run)) = (of_files, cx.forwarded.run.as_ref().and_then(|run| run.parse().ok())) {
+        return Here::left(cx, about, run);
     }
-    match Here::find(services, about.clone(), task).await {
-        Err(why) if of_files => match left::newest(services, task, None).await {
-            Some(run) => Here::left(services, about, run),
+    match Here::find(cx, about.clone(), task).await {
+        Err(why) if of_files => match left::newest(cx.services, task, None).await {
+            Some(run) => Here::left(cx, about, run),
             None => Err(why),
         },
         here => here,
@@ -127,49 +101,37 @@ async fn find(
 
 /// The task of a request. The node that the client has asked has checked the rights; the task's node does it again, since the other's
 /// ledger may be behind.
-fn admitted(services: &Services, call: &AttachCall, stamp: &RequestStamp) -> Result<About, Refusal> {
-    let action = Action::of(&Call::Attach(call.clone()), stamp.principal.owner());
+fn admitted(cx: &Context<'_>, call: &AttachCall) -> Result<About, Refusal> {
+    let action = Action::of(&Call::Attach(call.clone()), cx.stamp.principal.owner());
     // A worker knows no users, and takes such a request only from a full node.
-    if !services.cell.peers.is_worker_here() {
-        access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+    if !cx.cell.peers.is_worker_here() {
+        access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
     }
     let (job, index) = call.task();
-    Ok(About { job: change::key(stamp, job), index })
+    Ok(About { job: cx.key(job), index })
 }
 
-async fn begin(
-    services: &Services,
-    call: AttachCall,
-    stamp: &RequestStamp,
-    here: Here,
-    read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut Out) -> Answered {
+    let (Context { services, stamp, .. }, job) = (here.cx, &here.about.job);
     // A worker knows no rights. The full node that has asked it has checked the versions in its ledger.
     if !here.over && !services.cell.peers.is_worker_here() {
         // The ledgers that were asked so far may not know the version that runs.
         let copy = here.run.copy();
         let container = services.node.read(move |core| core.container_settings(copy)).await.flatten();
-        let gone =
-            || Refusal::new("not_found", format_args!("{} does not run any more", here.about.job), None);
-        services.cell.state().authorize_container(
-            &stamp.principal,
-            &here.about.job,
-            &container.ok_or_else(gone)?,
-        )?;
+        let gone = || Refusal::new("not_found", format_args!("{job} does not run any more"), None);
+        services.cell.state().authorize_container(&stamp.principal, job, &container.ok_or_else(gone)?)?;
     }
-    let (who, by) = (&stamp.principal, stamp.principal.name());
     match call {
         AttachCall::Exec { command, env, user, workdir, terminal, .. } => {
-            let wish = exec::Wish { command, env, user, workdir, terminal };
-            exec::exec(services, &here, by, wish, read, out).await
+            let env = env.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let (cwd, terminal) = (workdir.map(Into::into), terminal.map(exec::size));
+            let exec = Exec { args: command, env, cwd, user, terminal, kill_children_first: false };
+            exec::exec(here, exec, read, out).await
         }
-        AttachCall::Forward { port, check: true, .. } => {
-            forward::check(services, &here, who, &port, out).await
-        }
-        AttachCall::Forward { port, .. } => forward::forward(services, &here, who, &port, read, out).await,
-        AttachCall::CopyOut { path, .. } => copy::out(services, &here, by, path, read, out).await,
-        AttachCall::CopyIn { path, all, .. } => copy::inside(services, &here, by, path, all, read, out).await,
+        AttachCall::Forward { port, check: true, .. } => forward::check(here, &port, out).await,
+        AttachCall::Forward { port, .. } => forward::forward(here, &port, read, out).await,
+        AttachCall::CopyOut { path, .. } => copy::out(here, &path, read, out).await,
+        AttachCall::CopyIn { path, all, .. } => copy::inside(here, &path, all, read, out).await,
     }
 }
 
@@ -214,23 +176,15 @@ fn not_running(about: &About, task: &Task) -> Refusal {
 }
 
 /// Copies the stream between the client and the task's node, in both directions.
-async fn relay(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    node: NodeId,
-    read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let name = services.cell.name(node);
+async fn relay(cx: &Context<'_>, node: NodeId, read: Incoming<'_>, out: &mut Out) -> Answered {
+    let name = cx.cell.name(node);
     let unreachable = |why: String| Refusal {
         code: "unreachable".into(),
         message: format!("the task is on {name}, which cannot be reached: {why}"),
         hint: Some("covey doctor says which nodes reach each other".into()),
     };
-    let opened = services.cell.peers.open(node, StreamKind::Request).await;
-    let mut stream = opened.map_err(|error| unreachable(error.of_it()))?;
-    stream.write(forwarded).await.map_err(|error| unreachable(error.to_string()))?;
-    let Stream { mut outgoing, mut incoming } = stream;
+    let passed = pass(cx.cell, node, &cx.forwarded).await.map_err(|error| unreachable(error.to_string()))?;
+    let Stream { mut outgoing, mut incoming } = passed.stream;
     match frame::read::<Reply>(&mut incoming).await {
         Ok(Some(Reply::Item(document))) => out.item(document).await?,
         Ok(Some(Reply::Error(refusal))) => return Err(refusal.into()),
@@ -240,19 +194,14 @@ async fn relay(
     let mut parts = Parts::new(incoming);
     let down = async {
         loop {
-            let broken = match parts.next().await {
-                Ok(Some(part)) => {
-                    let last = matches!(part, Part::End(_) | Part::Failed(_));
-                    if out.part(&part).await.is_err() || last {
-                        return;
-                    }
-                    continue;
-                }
-                Ok(None) => "it closed the stream".to_string(),
-                Err(error) => error.to_string(),
+            let part = match parts.next().await {
+                Ok(Some(part)) => part,
+                Ok(None) => Part::Failed(unreachable("it closed the stream".into())),
+                Err(error) => Part::Failed(unreachable(error.to_string())),
             };
-            let _ = out.part(&Part::Failed(unreachable(broken))).await;
-            return;
+            if out.part(&part).await.is_err() || matches!(part, Part::End(_) | Part::Failed(_)) {
+                return;
+            }
         }
     };
     tokio::select! {

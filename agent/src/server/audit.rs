@@ -15,7 +15,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Client, Out, Services, Stopped, quota::short};
+use super::{Answered, Client, Out, Services, Stopped, quota::short};
 use crate::{
     api,
     audit::{Audit, Report, keepers, newest},
@@ -59,7 +59,7 @@ impl<'a> PendingEntry<'a> {
         Ok(())
     }
 
-    pub(super) fn end(mut self, result: &Result<(), Stopped>) {
+    pub(super) fn end(mut self, result: &Answered) {
         match result {
             Ok(()) => self.report.outcome = Outcome::Done,
             Err(Stopped::Refused(refusal)) => {
@@ -117,12 +117,7 @@ pub(crate) fn record_join(
 }
 
 /// `covey audit`. All nodes are asked first, since the newest entries may not have been copied yet.
-pub(super) async fn show(
-    services: &Services,
-    filter: AuditFilter,
-    follow: bool,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn show(services: &Services, filter: AuditFilter, follow: bool, out: &mut Out) -> Answered {
     let mut nodes: BTreeSet<NodeId> = services.cell.state().full_nodes().map(|(node, _)| *node).collect();
     let mut after = Positions::new();
     let (mut entries, missing) = gather(services, nodes, &filter, &mut after).await;

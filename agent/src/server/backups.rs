@@ -13,7 +13,6 @@ mod volumes;
 
 use std::{
     collections::BTreeSet,
-    pin::pin,
     sync::{Arc, Mutex, Weak},
     time::Duration,
 };
@@ -23,19 +22,18 @@ use gossip::transport::Stream;
 use host::clock;
 use placement::{
     ids::{JobKey, NodeId},
-    ledger::{Refusal, RequestStamp},
+    ledger::Refusal,
 };
 use serde_json::json;
 use tokio::{sync::watch, time::timeout};
 use wire::{
-    Reply,
     backup::{BackupCall, BackupRequest, BackupResponse, VolumeVerb},
     documents::{Coverage, List, backup::Backup},
-    peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
+    peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{
-    Out, Services, Stopped, blocking, change,
+    Answered, Context, Out, Services, Stopped, blocking, failed,
     snapshot::{self, Extra},
 };
 use crate::{api, peers::AskError, sync::locked};
@@ -70,7 +68,7 @@ impl State {
             return Ok(Claim(self.busy.clone(), what.into()));
         }
         let message = "another backup, restore or move of it has not ended";
-        Err(Refusal::new("conflict", message, Some("repeat the command later")))
+        Err(Refusal::conflict(message, "repeat the command later"))
     }
 }
 
@@ -113,10 +111,6 @@ where
         .map_err(failed)?
 }
 
-fn failed(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new("failed", why, None)
-}
-
 fn unexpected() -> Refusal {
     failed("a node has answered something else")
 }
@@ -131,7 +125,7 @@ async fn list(services: &Services, repository: String) -> Result<List<Backup>, R
     let listed = detached(services, |services, cancel| async move {
         let store = store::open(&services).await?;
         let request = backup::Request { store, repository, work: backup::Work::List };
-        process::run(&services, &services.backups.lists, &request, &cancel).await
+        process::run(&services, &services.backups.lists, request, &cancel).await
     });
     let items = listed.await?.backups.into_iter().map(document).collect();
     Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
@@ -142,44 +136,35 @@ async fn with_progress<T>(
     out: &mut Out,
     work: impl Future<Output = Result<T, Refusal>>,
 ) -> Result<T, Stopped> {
-    let mut work = pin!(work);
-    loop {
-        match timeout(WORKING_INTERVAL, &mut work).await {
-            Ok(done) => return Ok(done?),
-            Err(_) => out.send(&Reply::Progress { what: "copying".into(), done: 0, total: 0 }).await?,
-        }
-    }
+    Ok(out.during("copying", WORKING_INTERVAL, Box::pin(work)).await??)
 }
 
 /// Answers a client of this node.
-pub(super) async fn answer(
-    services: &Services,
-    (forwarded, stamp): (&ForwardedRequest, &RequestStamp),
-    call: BackupCall,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn answer(cx: &Context<'_>, call: BackupCall, out: &mut Out) -> Answered {
+    let services = cx.services;
     if !matches!(call, BackupCall::SaveSnapshot { .. }) {
         // The store may have been set, or the task stopped, through another node just now.
-        services.cell.catch_up().await;
+        cx.cell.catch_up().await;
     }
-    let by = &stamp.principal;
+    let by = &cx.stamp.principal;
     let document = match call {
         BackupCall::Store => json!(store::describe(services, false)),
         BackupCall::Volumes { job, index, verb } => {
-            let index = (change::key(stamp, &job).base(), index);
+            let index = (cx.key(&job).base(), index);
             let copied = match verb {
                 VolumeVerb::List => {
                     let listed = with_progress(out, list(services, step::repository(&index))).await?;
                     return out.item(json!(listed)).await;
                 }
-                VolumeVerb::Backup => with_progress(out, volumes::save(services, by, &index)).await,
+                VolumeVerb::Backup => with_progress(out, volumes::save(cx, &index)).await,
                 VolumeVerb::Restore { backup, on, replace } => {
-                    with_progress(out, volumes::restore(services, by, &index, (backup, on, replace))).await
+                    with_progress(out, volumes::restore(cx, &index, (backup, on, replace))).await
                 }
                 VolumeVerb::Move { to } => {
-                    let (request, stamp) = (forwarded.clone(), stamp.clone());
-                    let moved =
-                        |services, cancel| moving::run(services, (request, stamp), (index, to), cancel);
+                    let (request, stamp) = (cx.forwarded.request.clone(), cx.stamp.clone());
+                    let moved = |services: Arc<Services>, cancel| async move {
+                        moving::run(&Context::new(&services, request, stamp), index, &to, cancel).await
+                    };
                     with_progress(out, detached(services, moved)).await
                 }
             };
@@ -187,7 +172,7 @@ pub(super) async fn answer(
         }
         BackupCall::SaveSnapshot { recipient, key } => {
             let secrets = snapshots::secrets(services, by, recipient, key).await?;
-            return snapshot::save(services, stamp, Extra::Secrets(secrets), out).await;
+            return snapshot::save(cx, Extra::Secrets(secrets), out).await;
         }
         BackupCall::StoreSnapshot => {
             json!(with_progress(out, snapshots::save(services, Some(by.clone()))).await?)

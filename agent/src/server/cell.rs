@@ -6,17 +6,12 @@ use std::collections::BTreeSet;
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Command, DomainSettings, Ledger, PrincipalRecord, RequestStamp, Role, RotationStage},
+    ledger::{Command, DomainSettings, Ledger, PrincipalRecord, Role, RotationStage},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
 
-use super::{
-    Services,
-    change::{commit, propose},
-    forward::ForwardError,
-    quota,
-};
+use super::{Context, Decided, quota};
 use crate::journal::of_cell;
 
 /// `covey cell`.
@@ -54,18 +49,17 @@ fn rights(record: &PrincipalRecord) -> Rights {
 
 /// `covey grant NAME RIGHT…`.
 pub(super) async fn grant(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     whom: &Principal,
     give: &BTreeSet<String>,
     take: &BTreeSet<String>,
-) -> Result<Value, ForwardError> {
+) -> Decided {
     let command = Command::Grant { principal: whom.clone(), give: give.clone(), take: take.clone() };
     let given = give.iter().map(|right| format!("+{right}"));
     let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();
-    let text = format!("{} changed the rights of {}: {}", stamp.principal.0, whom.0, signed.join(" "));
-    let changed = commit(services, stamp, command, of_cell("granted", text)).await?;
-    let ledger = services.cell.state();
+    let text = format!("{} changed the rights of {}: {}", cx.by(), whom.0, signed.join(" "));
+    let changed = cx.commit(command, of_cell("granted", text)).await?;
+    let ledger = cx.ledger();
     let rights = ledger.principals.get(whom).map(rights);
     Ok(json!(User { name: whom.0.clone(), rights, changed: Some(changed) }))
 }
@@ -83,57 +77,45 @@ fn settings(ledger: &Ledger) -> CellSettings {
 }
 
 /// `covey cell set lost-after=1s`.
-pub(super) async fn set(
-    services: &Services,
-    stamp: &RequestStamp,
-    command: Command,
-) -> Result<Value, ForwardError> {
-    let by = stamp.principal.0.clone();
-    let (_, changed) = propose(services, stamp, command).await?;
+pub(super) async fn set(cx: &Context<'_>, command: Command) -> Decided {
+    let by = cx.by();
+    let (_, changed) = cx.propose(command).await?;
     if changed {
-        let now = json!(settings(&services.cell.state()));
-        services
-            .journal
-            .by(&stamp.principal, of_cell("cell_set", format!("{by} changed the cell's settings to {now}")));
+        let now = json!(settings(&cx.ledger()));
+        cx.record(of_cell("cell_set", format!("{by} changed the cell's settings to {now}")));
     }
-    let cell = cell(&services.cell.state(), &services.cell.ledger.voters());
+    let cell = cell(&cx.ledger(), &cx.cell.ledger.voters());
     Ok(json!(Cell { changed: Some(changed), ..cell }))
 }
 
-/// The properties of a new token.
-pub(super) struct Wanted {
-    pub(super) hash: String,
-    pub(super) role: Role,
-    pub(super) name: Option<String>,
-    pub(super) uses: u32,
-    pub(super) ttl_ms: u64,
+/// When a token ends that was made just now. This node's copy of the ledger may not contain it yet.
+pub(super) fn token_expiry(ledger: &Ledger, hash: &str, ttl_ms: u64) -> String {
+    let expires_ms = ledger.tokens.get(hash).map(|token| token.expires_ms);
+    clock::rfc3339(expires_ms.unwrap_or(clock::now().wall_ms.saturating_add(ttl_ms)))
 }
 
 /// `covey token`.
 pub(super) async fn token(
-    services: &Services,
-    stamp: &RequestStamp,
-    wanted: Wanted,
-) -> Result<Value, ForwardError> {
-    let Wanted { hash, role, name, uses, ttl_ms } = wanted;
+    cx: &Context<'_>,
+    hash: &str,
+    role: Role,
+    name: Option<String>,
+    uses: u32,
+    ttl_ms: u64,
+) -> Decided {
     if let Some(name) = &name {
-        quota::check_volumes(services, name).await?;
+        quota::check_volumes(cx.services, name).await?;
     }
-    let by = stamp.principal.0.clone();
-    let command = Command::Token { hash: hash.clone(), role, name: name.clone(), uses, ttl_ms };
-    let (_, changed) = propose(services, stamp, command).await?;
-    let ledger = services.cell.state();
-    let expires = match ledger.tokens.get(&hash) {
-        Some(record) => record.expires_ms,
-        // This node's copy of the ledger does not contain the token yet.
-        None => clock::now().wall_ms.saturating_add(ttl_ms),
-    };
-    let expires = clock::rfc3339(expires);
+    let by = cx.by();
+    let command = Command::Token { hash: hash.into(), role, name: name.clone(), uses, ttl_ms };
+    let (_, changed) = cx.propose(command).await?;
+    let ledger = cx.ledger();
+    let expires = token_expiry(&ledger, hash, ttl_ms);
     if changed {
         let whom = name.as_deref().map(|name| format!(" for {name}")).unwrap_or_default();
         let times = if uses == 1 { "for one use".to_owned() } else { format!("for {uses} uses") };
         let text = format!("{by} made a token of role {role}{whom}, {times} until {expires}");
-        services.journal.by(&stamp.principal, of_cell("token_made", text));
+        cx.record(of_cell("token_made", text));
     }
     let cell = ledger.cell.as_ref();
     // This node may switch a moment after its ledger.
@@ -141,7 +123,7 @@ pub(super) async fn token(
     let switched = switched.and_then(|rotation| rotation.new_fingerprint().cloned());
     Ok(json!(Token {
         // After a rotation, or a recovery with a new authority, this is not the cell's id any more.
-        cell: switched.or_else(|| Some(services.identity.identity().cell)),
+        cell: switched.or_else(|| Some(cx.services.identity.identity().cell)),
         cell_name: cell.map(|cell| cell.name.clone()),
         role: role.into(),
         is_team: name.as_deref().is_some_and(|name| quota::is_team(&ledger, name)),

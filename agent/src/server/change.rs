@@ -3,17 +3,16 @@
 
 mod digests;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use host::clock;
-use ledger::{ProposeError, Role};
+use ledger::Role;
 use placement::{
     ids::JobKey,
     image::Pinned,
     job::{Job, document::MAX_JOB_TASKS, name::is_label},
     ledger::{
-        Answer, Command, Entry, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime,
-        Submission, UpdateVerb,
+        Command, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime, Submission, UpdateVerb,
     },
 };
 use serde_json::{Value, json};
@@ -26,8 +25,9 @@ use wire::{
 
 pub(super) use self::digests::{digests_of, images};
 use super::{
-    Services, access, alerts, cell, forward::ForwardError, freeze, invalid, member, metrics, quota, recover,
-    remark::remark, secret,
+    Context, Decided, Services, access, alerts, cell,
+    forward::{ForwardError, forward_with_retry},
+    freeze, invalid, member, metrics, quota, recover, secret,
 };
 use crate::journal::of_job;
 
@@ -39,103 +39,84 @@ pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
     Err(Refusal::new("invalid", message, Some("split the work into several jobs")))
 }
 
+/// Has the placer make the change that is the request's call.
+pub(super) async fn submit(cx: &Context<'_>, call: &ChangeCall) -> Result<Value, Refusal> {
+    forward_with_retry(cx.cell, &cx.forwarded, || decide(cx, call)).await
+}
+
 /// Decides about a change if this node is the leader. The change is committed when this function returns.
-pub(super) async fn decide(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: &ChangeCall,
-    images: Option<&BTreeMap<String, String>>,
-) -> Result<Value, ForwardError> {
-    leads(services).await?;
-    let action = Action::of_change(call, stamp.principal.owner());
-    access::check_rights(&services.cell.state(), &stamp.principal, &action)?;
+pub(super) async fn decide(cx: &Context<'_>, call: &ChangeCall) -> Decided {
+    leads(cx.services).await?;
+    let action = Action::of_change(call, cx.stamp.principal.owner());
+    access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
     let _sealing = match call {
         ChangeCall::SetSecret { .. } | ChangeCall::SetAlerts { .. } | ChangeCall::Backup(_) => {
-            Some(services.identity.sealing().read().await)
+            Some(cx.services.identity.sealing().read().await)
         }
         _ => None,
     };
-    let answer = execute(services, stamp, call, images).await?;
-    Ok(freeze::noted(answer, crate::api::frozen(&services.cell.state()).as_deref()))
+    let answer = execute(cx, call).await?;
+    Ok(freeze::noted(answer, crate::api::frozen(&cx.ledger()).as_deref()))
 }
 
-async fn execute(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: &ChangeCall,
-    images: Option<&BTreeMap<String, String>>,
-) -> Result<Value, ForwardError> {
-    let images = images.cloned().unwrap_or_default();
-    let key = |name| key(stamp, name);
+async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
+    let key = |name| cx.key(name);
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
-            let (create, read, again, force) = (*create, *read, *again, *force);
-            let (keep_images, keep_origin) = (*keep_images, *keep_origin);
-            let wish = Wish { owner: owner.as_ref(), create, read, keep_images, keep_origin, again, force };
-            run(services, stamp, document, wish, images).await
+            let (keep_images, keep_origin, again, force) = (*keep_images, *keep_origin, *again, *force);
+            let expect = read.filter(|_| !create).map_or(Expect::Absent, as_read);
+            let wish = Wish { owner: owner.as_ref(), expect, keep_images, keep_origin, again, force };
+            run(cx, document, wish).await
         }
         ChangeCall::RunAll { jobs, owner, again, force } => {
-            run_all(services, stamp, (jobs, owner.as_ref()), images, (*again, *force)).await
+            run_all(cx, jobs, owner_of(&cx.stamp, owner.as_ref())?, *again, *force).await
         }
-        ChangeCall::Update { job, verb } => update(services, stamp, key(job), *verb).await,
+        ChangeCall::Update { job, verb } => update(cx, key(job), *verb).await,
         ChangeCall::Stop { job, index } => {
             let command = Command::Stop { job: key(job), index: *index };
-            change(services, stamp, command, key(job), "stopped", &which("stopped", *index)).await
+            change(cx, command, key(job), "stopped", &which("stopped", *index)).await
         }
-        ChangeCall::Trigger { job } => trigger(services, stamp, key(job)).await,
+        ChangeCall::Trigger { job } => trigger(cx, key(job)).await,
         ChangeCall::Delete { job } => {
-            change(services, stamp, Command::Delete { job: key(job) }, key(job), "deleted", "deleted it")
-                .await
+            change(cx, Command::Delete { job: key(job) }, key(job), "deleted", "deleted it").await
         }
         ChangeCall::Restart { job, index } => {
             let command = Command::Restart { job: key(job), index: *index };
-            change(services, stamp, command, key(job), "restarted", &which("restarted", *index)).await
+            change(cx, command, key(job), "restarted", &which("restarted", *index)).await
         }
-        ChangeCall::Scale { job, count, read } => scale(services, stamp, key(job), *count, *read).await,
+        ChangeCall::Scale { job, count, read } => scale(cx, key(job), *count, *read).await,
         &ChangeCall::CellSet { lost_after_ms, host_network, node_loss, ref domains } => {
             let domains = domains.clone();
-            cell::set(services, stamp, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
+            cell::set(cx, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
         }
-        &ChangeCall::Freeze { for_ms } => freeze::change(services, stamp, Command::Freeze { for_ms }).await,
-        ChangeCall::Thaw => freeze::change(services, stamp, Command::Thaw { until_ms: None }).await,
-        ChangeCall::Rotate(call) => super::rotation::change(services, stamp, *call).await,
-        ChangeCall::SetSecret { secret, value } => secret::set(services, stamp, key(secret), value).await,
-        ChangeCall::RemoveSecret { secret } => secret::remove(services, stamp, key(secret)).await,
-        ChangeCall::Backup(change) => super::backups::store::change(services, stamp, change).await,
-        ChangeCall::SetAlerts { owner, document } => {
-            alerts::set(services, stamp, owner.as_ref(), document).await
-        }
-        ChangeCall::RemoveRule { rule } => alerts::remove_rule(services, stamp, key(rule)).await,
-        ChangeCall::RemoveReceiver { name } => alerts::remove_receiver(services, stamp, name).await,
-        ChangeCall::MetricsToken { hash, ttl_ms } => metrics::token(services, stamp, hash, *ttl_ms).await,
+        &ChangeCall::Freeze { for_ms } => freeze::change(cx, Command::Freeze { for_ms }).await,
+        ChangeCall::Thaw => freeze::change(cx, Command::Thaw { until_ms: None }).await,
+        ChangeCall::Rotate(call) => super::rotation::change(cx, *call).await,
+        ChangeCall::SetSecret { secret, value } => secret::set(cx, key(secret), value).await,
+        ChangeCall::RemoveSecret { secret } => secret::remove(cx, key(secret)).await,
+        ChangeCall::Backup(change) => super::backups::store::change(cx, change).await,
+        ChangeCall::SetAlerts { owner, document } => alerts::set(cx, owner.as_ref(), document).await,
+        ChangeCall::RemoveRule { rule } => alerts::remove_rule(cx, key(rule)).await,
+        ChangeCall::RemoveReceiver { name } => alerts::remove_receiver(cx, name).await,
+        ChangeCall::MetricsToken { hash, ttl_ms } => metrics::token(cx, hash, *ttl_ms).await,
         ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
-            let (hash, name, role, uses, ttl_ms) = (hash.clone(), name.clone(), *role, *uses, *ttl_ms);
-            cell::token(services, stamp, cell::Wanted { hash, role, name, uses, ttl_ms }).await
+            cell::token(cx, hash, *role, name.clone(), *uses, *ttl_ms).await
         }
-        ChangeCall::Grant { principal, give, take } => {
-            cell::grant(services, stamp, principal, give, take).await
-        }
+        ChangeCall::Grant { principal, give, take } => cell::grant(cx, principal, give, take).await,
         ChangeCall::SetQuota { owner, band, limits, until_ms, force } => {
-            let wanted = quota::Wanted { limits: limits.clone(), until_ms: *until_ms, force: *force };
-            quota::set(services, stamp, (owner, *band), wanted).await
+            quota::set(cx, (owner, *band), limits.clone(), *until_ms, *force).await
         }
-        ChangeCall::RemoveQuota { owner, band } => quota::remove(services, stamp, (owner, *band)).await,
-        ChangeCall::SetBounds { owner, bounds } => quota::set_bounds(services, stamp, owner, *bounds).await,
-        ChangeCall::RemoveUser { principal, login } => {
-            quota::remove_user(services, stamp, principal, login.clone()).await
-        }
-        ChangeCall::RemoveToken { id } => quota::remove_token(services, stamp, id).await,
-        ChangeCall::Label { node, labels } => member::label(services, stamp, node, labels.clone()).await,
-        ChangeCall::Worker { node, change } => super::worker::change(services, stamp, node, change).await,
-        ChangeCall::Upgrade(call) => super::upgrade::decide(services, stamp, call).await,
-        ChangeCall::Resolve { verb, names, all } => {
-            recover::resolve(services, stamp, *verb, (names, *all)).await
-        }
-        ChangeCall::NodeRemove { node, leaves, force } => {
-            member::remove(services, stamp, node, (*leaves, *force)).await
-        }
+        ChangeCall::RemoveQuota { owner, band } => quota::remove(cx, (owner, *band)).await,
+        ChangeCall::SetBounds { owner, bounds } => quota::set_bounds(cx, owner, *bounds).await,
+        ChangeCall::RemoveUser { principal, login } => quota::remove_user(cx, principal, login.clone()).await,
+        ChangeCall::RemoveToken { id } => quota::remove_token(cx, id).await,
+        ChangeCall::Label { node, labels } => member::label(cx, node, labels.clone()).await,
+        ChangeCall::Worker { node, change } => super::worker::change(cx, node, change).await,
+        ChangeCall::Upgrade(call) => super::upgrade::decide(cx, call).await,
+        ChangeCall::Resolve { verb, names, all } => recover::resolve(cx, *verb, names, *all).await,
+        ChangeCall::NodeRemove { node, leaves, force } => member::remove(cx, node, *leaves, *force).await,
         ChangeCall::Drain { node, on, leaves, deadline_ms } => {
-            member::drain(services, stamp, node, (*on, *leaves), *deadline_ms).await
+            member::drain(cx, node, (*on, *leaves), *deadline_ms).await
         }
     }
 }
@@ -161,37 +142,29 @@ async fn leads(services: &Services) -> Result<(), ForwardError> {
 /// How a `Run` treats an existing job of the same name.
 struct Wish<'a> {
     owner: Option<&'a String>,
-    create: bool,
-    read: Option<ReadVersion>,
+    expect: Expect,
     keep_images: bool,
     keep_origin: bool,
     again: bool,
     force: bool,
 }
 
-async fn run(
-    services: &Services,
-    stamp: &RequestStamp,
-    document: &Value,
-    wish: Wish<'_>,
-    images: BTreeMap<String, String>,
-) -> Result<Value, ForwardError> {
+async fn run(cx: &Context<'_>, document: &Value, wish: Wish<'_>) -> Decided {
     let job = Job::from_submission(document).map_err(Refusal::from)?;
     check_count(job.count)?;
     alerts::check_rules(&job.alerts)?;
-    let key = JobKey { owner: owner_of(stamp, wish.owner)?, name: job.name.clone() };
-    let expect = wish.read.filter(|_| !wish.create).map_or(Expect::Absent, as_read);
-    let ledger = services.cell.state();
+    let key = JobKey { owner: owner_of(&cx.stamp, wish.owner)?, name: job.name.clone() };
+    let ledger = cx.ledger();
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
         Some(record) if wish.keep_images => record.images.clone(),
-        _ => images,
+        _ => cx.forwarded.images.clone().unwrap_or_default(),
     };
     let was = there.map(|r| (r.uid, r.version));
-    let by = stamp.principal.name();
+    let by = cx.stamp.principal.name();
     // Only `SubmitAll` stores an origin, but it would not run a finished job again.
     let kept = ledger.jobs.get(&key).filter(|record| wish.keep_origin && !record.is_finished());
-    let (job, document, Wish { again, force, .. }) = (key.clone(), document.clone(), wish);
+    let (job, document, Wish { expect, again, force, .. }) = (key.clone(), document.clone(), wish);
     let command = match kept.and_then(|record| record.origin().cloned()) {
         None => Command::Submit { job, document, images, expect, again, force },
         origin => Command::SubmitAll {
@@ -201,9 +174,9 @@ async fn run(
         },
     };
     drop(ledger);
-    let remark = remark(services, stamp);
-    let (done, changed) = propose(services, stamp, command).await?;
-    let done = done.or_else(|| services.cell.state().jobs.get(&key).map(|now| (now.uid, now.version)));
+    let remark = cx.remark();
+    let (done, changed) = cx.propose(command).await?;
+    let done = done.or_else(|| cx.ledger().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
         return Err(invalid(format!("the ledger did not say which version of {key} counts now")).into());
     };
@@ -214,16 +187,16 @@ async fn run(
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        record_submission(services, stamp, &key, text + &remark);
+        record_submission(cx, &key, text + &remark);
     }
     let JobKey { owner, name } = key;
     Ok(json!(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed }))
 }
 
 /// Records what was submitted. The environment and the command are left out: they may contain passwords.
-fn record_submission(services: &Services, stamp: &RequestStamp, key: &JobKey, text: String) {
+fn record_submission(cx: &Context<'_>, key: &JobKey, text: String) {
     let mut event = of_job("submitted", key, text);
-    if let Some(record) = services.cell.state().jobs.get(key)
+    if let Some(record) = cx.ledger().jobs.get(key)
         && let Ok(job) = record.job()
     {
         let detail = [
@@ -238,7 +211,7 @@ fn record_submission(services: &Services, stamp: &RequestStamp, key: &JobKey, te
         ];
         event.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
     }
-    services.journal.by(&stamp.principal, event);
+    cx.record(event);
 }
 
 /// The owner of a new job: the one that the request names, or who asks.
@@ -253,14 +226,8 @@ pub(super) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<S
 }
 
 /// Submits several jobs in one entry.
-async fn run_all(
-    services: &Services,
-    stamp: &RequestStamp,
-    (jobs, owner): (&[RunJob], Option<&String>),
-    images: BTreeMap<String, String>,
-    (again, force): (bool, bool),
-) -> Result<Value, ForwardError> {
-    let owner = owner_of(stamp, owner)?;
+async fn run_all(cx: &Context<'_>, jobs: &[RunJob], owner: String, again: bool, force: bool) -> Decided {
+    let images = cx.forwarded.images.clone().unwrap_or_default();
     let submission = |RunJob { document, read, origin }: &RunJob| -> Result<Submission, Refusal> {
         let job = Job::from_document(document)?;
         check_count(job.count)?;
@@ -271,20 +238,20 @@ async fn run_all(
         Ok(Submission { job, document, images, expect, origin })
     };
     let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;
-    let before = services.cell.state();
+    let before = cx.ledger();
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
-    propose(services, stamp, command).await?;
-    let now = services.cell.state();
+    cx.propose(command).await?;
+    let now = cx.ledger();
     let submitted = |Submission { job, .. }: &Submission| {
         let record = now.jobs.get(job);
         let was = before.jobs.get(job).filter(|was| record.is_some_and(|now| now.uid == was.uid));
         let version = record.map_or(0, |now| now.version.number);
         let changed = was.map(|was| was.revision) != record.map(|now| now.revision);
         if changed {
-            let by = stamp.principal.name();
+            let by = cx.stamp.principal.name();
             let others = if jobs.len() > 1 { " together with other jobs" } else { "" };
             let text = format!("{by} submitted version {version}{others}");
-            record_submission(services, stamp, job, text);
+            record_submission(cx, job, text);
         }
         Submitted {
             name: job.name.clone(),
@@ -317,13 +284,8 @@ pub(super) fn key(stamp: &RequestStamp, job: &JobName) -> JobKey {
     JobKey { owner, name: job.name.clone() }
 }
 
-async fn update(
-    services: &Services,
-    stamp: &RequestStamp,
-    job: JobKey,
-    verb: UpdateVerb,
-) -> Result<Value, ForwardError> {
-    let has_schedule = has_schedule(services, &job);
+async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> Decided {
+    let has_schedule = has_schedule(cx.services, &job);
     let (kind, text) = match verb {
         UpdateVerb::Pause if has_schedule => ("schedule_paused", "paused its schedule".to_string()),
         UpdateVerb::Resume if has_schedule => ("schedule_resumed", "resumed its schedule".to_string()),
@@ -335,7 +297,7 @@ async fn update(
         }
         UpdateVerb::Rollback { to: Some(to) } => ("taken_back", format!("went back to version {to}")),
     };
-    change(services, stamp, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
+    change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
 }
 
 fn which(done: &str, index: Option<u32>) -> String {
@@ -345,39 +307,26 @@ fn which(done: &str, index: Option<u32>) -> String {
     }
 }
 
-async fn change(
-    services: &Services,
-    stamp: &RequestStamp,
-    command: Command,
-    key: JobKey,
-    kind: &str,
-    text: &str,
-) -> Result<Value, ForwardError> {
-    let by = stamp.principal.name();
+async fn change(cx: &Context<'_>, command: Command, key: JobKey, kind: &str, text: &str) -> Decided {
+    let by = cx.stamp.principal.name();
     let index = match &command {
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
     };
-    let text = format!("{by} {text}{}", remark(services, stamp));
-    let (done, changed) = propose(services, stamp, command).await?;
+    let text = format!("{by} {text}{}", cx.remark());
+    let (done, changed) = cx.propose(command).await?;
     if changed {
-        services.journal.by(&stamp.principal, EventRecord { index, ..of_job(kind, &key, text) });
+        cx.record(EventRecord { index, ..of_job(kind, &key, text) });
     }
     let version = done.map(|(_, version)| version.number);
-    let scheduled = has_schedule(services, &key);
+    let scheduled = has_schedule(cx.services, &key);
     Ok(json!(Changed { name: key.name, owner: key.owner, version, scheduled, changed }))
 }
 
-async fn scale(
-    services: &Services,
-    stamp: &RequestStamp,
-    job: JobKey,
-    count: u32,
-    read: Option<ReadVersion>,
-) -> Result<Value, ForwardError> {
+async fn scale(cx: &Context<'_>, job: JobKey, count: u32, read: Option<ReadVersion>) -> Decided {
     check_count(count)?;
     let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
-    change(services, stamp, command, job, "scaled", &format!("scaled it to {count}")).await
+    change(cx, command, job, "scaled", &format!("scaled it to {count}")).await
 }
 
 /// The job must still be as the client has read it.
@@ -389,54 +338,16 @@ fn has_schedule(services: &Services, job: &JobKey) -> bool {
     services.cell.state().jobs.get(job).is_some_and(|record| record.schedule.is_some())
 }
 
-async fn trigger(services: &Services, stamp: &RequestStamp, job: JobKey) -> Result<Value, ForwardError> {
-    let calendar = || services.cell.state().jobs.get(&job)?.job().ok()?.timing.schedule?.calendar();
+async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided {
+    let calendar = || cx.ledger().jobs.get(&job)?.job().ok()?.timing.schedule?.calendar();
     let ms = clock::now().wall_ms;
     let time = RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
-    let (done, changed) = propose(services, stamp, Command::Trigger { job: job.clone(), time }).await?;
-    let run = done.and_then(|(uid, _)| Some(services.cell.state().job_by_uid(uid)?.0.clone()));
+    let (done, changed) = cx.propose(Command::Trigger { job: job.clone(), time }).await?;
+    let run = done.and_then(|(uid, _)| Some(cx.ledger().job_by_uid(uid)?.0.clone()));
     let run = run.unwrap_or(job);
-    services
-        .journal
-        .by(&stamp.principal, of_job("triggered", &run, format!("{} started it", stamp.principal.name())));
+    cx.record(of_job("triggered", &run, format!("{} started it", cx.stamp.principal.name())));
     let version = done.map(|(_, version)| version.number);
     Ok(json!(Changed { name: run.name, owner: run.owner, version, scheduled: false, changed }))
-}
-
-pub(super) type Done = (Option<(placement::ids::Uid, placement::ids::Version)>, bool);
-
-/// Like [`propose`], and records the event if the command has changed something. Returns whether it has.
-pub(super) async fn commit(
-    services: &Services,
-    stamp: &RequestStamp,
-    command: Command,
-    event: EventRecord,
-) -> Result<bool, ForwardError> {
-    let (_, changed) = propose(services, stamp, command).await?;
-    if changed {
-        services.journal.by(&stamp.principal, event);
-    }
-    Ok(changed)
-}
-
-/// Commits the command if the principal is authorized for it.
-pub(super) async fn propose(
-    services: &Services,
-    stamp: &RequestStamp,
-    command: Command,
-) -> Result<Done, ForwardError> {
-    services.cell.state().authorize(&stamp.principal, &command)?;
-    let entry = Entry::new(Some(stamp.clone()), clock::now().wall_ms, command);
-    match services.cell.ledger.propose(&entry).await {
-        Ok(Answer::Done { job, changed, .. }) => Ok((job, changed)),
-        Ok(Answer::Refused(refusal)) => Err(refusal.into()),
-        Err(ProposeError::NotLeader { leader }) => Err(ForwardError::NotPlacer(leader)),
-        Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Encode(_))) => {
-            Err(invalid(error.to_string()).into())
-        }
-        // It is unknown whether the entry was committed. A retry with the same request id applies it once.
-        Err(error) => Err(ForwardError::Broken(format!("its ledger could not commit it: {error}"))),
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -22,10 +21,7 @@ use placement::{
     why,
 };
 use serde_json::{Value, json};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use tokio::time::timeout;
 use wire::{
     JobVerb, WhatIfCall,
     documents::{
@@ -40,7 +36,7 @@ use super::{
     change::{check_count, digests_of, key, owner_of},
     member,
     read::{Seen, list, no_such_task, one},
-    request_limits::PerPrincipal,
+    request_limits::{FairTurns, Turn},
 };
 use crate::api;
 
@@ -54,26 +50,12 @@ const MAX_LISTED_TASKS: usize = 5_000;
 const TASK_DIFF_BYTES: usize = 100;
 
 /// Limits the computations of a node. A user has one at a time, so others do not wait behind all his questions.
-pub(crate) struct Turns {
-    all: Arc<Semaphore>,
-    each: PerPrincipal<1>,
-}
-
-pub(super) type Turn = [OwnedSemaphorePermit; 2];
-
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns { all: Arc::new(Semaphore::new(MAX_COMPUTATIONS)), each: PerPrincipal::default() }
-    }
-}
+#[derive(Default)]
+pub(crate) struct Turns(FairTurns<MAX_COMPUTATIONS, 1>);
 
 impl Turns {
     pub(super) async fn take(&self, principal: &Principal) -> Result<Turn, Refusal> {
-        let turn = async {
-            let own = self.each.of(principal).acquire_owned().await.ok()?;
-            Some([own, self.all.clone().acquire_owned().await.ok()?])
-        };
-        timeout(COMPUTE_TIMEOUT, turn).await.ok().flatten().ok_or_else(out_of_time)
+        timeout(COMPUTE_TIMEOUT, self.0.take(principal)).await.ok().flatten().ok_or_else(out_of_time)
     }
 }
 
@@ -110,25 +92,19 @@ impl Question {
                 let asked = (rows.iter().map(|row| row.key.index), index.is_none());
                 let whys = why::why_each(&cell, job, asked, &self.stamp.principal.0, has_time);
                 let mut items = rows.iter().zip(&whys).map(|(row, why)| api::why(row, Some(why)));
-                match index {
-                    Some(index) => items
-                        .next()
-                        .map(|why| one(coverage, why))
-                        .ok_or_else(|| no_such_task(&seen.ledger, job, *index)),
-                    None if rows.is_empty() && !seen.ledger.jobs.contains_key(job) => {
-                        Err(Refusal::no_job(job))
-                    }
-                    None => {
-                        let mut document = list(seen, coverage, items.collect());
-                        if let Some(wanted) = cell.intent.jobs.get(job).filter(|wanted| wanted.is_system()) {
-                            document["excluded"] = system::excluded(wanted, &cell.view)
-                                .iter()
-                                .map(ToString::to_string)
-                                .collect();
-                        }
-                        Ok(document)
-                    }
+                if let Some(index) = index {
+                    let why = items.next().ok_or_else(|| no_such_task(&seen.ledger, job, *index))?;
+                    return Ok(one(coverage, why));
                 }
+                if rows.is_empty() && !seen.ledger.jobs.contains_key(job) {
+                    return Err(Refusal::no_job(job));
+                }
+                let mut document = list(seen, coverage, items.collect());
+                if let Some(wanted) = cell.intent.jobs.get(job).filter(|wanted| wanted.is_system()) {
+                    document["excluded"] =
+                        system::excluded(wanted, &cell.view).iter().map(ToString::to_string).collect();
+                }
+                Ok(document)
             }
             Topic::Fit => {
                 let item = |why::Fit { band, priority, limit, node, evicts }| Fit {
@@ -271,7 +247,7 @@ fn select(cell: &Forecast, texts: &[String]) -> Result<BTreeSet<NodeId>, Refusal
             cell.view.nodes.iter().filter(|(_, node)| node.label(label) == Some(value)).peekable();
         if nodes.peek().is_none() {
             let hint = "`covey nodes` lists the nodes with their labels";
-            return Err(Refusal::new("not_found", format_args!("no node has the label {text}"), Some(hint)));
+            return Err(Refusal::not_found(format_args!("no node has the label {text}"), hint));
         }
         all.extend(nodes.map(|(id, _)| *id));
     }

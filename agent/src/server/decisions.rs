@@ -11,7 +11,7 @@ use wire::{
 };
 
 use super::{
-    Out, Services, Stopped, blocking,
+    Answered, Context, Out, Services, blocking,
     forward::{ForwardError, pass},
     member,
 };
@@ -23,33 +23,24 @@ const MAX_PART_BYTES: usize = 1 << 20;
 type Times = (Option<u64>, Option<u64>);
 
 /// Answers for a client of this node.
-pub(super) async fn of_node(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    (name, times): (&str, Times),
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let node = member::find(&services.cell.state(), name)?;
-    if node == services.cell.me() {
-        return here(services, times, out).await;
+pub(super) async fn of_node(cx: &Context<'_>, name: &str, times: Times, out: &mut Out) -> Answered {
+    let node = member::find(&cx.ledger(), name)?;
+    if node == cx.cell.me() {
+        return here(cx.services, times, out).await;
     }
     let failed = |error| match error {
         ForwardError::Refused(refusal) => refusal,
         other => Refusal::new("no_quorum", format_args!("{name} does not send its record: {other}"), None),
     };
-    let question = ForwardedRequest { to: ForwardTarget::Node, ..forwarded.clone() };
-    let mut answer = pass(&services.cell, node, &question).await.map_err(failed)?;
+    let question = ForwardedRequest { to: ForwardTarget::Node, ..cx.forwarded.clone() };
+    let mut answer = pass(cx.cell, node, &question).await.map_err(failed)?;
     while let Some(part) = answer.next().await.map_err(failed)? {
         out.send(&part).await?;
     }
     Ok(())
 }
 
-pub(super) async fn here(
-    services: &Services,
-    (since_ms, until_ms): Times,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn here(services: &Services, (since_ms, until_ms): Times, out: &mut Out) -> Answered {
     let directory = services.recorder.flushed().await;
     let mut offset = 0;
     for segment in

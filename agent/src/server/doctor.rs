@@ -106,12 +106,11 @@ pub(super) async fn doctor(services: &Services) -> Value {
             Err(error) => tracing::warn!("a part of the examination was interrupted: {error}"),
         }
     }
-    facts.clock_conflicts =
-        facts.unresponsive.keys().copied().filter(|node| cell.peers.has_clock_conflict(*node)).collect();
-    let other_cell = |node: &NodeId| cell.peers.transport().has_met_other_cell(*node);
-    facts.other_cells = facts.unresponsive.keys().copied().filter(other_cell).collect();
-    let other_authority = |node: &NodeId| cell.peers.transport().has_other_authority(*node);
-    facts.other_authorities = facts.unresponsive.keys().copied().filter(other_authority).collect();
+    let unresponsive =
+        |why: &dyn Fn(&NodeId) -> bool| facts.unresponsive.keys().copied().filter(why).collect();
+    facts.clock_conflicts = unresponsive(&|node| cell.peers.has_clock_conflict(*node));
+    facts.other_cells = unresponsive(&|node| cell.peers.transport().has_met_other_cell(*node));
+    facts.other_authorities = unresponsive(&|node| cell.peers.transport().has_other_authority(*node));
     facts.trust_command = cell.has_new_authority().then(|| super::recover::trust_command(services));
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
@@ -142,10 +141,7 @@ pub(super) async fn examine_with(
     let cell = &services.cell;
     let me = cell.me();
     let ledger = cell.state();
-    let mut reaching = JoinSet::new();
-    for node in peers {
-        reaching.spawn(reach(cell.peers.clone(), node));
-    }
+    let mut reaching: JoinSet<_> = peers.into_iter().map(|node| reach(cell.peers.clone(), node)).collect();
     let alive = cell.peers.alive();
     let silent = services.placer.read(move |core| {
         let quiet = |(id, node): (&NodeId, &placement::view::NodeView)| {

@@ -11,7 +11,7 @@ use wire::{
     service::Service,
 };
 
-use super::{Out, Services, Stopped};
+use super::{Answered, Out, Services};
 use crate::api;
 
 /// Sends the endpoints of one job or of all; with `follow` the whole list of a job after each change, without end.
@@ -20,7 +20,7 @@ pub(super) async fn endpoints(
     job: Option<JobKey>,
     follow: bool,
     out: &mut Out,
-) -> Result<(), Stopped> {
+) -> Answered {
     let mut list = services.local_services.clone();
     let selected = |local: &LocalServices| {
         let all = local.list.iter().filter(|service| job.as_ref().is_none_or(|job| service.job == *job));

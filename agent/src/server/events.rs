@@ -12,7 +12,7 @@ use history::answer::FAN_OUT;
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Refusal, RequestStamp},
+    ledger::Refusal,
 };
 use serde_json::json;
 use tokio::{
@@ -20,7 +20,7 @@ use tokio::{
         broadcast::{Receiver, error::RecvError},
         mpsc,
     },
-    task::AbortHandle,
+    task::JoinSet,
     time::{Instant, sleep_until},
 };
 use wire::{
@@ -30,7 +30,7 @@ use wire::{
 };
 
 use super::{
-    Out, Services, Stopped,
+    Answered, Context, Out, Services,
     forward::{ForwardError, pass},
     past::{self, Found},
 };
@@ -56,20 +56,14 @@ pub(super) struct EventFilter {
 }
 
 impl EventFilter {
-    pub(super) fn of(
-        services: &Services,
-        stamp: &RequestStamp,
-        mut call: EventsCall,
-    ) -> Result<EventFilter, Refusal> {
-        past::complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
-        past::complete(services, stamp, (&mut None, None), &mut call.about)?;
+    pub(super) fn of(cx: &Context<'_>, mut call: EventsCall) -> Result<EventFilter, Refusal> {
+        past::complete_job(cx, &mut call.job, call.index)?;
+        past::complete_node(cx, &mut call.node);
+        past::complete_node(cx, &mut call.about);
         // A worker knows no users. The node that has asked it selects the events.
-        let owners = services
-            .cell
-            .state()
-            .readable_owners(&stamp.principal)
-            .filter(|_| !services.cell.peers.is_worker_here());
-        Ok(EventFilter { call, reader: stamp.principal.clone(), owners })
+        let owners =
+            cx.ledger().readable_owners(&cx.stamp.principal).filter(|_| !cx.cell.peers.is_worker_here());
+        Ok(EventFilter { call, reader: cx.stamp.principal.clone(), owners })
     }
 
     fn takes(&self, event: &EventRecord) -> bool {
@@ -85,7 +79,7 @@ impl EventFilter {
     async fn gather(&self, services: &Services) -> Result<Arc<Found>, Refusal> {
         let _turn = services.queries.turn(&self.reader).await;
         let query = Query::Events { call: self.call.clone(), owners: self.owners.clone() };
-        let work = past::gather(services, &query, self.call.node.as_deref());
+        let work = past::gather(services, &query, self.call.node.as_deref(), clock::now().wall_ms);
         let nodes = services.cell.state().roster.len();
         match nodes > FAN_OUT && self.call.limit() <= MAX_REUSED_EVENTS {
             true => services.queries.shared(format!("{query:?}"), REUSE_PER_NODE * nodes as u32, work).await,
@@ -104,11 +98,9 @@ async fn next(
             Ok(event) if filter.takes(&event) => return Ok(Some(event)),
             Ok(_) => {}
             Err(RecvError::Lagged(missed)) => {
-                return Err(Refusal {
-                    code: "invalid".into(),
-                    message: format!("this reader is too slow: it has missed {missed} events"),
-                    hint: Some("covey events -f --since TIME goes on from there".into()),
-                });
+                let message = format!("this reader is too slow: it has missed {missed} events");
+                let hint = "covey events -f --since TIME goes on from there";
+                return Err(Refusal::new("invalid", message, Some(hint)));
             }
             Err(RecvError::Closed) => return Ok(None),
         }
@@ -116,8 +108,9 @@ async fn next(
 }
 
 /// Answers another node: sends one list and, with `follow`, one item for each new event.
-pub(super) async fn here(services: &Services, filter: EventFilter, out: &mut Out) -> Result<(), Stopped> {
-    let (past, mut live) = filter.read(&services.journal).await;
+pub(super) async fn here(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> Answered {
+    let filter = EventFilter::of(cx, call)?;
+    let (past, mut live) = filter.read(&cx.services.journal).await;
     out.item(json!(past)).await?;
     while filter.call.follow
         && let Some(event) = next(&mut live, &filter).await?
@@ -128,21 +121,17 @@ pub(super) async fn here(services: &Services, filter: EventFilter, out: &mut Out
 }
 
 /// Sends the past events as one list. With `follow`, sends each event as an item and does not end.
-pub(super) async fn all(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    mut filter: EventFilter,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let found = filter.gather(services).await?;
+pub(super) async fn all(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> Answered {
+    let mut filter = EventFilter::of(cx, call)?;
+    let found = filter.gather(cx.services).await?;
     let Found { answer, coverage, as_of_ms } = Arc::unwrap_or_clone(found);
     let mut events = answer.events;
     if events.is_empty() {
-        names::check(services, forwarded, &filter).await?;
+        names::check(cx, &filter).await?;
     }
     if !filter.call.follow {
         if filter.call.index.is_some() && filter.call.kind.is_none() {
-            explain_moves(services, &filter, &mut events).await?;
+            explain_moves(cx.services, &filter, &mut events).await?;
         }
         return out.item(json!(api::list(as_of_ms, coverage, events))).await;
     }
@@ -152,14 +141,12 @@ pub(super) async fn all(
             events.first().and_then(|first| clock::parse_rfc3339(&first.time)).or(Some(as_of_ms));
     }
     filter.call.last = None;
-    let mut forwarded = ForwardedRequest { to: ForwardTarget::Node, ..forwarded.clone() };
-    forwarded.request.call = Call::Events(filter.call.clone());
-    let mut following = Following::new(services, forwarded, filter);
+    let mut passed_on = PassedOn::default();
     for event in events {
-        following.passed_on.is_news(&event);
+        passed_on.is_news(&event);
         out.item(json!(event)).await?;
     }
-    following.run(out).await
+    follow(cx, &filter, passed_on, out).await
 }
 
 /// A new placer does not know where a task was whose node has failed, so there is no event `moved`. The task's history and the
@@ -204,25 +191,15 @@ fn unexplained_moves(events: &[EventRecord]) -> Vec<(usize, usize)> {
 
 /// A message from the task that follows one node.
 enum Heard {
-    /// Sent first, and again after each reconnection.
-    Past(Vec<EventRecord>),
-    Live(Box<EventRecord>),
+    /// First the past events, also after each reconnection. Then each new one.
+    Events(Vec<EventRecord>),
     /// The stream has broken, or the node is unreachable.
     Over,
     /// The reader is too slow, or is not authorized.
     Refused(Refusal),
 }
 
-struct Following<'a> {
-    services: &'a Services,
-    forwarded: ForwardedRequest,
-    filter: EventFilter,
-    tell: mpsc::Sender<(NodeId, Heard)>,
-    heard: mpsc::Receiver<(NodeId, Heard)>,
-    /// The nodes that are followed now.
-    nodes: BTreeMap<NodeId, AbortHandle>,
-    passed_on: PassedOn,
-}
+type Tell = mpsc::Sender<(NodeId, Heard)>;
 
 /// The last event of each node that was sent to the reader. A node sends its past events again after a
 /// reconnection, so duplicates must be dropped.
@@ -239,125 +216,67 @@ impl PassedOn {
     }
 }
 
-impl Drop for Following<'_> {
-    fn drop(&mut self) {
-        self.nodes.values().for_each(AbortHandle::abort);
-    }
-}
-
-impl<'a> Following<'a> {
-    fn new(services: &'a Services, forwarded: ForwardedRequest, filter: EventFilter) -> Following<'a> {
-        let (tell, heard) = mpsc::channel(MAX_BUFFERED_EVENTS);
-        let (nodes, passed_on) = (BTreeMap::new(), PassedOn::default());
-        Following { services, forwarded, filter, tell, heard, nodes, passed_on }
-    }
-
-    async fn run(mut self, out: &mut Out) -> Result<(), Stopped> {
-        self.ask();
-        let mut members = self.services.cell.peers.watch();
-        let mut again = Instant::now() + RECONNECT_INTERVAL;
+/// Sends the new events of all live nodes.
+async fn follow(cx: &Context<'_>, filter: &EventFilter, mut passed_on: PassedOn, out: &mut Out) -> Answered {
+    let mut question = cx.with_call(Call::Events(filter.call.clone())).forwarded;
+    question.to = ForwardTarget::Node;
+    let (cell, (tell, mut told)) = (cx.cell, mpsc::channel(MAX_BUFFERED_EVENTS));
+    let (mut members, mut followed, mut tasks) = (cell.peers.watch(), BTreeSet::new(), JoinSet::new());
+    let is_wanted = |node| filter.call.node.as_ref().is_none_or(|only| *only == cell.name(node));
+    loop {
+        while tasks.try_join_next().is_some() {}
+        for node in cell.peers.alive().into_iter().filter(|node| is_wanted(*node) && followed.insert(*node)) {
+            if node == cell.me() {
+                tasks.spawn(follow_own(cx.services.journal.clone(), filter.clone(), node, tell.clone()));
+            } else {
+                tasks.spawn(follow_other(cell.clone(), node, question.clone(), tell.clone()));
+            }
+        }
+        let again = Instant::now() + RECONNECT_INTERVAL;
         loop {
-            tokio::select! {
-                heard = self.heard.recv() => match heard {
-                    Some((node, heard)) => {
-                        let events = self.take(node, heard)?;
-                        self.pass_on(events, out).await?;
-                    }
-                    None => return Ok(()),
-                },
+            let (node, heard) = tokio::select! {
+                Some(message) = told.recv() => message,
                 // Nodes have joined, or are alive again.
-                Ok(()) = members.changed() => self.ask(),
-                () = sleep_until(again) => {
-                    again = Instant::now() + RECONNECT_INTERVAL;
-                    self.ask();
+                Ok(()) = members.changed() => break,
+                () = sleep_until(again) => break,
+            };
+            // A worker speaks only in its own name, and cannot end the command.
+            let is_worker = cell.peers.is_worker(node);
+            let mut events = match heard {
+                Heard::Events(events) => events,
+                Heard::Refused(refusal) if !is_worker => return Err(refusal.into()),
+                Heard::Refused(_) | Heard::Over => {
+                    followed.remove(&node);
+                    continue;
                 }
+            };
+            if is_worker {
+                events.iter_mut().for_each(|event| event.node = cell.name(node));
+                events.retain(|event| filter.takes(event));
             }
-        }
-    }
-
-    fn take(&mut self, node: NodeId, heard: Heard) -> Result<Vec<EventRecord>, Refusal> {
-        let cell = &self.services.cell;
-        if !cell.peers.is_worker(node) {
-            return self.events_in(node, heard);
-        }
-        // A worker speaks only in its own name, and cannot end the command.
-        let heard = if matches!(heard, Heard::Refused(_)) { Heard::Over } else { heard };
-        let named = self
-            .events_in(node, heard)?
-            .into_iter()
-            .map(|event| EventRecord { node: cell.name(node), ..event });
-        Ok(named.filter(|event| self.filter.takes(event)).collect())
-    }
-
-    fn events_in(&mut self, node: NodeId, heard: Heard) -> Result<Vec<EventRecord>, Refusal> {
-        match heard {
-            Heard::Past(mut events) => {
-                events.sort_by_key(|event| event.seq);
-                Ok(events)
-            }
-            Heard::Live(event) => Ok(vec![*event]),
-            Heard::Over => {
-                self.nodes.remove(&node);
-                Ok(Vec::new())
-            }
-            Heard::Refused(refusal) => Err(refusal),
-        }
-    }
-
-    async fn pass_on(&mut self, events: Vec<EventRecord>, out: &mut Out) -> Result<(), Stopped> {
-        for event in events {
-            if self.passed_on.is_news(&event) {
+            events.sort_by_key(|event| event.seq);
+            events.retain(|event| passed_on.is_news(event));
+            for event in events {
                 out.item(json!(event)).await?;
             }
         }
-        Ok(())
-    }
-
-    /// Follows all live nodes that are not followed yet.
-    fn ask(&mut self) {
-        let cell = &self.services.cell;
-        let only = self.filter.call.node.as_ref();
-        for node in
-            cell.peers.alive().into_iter().filter(|node| only.is_none_or(|only| *only == cell.name(*node)))
-        {
-            if self.nodes.contains_key(&node) {
-                continue;
-            }
-            let tell = self.tell.clone();
-            let task = if node == cell.me() {
-                tokio::spawn(follow_own(self.services.journal.clone(), self.filter.clone(), node, tell))
-            } else {
-                tokio::spawn(follow_other(cell.clone(), node, self.forwarded.clone(), tell))
-            };
-            self.nodes.insert(node, task.abort_handle());
-        }
     }
 }
 
-async fn follow_own(
-    journal: Journal,
-    filter: EventFilter,
-    node: NodeId,
-    tell: mpsc::Sender<(NodeId, Heard)>,
-) {
+async fn follow_own(journal: Journal, filter: EventFilter, node: NodeId, tell: Tell) {
     let (past, mut live) = filter.read(&journal).await;
-    let mut heard = Heard::Past(past);
+    let mut heard = Heard::Events(past);
     // Sending fails when the reader has disconnected.
     while tell.send((node, heard)).await.is_ok() {
         heard = match next(&mut live, &filter).await {
-            Ok(Some(event)) => Heard::Live(Box::new(EventRecord::clone(&event))),
+            Ok(Some(event)) => Heard::Events(vec![EventRecord::clone(&event)]),
             Ok(None) => return,
             Err(refusal) => Heard::Refused(refusal),
         };
     }
 }
 
-async fn follow_other(
-    cell: crate::cell::Cell,
-    node: NodeId,
-    forwarded: ForwardedRequest,
-    tell: mpsc::Sender<(NodeId, Heard)>,
-) {
+async fn follow_other(cell: crate::cell::Cell, node: NodeId, forwarded: ForwardedRequest, tell: Tell) {
     let followed = async {
         let mut answer = pass(&cell, node, &forwarded).await?;
         let mut first = true;
@@ -365,8 +284,8 @@ async fn follow_other(
             let Reply::Item(item) = reply else { continue };
             let garbled = |error: serde_json::Error| ForwardError::Broken(error.to_string());
             let heard = match std::mem::take(&mut first) {
-                true => Heard::Past(serde_json::from_value(item).map_err(garbled)?),
-                false => Heard::Live(Box::new(serde_json::from_value(item).map_err(garbled)?)),
+                true => Heard::Events(serde_json::from_value(item).map_err(garbled)?),
+                false => Heard::Events(vec![serde_json::from_value(item).map_err(garbled)?]),
             };
             if tell.send((node, heard)).await.is_err() {
                 break;

@@ -13,12 +13,12 @@ use placement::{
 use tokio::time::sleep;
 use wire::{
     Call, LogPosition, Reply,
-    peer_request::{ForwardTarget, ForwardedRequest, PeerResponse},
+    peer_request::{ForwardTarget, PeerResponse},
 };
 
 use self::found::find;
 use super::{
-    Out, Services, Stopped,
+    Answered, Context, Out, Services, Stopped,
     attach::left,
     forward::{ForwardError, pass},
     locate::{Located, locate},
@@ -35,19 +35,13 @@ pub(super) struct Index<'a> {
     pub(super) index: u32,
 }
 
-pub(super) async fn logs(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    about: Index<'_>,
-    mut wanted: Wanted,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted, out: &mut Out) -> Answered {
     let follow = wanted.follow || wanted.from.is_some();
     let mut read: Option<RunId> = None;
     let mut broke_off = None;
     loop {
-        let Located { task, node: likely, .. } = locate(services, forwarded, about.job, about.index).await?;
-        let found = find(services, task, likely, wanted.previous.then_some(about.job)).await?;
+        let Located { task, node: likely, .. } = locate(cx, about.job, about.index).await?;
+        let found = find(cx.services, task, likely, wanted.previous.then_some(about.job)).await?;
         let run = found.choose(task, wanted.previous).filter(|_| follow || !found.newest_missing);
         if wanted.previous {
             // The run is named explicitly: the run before the newest may be on another node, and is the
@@ -57,45 +51,37 @@ pub(super) async fn logs(
         match run {
             Some((run, node)) if read.is_none_or(|read| run > read) => {
                 let mut place = wanted.from.clone();
-                let sent = from_node(services, forwarded, node, run.key, &wanted, &mut place, out).await?;
+                broke_off = from_node(cx, node, run.key, &wanted, &mut place, out).await?;
                 let last = place.as_ref().and_then(|place| place.run.parse().ok());
                 // After a complete log, continue at the start of the next run's log. After a failure, request
                 // the rest of the same log.
-                read = if sent.whole { Some(last.map_or(run, |last: RunId| last.max(run))) } else { read };
+                read = if broke_off.is_none() {
+                    Some(last.map_or(run, |last: RunId| last.max(run)))
+                } else {
+                    read
+                };
                 if follow && place.is_some() {
                     (wanted.from, wanted.tail) = (place, None);
                 }
-                broke_off = (!sent.whole).then(|| sent.why.clone());
-                match sent {
-                    Sent { whole: true, .. } if !follow => return Ok(()),
-                    Sent { whole: false, why, .. } if !follow => return Err(broken(&about, &why).into()),
-                    _ => {}
+                if !follow {
+                    return broke_off.map_or(Ok(()), |why| Err(broken(&about, &why).into()));
                 }
             }
             None if wanted.previous => {
                 return Err(nothing_before(&about, &found.but()).into());
             }
             None if !follow => {
-                services
-                    .cell
-                    .state()
-                    .jobs
-                    .get(about.job)
-                    .map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
-                let count = services.cell.state().jobs.get(about.job).map_or(0, |record| record.count());
-                return Err(no_run(&about, &found, count).into());
+                let record = cx.ledger().jobs.get(about.job).cloned();
+                record.as_ref().map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
+                return Err(no_run(&about, &found, record.map_or(0, |job| job.count())).into());
             }
             _ => {}
         }
         // After the end of a log, a follower waits while the index is wanted, because the task may start on
         // another node.
-        if !services
-            .cell
-            .ledger
-            .state()
-            .job_by_uid(task.uid)
-            .is_some_and(|(_, r)| r.desired_indexes().any(|i| i == task.index))
-        {
+        let is_wanted =
+            cx.ledger().job_by_uid(task.uid).map(|(_, job)| job.desired_indexes().any(|i| i == task.index));
+        if is_wanted != Some(true) {
             return match (read, broke_off) {
                 (_, Some(why)) => Err(broken(&about, &why).into()),
                 (Some(_), None) => Ok(()),
@@ -108,35 +94,28 @@ pub(super) async fn logs(
     }
 }
 
-/// The result of reading from one node.
-struct Sent {
-    /// The log was sent to its end. Otherwise the stream broke.
-    whole: bool,
-    why: String,
-}
-
+/// Returns why the stream broke. None: the log was sent to its end.
 async fn from_node(
-    services: &Services,
-    forwarded: &ForwardedRequest,
+    cx: &Context<'_>,
     node: NodeId,
     task: TaskKey,
     wanted: &Wanted,
     place: &mut Option<LogPosition>,
     out: &mut Out,
-) -> Result<Sent, Stopped> {
-    if node == services.cell.me() {
-        log::here(services, task, wanted, place, out).await?;
-        return Ok(Sent { whole: true, why: String::new() });
+) -> Result<Option<String>, Stopped> {
+    if node == cx.cell.me() {
+        log::here(cx.services, task, wanted, place, out).await?;
+        return Ok(None);
     }
-    let mut question = forwarded.clone();
+    let mut question = cx.forwarded.clone();
     (question.to, question.task) = (ForwardTarget::Node, Some(task));
     question.run = wanted.run.map(|run| run.to_string());
     if let Call::Logs { tail, from, .. } = &mut question.request.call {
         (*tail, *from) = (wanted.tail, wanted.from.clone());
     }
-    let name = services.cell.name(node);
-    let broken = |why: String| Ok(Sent { whole: false, why: format!("{name}: {why}") });
-    let mut answer = match pass(&services.cell, node, &question).await {
+    let name = cx.cell.name(node);
+    let broken = |why: String| Ok(Some(format!("{name}: {why}")));
+    let mut answer = match pass(cx.cell, node, &question).await {
         Ok(answer) => answer,
         Err(error) => return broken(error.to_string()),
     };
@@ -146,11 +125,9 @@ async fn from_node(
                 advance(place, &reply);
                 out.send(&reply).await?;
             }
-            Ok(None) => return Ok(Sent { whole: true, why: String::new() }),
+            Ok(None) => return Ok(None),
             // The node had a log when it was queried, so the log was deleted since then.
-            Err(ForwardError::Refused(refusal)) if refusal.code == "not_found" => {
-                return Ok(Sent { whole: true, why: String::new() });
-            }
+            Err(ForwardError::Refused(refusal)) if refusal.code == "not_found" => return Ok(None),
             Err(ForwardError::Refused(refusal)) => return Err(refusal.into()),
             Err(error) => return broken(error.to_string()),
         }
@@ -161,28 +138,20 @@ async fn from_node(
 fn advance(place: &mut Option<LogPosition>, reply: &Reply) {
     let Reply::Log { run, stream, offset, text, bytes, .. } = reply else { return };
     let length = if bytes.is_empty() { text.len() } else { bytes.len() };
-    if place.as_ref().is_none_or(|place| place.run != *run) {
-        *place = Some(LogPosition { run: run.clone(), stdout: 0, stderr: 0 });
-    }
-    if let Some(place) = place {
-        let next = offset + length as u64;
-        match stream {
-            wire::LogStream::Stdout => place.stdout = next,
-            wire::LogStream::Stderr => place.stderr = next,
-        }
+    place.take_if(|place| place.run != *run);
+    let place = place.get_or_insert_with(|| LogPosition { run: run.clone(), stdout: 0, stderr: 0 });
+    let next = offset + length as u64;
+    match stream {
+        wire::LogStream::Stdout => place.stdout = next,
+        wire::LogStream::Stderr => place.stderr = next,
     }
 }
 
 fn nothing(about: &Index<'_>, why: &str) -> Refusal {
-    let Index { job, index } = about;
-    Refusal {
-        code: "not_found".into(),
-        message: format!("no log of {}/{index}: the task {why}", job.name),
-        hint: Some(format!(
-            "covey why {0}/{index} says whether it runs, covey logs --previous {0}/{index} what ran before",
-            job.name
-        )),
-    }
+    let task = format!("{}/{}", about.job.name, about.index);
+    let message = format!("no log of {task}: the task {why}");
+    let hint = format!("covey why {task} says whether it runs, covey logs --previous {task} what ran before");
+    Refusal { code: "not_found".into(), message, hint: Some(hint) }
 }
 
 /// The refusal if the newest run has no log. `count`: of the job's tasks.
@@ -210,12 +179,8 @@ fn nothing_before(about: &Index<'_>, but: &str) -> Refusal {
 }
 
 fn broken(about: &Index<'_>, why: &str) -> Refusal {
-    let Index { job, index } = about;
-    Refusal {
-        code: "not_found".into(),
-        message: format!("the log of {}/{index} was interrupted: {why}", job.name),
-        hint: Some("repeat the command".into()),
-    }
+    let message = format!("the log of {}/{} was interrupted: {why}", about.job.name, about.index);
+    Refusal { code: "not_found".into(), message, hint: Some("repeat the command".into()) }
 }
 
 /// Answers another node's query for the runs of a task.

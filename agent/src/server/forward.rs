@@ -17,7 +17,7 @@ use crate::cell::Cell;
 /// Timeout for a change, including all retries with other placers.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a retry with the same node, if no other placer is found earlier.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reason why a node did not execute a request. Only `Refused` is a decision.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub(super) enum ForwardError {
 
 /// The response of the node to which a request was forwarded.
 pub(super) struct ForwardedResponse {
-    stream: Stream,
+    pub(super) stream: Stream,
 }
 
 /// Forwards the request to `node`. Dropping the response cancels the request on that node.
@@ -125,9 +125,6 @@ async fn forward_with_retry_for<F: Future<Output = Result<Value, ForwardError>>>
             () = sleep_until(deadline) => ForwardError::Broken("does not answer".into()),
         };
         if let Some(node) = node {
-            if let ForwardError::NotPlacer(other) = failed {
-                named = other.filter(|other| *other != node);
-            }
             tried.note(cell.name(node), &failed);
             may_be_logged |= matches!(failed, ForwardError::Broken(_));
             let alone = node == cell.me() && cell.ledger.voters().iter().all(|voter| *voter == node);
@@ -143,10 +140,25 @@ async fn forward_with_retry_for<F: Future<Output = Result<Value, ForwardError>>>
             }
             return Err(refusal);
         }
-        if named.is_none() {
-            let _ = timeout(RETRY_INTERVAL, another(cell, known, node)).await;
-        }
+        named = redirect(cell, known, node, failed).await;
     }
+}
+
+/// The placer that the node `asked` has named. If it names none, it is unreachable or does not act as placer yet: then this waits a
+/// moment for another placer.
+pub(super) async fn redirect(
+    cell: &Cell,
+    known: Option<NodeId>,
+    asked: Option<NodeId>,
+    failed: ForwardError,
+) -> Option<NodeId> {
+    if let ForwardError::NotPlacer(Some(other)) = failed
+        && Some(other) != asked
+    {
+        return Some(other);
+    }
+    let _ = timeout(RETRY_INTERVAL, another(cell, known, asked)).await;
+    None
 }
 
 /// Returns when a placer is found that is neither `known` nor `asked`, the node that handles the request now.

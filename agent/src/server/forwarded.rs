@@ -5,18 +5,15 @@ use gossip::{
     transport::Stream,
 };
 use host::clock;
-use placement::{
-    ids::NodeId,
-    ledger::{Refusal, RequestStamp},
-};
+use placement::{ids::NodeId, ledger::Refusal};
 use wire::{
     Call,
     peer_request::{ForwardTarget, ForwardedRequest, PeerRequest, PeerResponse},
 };
 
 use super::{
-    Out, Services, Stopped, admit, advise, attach, change, doctor, end_of_way, events, finish, follow,
-    gather, gone, invalid, log, orphans, past,
+    Answered, Context, Out, Services, admit, advise, attach, change, doctor, end_of_way, events, failed,
+    finish, follow, gather, gone, invalid, log, orphans, past,
     read::{self, Read},
     volume, watch,
 };
@@ -34,17 +31,16 @@ pub(crate) async fn answer_forwarded(
         Ok(Some(forwarded)) => forwarded,
         Ok(None) => return Ok(()),
         Err(FrameError::Broken(error)) => return Err(FrameError::Broken(error)),
-        Err(error) => return finish(&mut out, Err(invalid(error.to_string()).into())).await,
+        Err(error) => return finish(&mut out, Err(invalid(error).into())).await,
     };
     let admitted = member(services, from).and_then(|()| admit(&forwarded.request, from));
-    let result = match admitted {
-        Ok(stamp) if let Call::Attach(call) = &forwarded.request.call => {
-            let call = call.clone();
-            let result = attach::passed_on(services, forwarded, call, &stamp, &mut incoming, &mut out).await;
+    let result = match admitted.map(|stamp| Context { services, cell: &services.cell, forwarded, stamp }) {
+        Ok(ref cx) if let Call::Attach(call) = &cx.forwarded.request.call => {
+            let result = attach::passed_on(cx, call.clone(), &mut incoming, &mut out).await;
             return end_of_way(&mut out, result).await;
         }
-        Ok(stamp) => tokio::select! {
-            result = answer(forwarded, stamp, services, &mut out) => result,
+        Ok(cx) => tokio::select! {
+            result = answer(&cx, &mut out) => result,
             () = gone(&mut incoming) => return Ok(()),
         },
         Err(refusal) => Err(refusal.into()),
@@ -57,43 +53,19 @@ fn member(services: &Services, from: NodeId) -> Result<(), Refusal> {
     if !services.cell.state().removed.contains(&from) {
         return Ok(());
     }
-    Err(Refusal {
-        code: "denied".into(),
-        message: format!("node {from} was removed from this cell"),
-        hint: Some("it joins again with an empty data directory and a new token: covey token".into()),
-    })
+    let hint = "it joins again with an empty data directory and a new token: covey token";
+    Err(Refusal::denied(format!("node {from} was removed from this cell"), hint))
 }
 
-async fn answer(
-    forwarded: ForwardedRequest,
-    stamp: RequestStamp,
-    services: &Services,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    match forwarded.to {
-        ForwardTarget::Placer => as_placer(forwarded, stamp, services, out).await,
-        ForwardTarget::Node => as_node(forwarded, stamp, services, out).await,
-    }
-}
-
-async fn as_placer(
-    forwarded: ForwardedRequest,
-    stamp: RequestStamp,
-    services: &Services,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    match &forwarded.request.call {
-        Call::Read(call) => {
-            let read = Read::of(call, &stamp, forwarded.images.as_ref());
-            out.item(gather::as_placer(services, &read).await?).await
-        }
-        Call::Change(call) => {
-            out.item(change::decide(services, &stamp, call, forwarded.images.as_ref()).await?).await
-        }
+async fn answer(cx: &Context<'_>, out: &mut Out) -> Answered {
+    match &cx.forwarded.request.call {
+        _ if cx.forwarded.to == ForwardTarget::Node => as_node(cx, out).await,
+        Call::Read(call) => out.item(gather::as_placer(cx.services, &Read::of(cx, call)).await?).await,
+        Call::Change(call) => out.item(change::decide(cx, call).await?).await,
         Call::Watch { job } => {
-            let mut watching = watch::Watching::new(services, &change::key(&stamp, job));
+            let mut watching = watch::Watching::new(cx.services, &cx.key(job));
             loop {
-                let document = watching.next(services).await?;
+                let document = watching.next(cx.services).await?;
                 let settled = watch::settled(&document);
                 out.item(document).await?;
                 if settled {
@@ -101,34 +73,23 @@ async fn as_placer(
                 }
             }
         }
-        _ => Err(invalid("the placer does not answer this request".to_string()).into()),
+        _ => Err(invalid("the placer does not answer this request").into()),
     }
 }
 
-async fn as_node(
-    forwarded: ForwardedRequest,
-    stamp: RequestStamp,
-    services: &Services,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    match forwarded.request.call {
-        Call::Events(call) => {
-            events::here(services, events::EventFilter::of(services, &stamp, call)?, out).await
-        }
+async fn as_node(cx: &Context<'_>, out: &mut Out) -> Answered {
+    match cx.forwarded.request.call.clone() {
+        Call::Events(call) => events::here(cx, call, out).await,
         Call::Logs { job, index, follow, previous, tail, from, since_ms } => {
-            let job = change::key(&stamp, &job);
-            let task = match forwarded.task {
-                Some(task) => task,
-                None => read::task_key(&services.cell.state(), &job, index)?,
-            };
-            let run = forwarded.run.and_then(|run| run.parse().ok());
+            let task = read::task_key(cx, &cx.key(&job), index)?;
+            let run = cx.forwarded.run.as_ref().and_then(|run| run.parse().ok());
             let wanted = log::Wanted { follow, previous, tail, from, since_ms, run };
-            log::here(services, task, &wanted, &mut None, out).await.map(drop)
+            log::here(cx.services, task, &wanted, &mut None, out).await
         }
         Call::Decisions { since_ms, until_ms, .. } => {
-            super::decisions::here(services, (since_ms, until_ms), out).await
+            super::decisions::here(cx.services, (since_ms, until_ms), out).await
         }
-        _ => Err(invalid("this is not asked of a node itself".to_string()).into()),
+        _ => Err(invalid("this is not asked of a node itself").into()),
     }
 }
 
@@ -145,7 +106,10 @@ pub(crate) async fn answer_peer_request(
         PeerRequest::LastLine { task } => {
             log::last_line(services, *task).await.map(|text| PeerResponse::LastLine { text })
         }
-        PeerRequest::Volumes { of, remove } => Ok(volume::answer_volumes(services, of, *remove).await),
+        PeerRequest::Volumes { of, remove } => {
+            let found = volume::here(services, of, *remove).await;
+            found.map(|found| PeerResponse::Volumes { names: found.names, bytes: found.bytes })
+        }
         PeerRequest::History { job } => advise::answer_history(services, job.clone()).await,
         PeerRequest::StoreAudit { entries } => {
             let stored = services.audit.store(entries.clone()).await;
@@ -156,7 +120,8 @@ pub(crate) async fn answer_peer_request(
             read.map(|(entries, positions)| PeerResponse::Audit { entries, positions })
         }
         PeerRequest::ReadPage(request) => {
-            super::sql::answer_page(services, (**request).clone()).await.map(PeerResponse::Page)
+            let page = services.journal.history().page((**request).clone()).await;
+            page.map(PeerResponse::Page).map_err(|error| failed(format!("cannot read the history: {error}")))
         }
         PeerRequest::ReadHistory { query, others, copy } => {
             Ok(PeerResponse::HistoryRead(Box::new(past::answer_query(services, query, others, *copy).await)))

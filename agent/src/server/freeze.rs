@@ -1,20 +1,16 @@
 //! `covey freeze` and `covey thaw`, and the field `frozen` of other answers.
 
-use placement::ledger::{Command, RequestStamp};
+use placement::ledger::Command;
 use serde_json::{Value, json};
 use wire::documents::freeze::{FreezeChanged, Frozen};
 
-use super::{Services, change::propose, forward::ForwardError};
+use super::{Context, Decided};
 use crate::{api, journal::of_cell};
 
 /// Commits a `Command::Freeze` or `Command::Thaw`.
-pub(super) async fn change(
-    services: &Services,
-    stamp: &RequestStamp,
-    command: Command,
-) -> Result<Value, ForwardError> {
-    let (_, changed) = propose(services, stamp, command).await?;
-    let (frozen, by) = (api::frozen(&services.cell.state()), &stamp.principal.0);
+pub(super) async fn change(cx: &Context<'_>, command: Command) -> Decided {
+    let (_, changed) = cx.propose(command).await?;
+    let (frozen, by) = (api::frozen(&cx.ledger()), cx.by());
     if changed {
         let event = match frozen.as_deref() {
             None => of_cell("thawed", format!("{by} ended the freeze")),
@@ -23,7 +19,7 @@ pub(super) async fn change(
                 of_cell("frozen", format!("{by} froze the cell until {end}"))
             }
         };
-        services.journal.by(&stamp.principal, event);
+        cx.record(event);
     }
     Ok(json!(FreezeChanged { frozen, changed }))
 }

@@ -18,15 +18,16 @@ use tokio::{
 };
 use wire::{
     Call, ReadCall, Reply,
-    peer_request::{ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse},
+    peer_request::{NodeSnapshot, PeerRequest, PeerResponse},
 };
 
 use super::{
-    Services,
-    compute::{COMPUTE_TIMEOUT, Turn},
-    forward::{ForwardError, RETRY_INTERVAL, another, pass},
+    Context, Services,
+    compute::COMPUTE_TIMEOUT,
+    forward::{ForwardError, another, pass, redirect},
     invalid,
     read::{Read, Rows, Seen},
+    request_limits::Turn,
     survey,
 };
 
@@ -42,35 +43,30 @@ pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Answers a read by a client of this node. A client that has made a change sees that change in its next
 /// read.
-pub(super) async fn gather(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    read: &Read,
-) -> Result<Value, Refusal> {
-    let mut fresh = pin!(of_placer(services, forwarded, read));
+pub(super) async fn gather(cx: &Context<'_>, read: &Read) -> Result<Value, Refusal> {
+    let mut fresh = pin!(of_placer(cx, read));
     tokio::select! {
         answer = &mut fresh => return answer,
-        () = patience(services, forwarded, read) => {}
+        () = patience(cx, read) => {}
     }
     // Keep waiting for the placer too: if it is only slow, it can still answer before all nodes have.
     tokio::select! {
         biased;
         answer = &mut fresh => answer,
-        answer = of_all(services, read) => answer,
+        answer = of_all(cx.services, read) => answer,
     }
 }
 
 /// Returns when the placer should have answered. A computation gets its time if the placer answers a simple read at once.
-async fn patience(services: &Services, forwarded: &ForwardedRequest, read: &Read) {
+async fn patience(cx: &Context<'_>, read: &Read) {
     match read {
         Read::Computed(_) => {}
         // Most surveys are faster, and need no probe.
         Read::Survey(..) => sleep(PLACER_TIMEOUT).await,
         _ => return sleep(PLACER_TIMEOUT).await,
     }
-    let mut probe = forwarded.clone();
-    probe.request.call = Call::Read(ReadCall::Cell);
-    if timeout(PROBE_TIMEOUT, of_placer(services, &probe, &Read::Cell)).await.is_ok() {
+    let probe = cx.with_call(Call::Read(ReadCall::Cell));
+    if timeout(PROBE_TIMEOUT, of_placer(&probe, &Read::Cell)).await.is_ok() {
         sleep(2 * COMPUTE_TIMEOUT).await;
     }
 }
@@ -84,48 +80,40 @@ async fn turn(services: &Services, read: &Read) -> Result<Option<Turn>, Refusal>
 }
 
 /// Makes the answer; that of a computation in another thread, which keeps the turn also if the client has gone.
-async fn show(read: &Read, rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Value, Refusal> {
-    let Some(turn) = turn else { return read.show(rows, &seen) };
-    let read = read.clone();
+async fn show(rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Value, Refusal> {
+    let Some(turn) = turn else { return rows.show(&seen) };
     let answer = spawn_blocking(move || {
         let _turn = turn;
-        read.show(rows, &seen)
+        rows.show(&seen)
     });
     answer.await.map_err(|error| invalid(format!("the computation has failed: {error}")))?
 }
 
 /// The placer's answer. Waits until there is a placer.
-async fn of_placer(services: &Services, forwarded: &ForwardedRequest, read: &Read) -> Result<Value, Refusal> {
-    let cell = &services.cell;
+async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Value, Refusal> {
+    let cell = cx.cell;
     let mut named = None;
     loop {
         let known = cell.placer();
         let node = named.take().or(known);
         let attempt = async {
             match node {
-                Some(node) if node == cell.me() => as_placer(services, read).await,
-                Some(node) => match pass(cell, node, forwarded).await?.next().await? {
+                Some(node) if node == cell.me() => as_placer(cx.services, read).await,
+                Some(node) => match pass(cell, node, &cx.forwarded).await?.next().await? {
                     Some(Reply::Item(document)) => Ok(document),
                     _ => Err(ForwardError::Broken("it ended its answer before it was whole".into())),
                 },
                 None => std::future::pending().await,
             }
         };
-        let failed = tokio::select! {
-            answer = attempt => match answer {
-                Ok(document) => return Ok(document),
-                Err(ForwardError::Refused(refusal)) => return Err(refusal),
-                Err(failed) => failed,
-            },
+        let answer = tokio::select! {
+            answer = attempt => answer,
             () = another(cell, known, node) => continue,
         };
-        match failed {
-            ForwardError::NotPlacer(Some(other)) if Some(other) != node => named = Some(other),
-            // The node is unreachable, or does not act as placer yet. Wait for another placer, then retry.
-            _ => tokio::select! {
-                () = another(cell, known, node) => {}
-                () = sleep(RETRY_INTERVAL) => {}
-            },
+        match answer {
+            Ok(document) => return Ok(document),
+            Err(ForwardError::Refused(refusal)) => return Err(refusal),
+            Err(failed) => named = redirect(cell, known, node, failed).await,
         }
     }
 }
@@ -156,15 +144,16 @@ pub(super) async fn catch_up(services: &Services) {
 
 /// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
-    if !services.cell.has_quorum() {
-        return Err(ForwardError::NotPlacer(elsewhere(services)));
+    let cell = &services.cell;
+    let not_placer = || ForwardError::NotPlacer(cell.placer().filter(|node| *node != cell.me()));
+    if !cell.has_quorum() {
+        return Err(not_placer());
     }
     let applied = services.cell.state().applied;
     catch_up(services).await;
     if let Read::Survey(part, reader) = read {
-        let seen = || view_of(services, services.cell.state(), false);
-        let answer = survey::as_placer(services, (part, reader), seen).await;
-        return Ok(answer.ok_or_else(|| ForwardError::NotPlacer(elsewhere(services)))??);
+        let answer = survey::as_placer(services, part.clone(), reader.clone()).await;
+        return Ok(answer.ok_or_else(not_placer)??);
     }
     let turn = turn(services, read).await?;
     let question = read.clone();
@@ -174,14 +163,9 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
         let ledger = core.ledger().filter(|ledger| ledger.applied >= applied)?;
         Some((question.look(core), ledger, turn))
     });
-    let seen = seen.await.ok_or_else(|| invalid("the agent is ending".to_string()))?;
-    let Some((rows, ledger, turn)) = seen else { return Err(ForwardError::NotPlacer(elsewhere(services))) };
-    Ok(show(read, rows, view_of(services, ledger, false), turn).await?)
-}
-
-/// The placer, if it is another node.
-pub(super) fn elsewhere(services: &Services) -> Option<NodeId> {
-    services.cell.placer().filter(|node| *node != services.cell.me())
+    let seen = seen.await.ok_or_else(|| invalid("the agent is ending"))?;
+    let Some((rows, ledger, turn)) = seen else { return Err(not_placer()) };
+    Ok(show(rows, view_of(services, ledger, false), turn).await?)
 }
 
 pub(super) fn view_of(services: &Services, ledger: Arc<Ledger>, stale: bool) -> Seen {
@@ -203,18 +187,11 @@ pub(super) async fn own(services: &Services) -> Result<NodeSnapshot, Refusal> {
     let applied = services.cell.state().applied;
     let voter = services.cell.ledger.voters().contains(&services.cell.me());
     let part = services.node.read(move |core| place::self_report(core, applied, voter)).await;
-    part.ok_or_else(|| invalid("the agent is ending".to_string()))
+    part.ok_or_else(|| invalid("the agent is ending"))
 }
 
 /// The snapshots of all nodes that answer before the timeout. This node's own snapshot is the first.
-pub(super) async fn parts(services: &Services) -> Result<Vec<NodeSnapshot>, Refusal> {
-    parts_within(services, SNAPSHOT_TIMEOUT).await
-}
-
-pub(super) async fn parts_within(
-    services: &Services,
-    within: Duration,
-) -> Result<Vec<NodeSnapshot>, Refusal> {
+pub(super) async fn parts(services: &Services, within: Duration) -> Result<Vec<NodeSnapshot>, Refusal> {
     let (mut asked, _) = services.cell.ask_members(&PeerRequest::Snapshot, within);
     let mut parts = vec![own(services).await?];
     while let Some((_, answer)) = asked.next().await {
@@ -231,7 +208,7 @@ pub(super) async fn parts_within(
 /// An answer that is merged from the snapshots of all nodes.
 async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
     let ledger = services.cell.state();
-    let parts = parts(services).await?;
+    let parts = parts(services, SNAPSHOT_TIMEOUT).await?;
     let ledger = newest(services, ledger, &parts, SNAPSHOT_TIMEOUT).await;
     let mut seen = view_of(services, ledger.clone(), true);
     seen.voters.extend(parts.iter().filter(|part| part.voter).map(|part| part.node.id));
@@ -240,8 +217,8 @@ async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
     if let Read::Survey(part, reader) = read {
         return survey::without_placer(services, (part, reader), core, seen).await;
     }
-    let rows = read.look(&core);
-    show(read, rows, seen, turn).await
+    let rows = read.clone().look(&core);
+    show(rows, seen, turn).await
 }
 
 /// The newest ledger among the nodes. It contains changes that were acknowledged by a placer that is dead

@@ -34,7 +34,7 @@ impl Backend for Agent {
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
         let request = match frame::encode(&request) {
             Ok(request) => Cursor::new(request),
-            Err(why) => return stream::iter([Reply::Error(invalid(why.to_string()))]).boxed(),
+            Err(why) => return stream::iter([Reply::Error(invalid(why))]).boxed(),
         };
         let (services, (replies, ours)) = (self.0.clone(), duplex(BUFFER_BYTES));
         let from = Client { principal: caller.user.clone(), key: caller.login.clone() };
@@ -86,10 +86,10 @@ pub(super) async fn refuse_with(mut stream: UnixStream, status: &str, error: Ref
 /// Makes a key with the rights of the client's login.
 pub(super) fn new_key(services: &Services, client: &Client, options: NewKey) -> Result<Value, Refusal> {
     let Some(site) = &services.https else {
-        let message = format!("the node {} does not serve HTTPS", services.cell.name(services.cell.me()));
+        let message = format!("the node {} does not serve HTTPS", services.name());
         let hint =
             "start its agent with --http 0.0.0.0:7412, ask another one with --node, or leave out --on-node";
-        return Err(Refusal::new("conflict", message, Some(hint)));
+        return Err(Refusal::conflict(message, hint));
     };
     check_lifetime(services, client, options.ttl_ms)?;
     let caller = Caller { user: client.principal.clone(), login: client.key.clone() };

@@ -9,25 +9,20 @@ use std::{
 };
 
 use host::clock;
-use oci::{
-    digest::Digest,
-    layout::{LoadedImage, Upload},
-    reference::Reference,
-};
+use oci::{digest::Digest, layout::Upload, reference::Reference};
 use placement::{
     ids::NodeId,
     image::{Architecture, Pinned, VARIANTS_LEVEL},
     job::Job,
-    ledger::{Refusal, RequestStamp, Role},
+    ledger::{Refusal, Role},
 };
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _},
+    io::AsyncReadExt as _,
     sync::{OwnedSemaphorePermit, mpsc},
     time::{sleep, timeout},
 };
 use wire::{
-    Reply,
     documents::{
         Coverage,
         image::{Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
@@ -35,10 +30,10 @@ use wire::{
     image::{ImageName, Login},
 };
 
-use super::{Out, Services, Stopped, invalid};
+use super::{Answered, Context, Incoming, Out, Services, Stopped, invalid};
 use crate::{
     api,
-    images::{LoginChange, RemovedImage, ReplicatedImage, own_manifest},
+    images::{LoginChange, RemovedImage, own_manifest},
 };
 
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
@@ -50,33 +45,27 @@ const UPLOAD_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `covey image load`: reads the archive on this node, then replicates the image to other nodes. Sends the
 /// progress of both steps.
-pub(super) async fn load(
-    services: &Services,
-    path: String,
-    name: Option<String>,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn load(services: &Services, path: String, name: Option<String>, out: &mut Out) -> Answered {
     let path = PathBuf::from(path);
     if !path.is_absolute() {
         return Err(
             invalid(format!("cannot load {}: the node needs an absolute path", path.display())).into()
         );
     }
-    let name = name.as_deref().map(Reference::from_str).transpose().map_err(|e| invalid(e.to_string()))?;
+    let name = name.as_deref().map(Reference::from_str).transpose().map_err(invalid)?;
     let what = format!("loading {}", path.display());
     load_file(services, (path, name), None, what, out).await
 }
 
 /// Receives an archive from the client, and loads it.
 pub(super) async fn upload(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     (name, bytes): (&str, u64),
-    read: &mut (impl AsyncRead + Unpin),
+    read: Incoming<'_>,
     out: &mut Out,
-) -> Result<(), Stopped> {
-    let images = &services.storage.images;
-    let reference = images.name_of_upload(name, namespace(services, stamp))?;
+) -> Answered {
+    let images = &cx.services.storage.images;
+    let reference = images.name_of_upload(name, namespace(cx))?;
     let failed = |why: io::Error| invalid(format!("cannot receive the image {name}: {why}"));
     let mut archive = Upload::new(images.store(), bytes).map_err(failed)?;
     out.item(json!({})).await?;
@@ -88,14 +77,9 @@ pub(super) async fn upload(
         archive = written.unwrap_or_else(|ended| Err(ended.into())).map_err(failed)?;
     }
     let what = format!("loading {name}");
-    let mut turn = std::pin::pin!(services.intake.loads.of(&stamp.principal).acquire_owned());
-    let turn = loop {
-        match timeout(MAX_PROGRESS_INTERVAL, &mut turn).await {
-            Ok(turn) => break turn.ok(),
-            Err(_) => out.send(&Reply::Progress { what: what.clone(), done: 0, total: 0 }).await?,
-        }
-    };
-    load_file(services, (archive.path().into(), Some(reference)), turn, what, out).await
+    let turn = cx.services.intake.loads.of(&cx.stamp.principal).acquire_owned();
+    let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turn).await?.ok();
+    load_file(cx.services, (archive.path().into(), Some(reference)), turn, what, out).await
 }
 
 /// `turn`: held by the work, which goes on if the client disconnects. `what`: for the progress.
@@ -105,7 +89,7 @@ async fn load_file(
     turn: Option<OwnedSemaphorePermit>,
     what: String,
     out: &mut Out,
-) -> Result<(), Stopped> {
+) -> Answered {
     let store = services.storage.images.store().clone();
     let (tell, mut told) = mpsc::channel(1);
     let work = tokio::task::spawn_blocking(move || {
@@ -117,38 +101,30 @@ async fn load_file(
         })
     });
     while let Some((done, total)) = told.recv().await {
-        out.send(&Reply::Progress { what: what.clone(), done, total }).await?;
+        out.progress(&what, done, total).await?;
     }
-    let loaded = match work.await {
-        Ok(Ok(loaded)) => loaded,
-        Ok(Err(error)) => return Err(invalid(error.to_string()).into()),
-        Err(_) => return Err(invalid("the loader ended without an answer".to_string()).into()),
-    };
+    let loaded = work.await.map_err(|_| invalid("the loader ended without an answer"))?;
     let mut items = Vec::new();
-    for image in loaded {
+    for image in loaded.map_err(invalid)? {
         services.journal.node("image_loaded", format!("loaded {} ({})", image.reference, image.digest));
-        let kept = spread(services, &image, out).await?;
-        items.push(kept_image(kept));
+        let name = services.storage.images.named_image(&image.reference).map_err(invalid)?;
+        let name =
+            name.ok_or_else(|| invalid(format!("{} was removed while it was loaded", image.reference)))?;
+        items.push(keep_copies(services, name, out).await?);
     }
     out.item(json!(api::list(clock::now().wall_ms, Coverage::default(), items))).await
 }
 
 /// The user for whom alone the names count that this client pulls. None: an admin's count for all.
-pub(super) fn namespace<'a>(services: &Services, stamp: &'a RequestStamp) -> Option<&'a str> {
-    (services.cell.state().role(&stamp.principal) != Some(Role::Admin)).then_some(stamp.principal.owner())
+fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
+    (cx.ledger().role(&cx.stamp.principal) != Some(Role::Admin)).then_some(cx.stamp.principal.owner())
 }
 
 /// `covey image pull`: fetches the image from the registry, or from other nodes the parts that they have.
 /// Then replicates it.
-pub(super) async fn pull(
-    services: &Services,
-    stamp: &RequestStamp,
-    reference: String,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> Answered {
     let (tell, mut told) = mpsc::channel(1);
-    let mut pulling =
-        std::pin::pin!(services.storage.images.pull_image(&reference, namespace(services, stamp), tell));
+    let mut pulling = std::pin::pin!(cx.services.storage.images.pull_image(&reference, namespace(cx), tell));
     let mut last = (format!("pulling {reference}"), 0, 0);
     let pulled = loop {
         tokio::select! {
@@ -157,14 +133,14 @@ pub(super) async fn pull(
             () = sleep(MAX_PROGRESS_INTERVAL) => {}
         }
         let (what, done, total) = last.clone();
-        out.send(&Reply::Progress { what, done, total }).await?;
+        out.progress(&what, done, total).await?;
     };
     let image = match pulled.name {
-        Some(name) => kept_image(keep_copies(services, name, out).await?),
+        Some(name) => keep_copies(cx.services, name, out).await?,
         None => Image {
             reference: reference.clone(),
             digest: pulled.digest.to_string(),
-            nodes: vec![services.storage.images.node_name(services.cell.me())],
+            nodes: vec![cx.services.storage.images.node_name(cx.cell.me())],
             ..Image::default()
         },
     };
@@ -174,30 +150,20 @@ pub(super) async fn pull(
 }
 
 /// Replicates the image to other nodes, and sends the progress.
-async fn spread(services: &Services, image: &LoadedImage, out: &mut Out) -> Result<ReplicatedImage, Stopped> {
-    let name = services.storage.images.named_image(&image.reference).map_err(|e| invalid(e.to_string()))?;
-    let name = name.ok_or_else(|| invalid(format!("{} was removed while it was loaded", image.reference)))?;
-    keep_copies(services, name, out).await
-}
-
-async fn keep_copies(
-    services: &Services,
-    name: ImageName,
-    out: &mut Out,
-) -> Result<ReplicatedImage, Stopped> {
+async fn keep_copies(services: &Services, name: ImageName, out: &mut Out) -> Result<Image, Stopped> {
     let reference = name.reference.clone();
     let (tell, mut told) = mpsc::channel(1);
     let mut spreading = std::pin::pin!(services.storage.images.replicate(name, tell));
     let mut steps = BTreeMap::<NodeId, (u64, u64)>::new();
     loop {
         tokio::select! {
-            kept = &mut spreading => return Ok(kept),
+            kept = &mut spreading => return Ok(Image { trouble: Some(kept.trouble), ..image(kept.name, kept.nodes) }),
             Some((node, done, total)) = told.recv() => {
                 steps.insert(node, (done, total));
                 let nodes: Vec<String> = steps.keys().map(|node| services.storage.images.node_name(*node)).collect();
                 let what = format!("copying {reference} to {}", nodes.join(" and "));
                 let (done, total) = steps.values().fold((0, 0), |sum, step| (sum.0 + step.0, sum.1 + step.1));
-                out.send(&Reply::Progress { what, done, total }).await?;
+                out.progress(&what, done, total).await?;
             }
         }
     }
@@ -205,35 +171,26 @@ async fn keep_copies(
 
 /// `covey image ls`: lists the images of all nodes.
 pub(super) async fn list(services: &Services) -> Result<Value, Refusal> {
-    let all = services.storage.images.list().await?;
-    let items: Vec<Image> = all
-        .names
-        .into_iter()
-        .map(|row| {
-            let nodes: BTreeSet<String> =
-                row.nodes.iter().map(|node| services.storage.images.node_name(*node)).collect();
-            image(row.name, nodes.into_iter().collect())
-        })
-        .collect();
+    let images = &services.storage.images;
+    let all = images.list().await?;
+    let items = all.names.into_iter().map(|row| {
+        let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
+        image(row.name, nodes.into_iter().collect())
+    });
     // No placer is involved, so the coverage lists only the nodes that did not answer.
-    Ok(json!(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items)))
+    Ok(json!(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect())))
 }
 
 /// What a job keeps of its images, by name. While a voter does not know variants, that is one manifest (PROTOCOL 200).
-pub(super) async fn pin(
-    services: &Services,
-    stamp: &RequestStamp,
-    job: &Job,
-) -> Result<BTreeMap<String, String>, Refusal> {
+pub(super) async fn pin(cx: &Context<'_>, job: &Job) -> Result<BTreeMap<String, String>, Refusal> {
     let mut images = BTreeMap::new();
     for name in job.images() {
         let named = |why: Refusal| Refusal {
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
-        let image =
-            services.storage.images.resolve_for(name, namespace(services, stamp)).await.map_err(named)?;
-        let ledger = services.cell.state();
+        let image = cx.services.storage.images.resolve_for(name, namespace(cx)).await.map_err(named)?;
+        let ledger = cx.ledger();
         let is_old = ledger.cell.is_some() && ledger.level < VARIANTS_LEVEL;
         let kept = Pinned(&image).manifest(Architecture::Amd64).filter(|_| is_old).unwrap_or(&image);
         images.insert(name.to_owned(), kept.to_owned());
@@ -242,11 +199,11 @@ pub(super) async fn pin(
 }
 
 /// The ports that an image exposes.
-pub(super) async fn ports(services: &Services, stamp: &RequestStamp, name: &str) -> Result<Value, Refusal> {
+pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<Value, Refusal> {
     // Resolving a file would make an image of it, which needs a right. Such an image exposes nothing.
-    Reference::from_str(name).map_err(|e| invalid(e.to_string()))?;
-    let images = &services.storage.images;
-    let pinned = images.resolve_for(name, namespace(services, stamp)).await?;
+    Reference::from_str(name).map_err(invalid)?;
+    let images = &cx.services.storage.images;
+    let pinned = images.resolve_for(name, namespace(cx)).await?;
     let digest = Pinned(&pinned).digest();
     // Any variant will do. This node's own is the one that it may have.
     let first =
@@ -290,10 +247,6 @@ pub(super) async fn logout(services: &Services, registry: &str) -> Result<Value,
 
 fn logged_in(LoginChange { registry, user, changed, nodes, unanswered }: LoginChange) -> Value {
     json!(RegistryLogin { registry, user, changed, nodes, missing: unanswered })
-}
-
-fn kept_image(kept: ReplicatedImage) -> Image {
-    Image { trouble: Some(kept.trouble), ..image(kept.name, kept.nodes) }
 }
 
 fn image(name: ImageName, nodes: Vec<String>) -> Image {

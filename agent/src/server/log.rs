@@ -17,7 +17,7 @@ use placement::{
 use tokio::{task::spawn_blocking, time::sleep};
 use wire::{LogPosition, LogStream, Reply};
 
-use super::{Out, Services, Stopped, invalid};
+use super::{Answered, Out, Services, Stopped, invalid};
 use crate::logs::{
     self,
     time_index::{self, StreamEnds},
@@ -36,6 +36,9 @@ pub(super) struct Wanted {
     pub(super) run: Option<RunId>,
 }
 
+/// Runs, with the directories of their logs.
+type Runs = Vec<(RunId, PathBuf)>;
+
 /// Maximum bytes of one stream in one reply.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
 /// The last line is searched in so many bytes at the end of a stream, and is cut to this length.
@@ -46,15 +49,14 @@ const MAX_LINE_BYTES: usize = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends the task's log on this node. With `follow`, also sends new output, from run to run, until the copy
-/// on this node has ended permanently. `place` is updated to the end of the sent output. Returns whether a
-/// log exists.
+/// on this node has ended permanently. `place` is updated to the end of the sent output.
 pub(super) async fn here(
     services: &Services,
     task: TaskKey,
     wanted: &Wanted,
     place: &mut Option<LogPosition>,
     out: &mut Out,
-) -> Result<bool, Stopped> {
+) -> Answered {
     let follow = wanted.follow || wanted.from.is_some();
     let mut reader = loop {
         // Checked before the runs are listed, so that every run that started before the end is found.
@@ -64,7 +66,7 @@ pub(super) async fn here(
             // The log was moved while its end was searched.
             Some(reader) if !reader.dir.exists() => {}
             Some(reader) => break reader,
-            None if over || wanted.previous => return Ok(false),
+            None if over || wanted.previous => return Ok(()),
             None => sleep(POLL_INTERVAL).await,
         }
     };
@@ -86,10 +88,10 @@ pub(super) async fn here(
             *place = Some(reader.place());
         }
         match newer {
-            Some((run, dir)) => reader.go_on(run, dir),
+            Some((run, dir)) => reader = Reader::at(run, dir, [0; 2]),
             // The log was moved between the list and the read: continue in its new directory.
             None if over && reader.find_again(&runs(services, task, wanted).await?) => {}
-            None if over => return Ok(true),
+            None if over => return Ok(()),
             None => sleep(POLL_INTERVAL).await,
         }
     }
@@ -110,15 +112,9 @@ pub(super) async fn names(
     task: TaskKey,
     earlier: Option<JobKey>,
 ) -> Result<TaskRuns, Refusal> {
-    let mut all = match earlier {
-        Some(job) => {
-            reading(services, move |bundles, kept| logs::runs_of_earlier_jobs(bundles, kept, task, &job))
-                .await?
-        }
-        None => Vec::new(),
-    };
+    let mut all = if earlier.is_some() { stored_runs(services, task, earlier).await? } else { Vec::new() };
     let report = services.node.read(move |core| core.report(task)).await.flatten();
-    all.extend(reading(services, move |bundles, kept| logs::runs_of_task(bundles, kept, task)).await?);
+    all.extend(stored_runs(services, task, None).await?);
     Ok(task_runs(all.into_iter().map(|(run, _)| run).collect(), report.as_ref()))
 }
 
@@ -133,10 +129,10 @@ fn task_runs(mut all: Vec<RunId>, report: Option<&Report>) -> TaskRuns {
 
 /// The task's runs that have logs on this node, the oldest first. If no run is named, without those that are newer than the
 /// copy that users see.
-async fn runs(services: &Services, task: TaskKey, wanted: &Wanted) -> Result<Vec<(RunId, PathBuf)>, Refusal> {
+async fn runs(services: &Services, task: TaskKey, wanted: &Wanted) -> Result<Runs, Refusal> {
     let seen = services.node.read(move |core| core.report(task)).await.flatten();
     let seen = seen.filter(|_| wanted.run.is_none()).map(|report| report.generation);
-    let mut runs = reading(services, move |bundles, kept| logs::runs_of_task(bundles, kept, task)).await?;
+    let mut runs = stored_runs(services, task, None).await?;
     runs.retain(|(run, _)| seen.is_none_or(|seen| run.generation <= seen));
     Ok(runs)
 }
@@ -144,16 +140,16 @@ async fn runs(services: &Services, task: TaskKey, wanted: &Wanted) -> Result<Vec
 /// The last line of the task's last run that has ended on this node. Empty if there is none.
 pub(super) async fn last_line(services: &Services, task: TaskKey) -> Result<String, Refusal> {
     let open = services.node.read(move |core| core.open_runs(task)).await.unwrap_or_default();
-    let runs = reading(services, move |bundles, kept| logs::runs_of_task(bundles, kept, task)).await?;
+    let runs = stored_runs(services, task, None).await?;
     let Some((_, dir)) = runs.into_iter().rfind(|(run, _)| !open.contains(run)) else {
         return Ok(String::new());
     };
-    let read = spawn_blocking(move || {
-        let line = last_line_in(&dir).map_err(|error| invalid(error.to_string()))?;
+    let read = reading(move || {
+        let line = last_line_in(&dir).map_err(invalid)?;
         // The log of a run is moved soon after its end.
-        if dir.exists() { Ok(line) } else { Err(invalid("the log was moved while it was read".to_string())) }
+        if dir.exists() { Ok(line) } else { Err(invalid("the log was moved while it was read")) }
     });
-    read.await.map_err(|_| invalid("the reading of logs was interrupted".to_string()))?
+    read.await
 }
 
 /// The last line that is not blank, preferably of the stream that was written last.
@@ -171,15 +167,20 @@ fn last_line_in(dir: &Path) -> Result<String, segments::Error> {
     Ok(truncate(line.unwrap_or_default(), MAX_LINE_BYTES))
 }
 
-async fn reading(
-    services: &Services,
-    read: impl FnOnce(&Path, &Path) -> Result<Vec<(RunId, PathBuf)>, logs::LogsError> + Send + 'static,
-) -> Result<Vec<(RunId, PathBuf)>, Refusal> {
+/// The runs of the task that have logs; with `earlier`, those of earlier jobs of that name.
+async fn stored_runs(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> Result<Runs, Refusal> {
     let (bundles, kept) = (services.containers.bundles.clone(), services.storage.logs.clone());
-    spawn_blocking(move || read(&bundles, &kept))
-        .await
-        .map_err(|_| invalid("the reading of logs was interrupted".to_string()))?
-        .map_err(|e| invalid(e.to_string()))
+    let list = move || match earlier {
+        Some(job) => logs::runs_of_earlier_jobs(&bundles, &kept, task, &job),
+        None => logs::runs_of_task(&bundles, &kept, task),
+    };
+    reading(move || list().map_err(invalid)).await
+}
+
+async fn reading<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+) -> Result<T, Refusal> {
+    spawn_blocking(read).await.map_err(|_| invalid("the reading of logs was interrupted"))?
 }
 
 /// Whether the copy on this node has ended permanently, so that no more output is written.
@@ -205,16 +206,13 @@ impl Reader {
     fn begin(runs: &[(RunId, PathBuf)], wanted: &Wanted) -> Option<Reader> {
         if let Some(place) = &wanted.from {
             let known = runs.iter().find(|(run, _)| run.to_string() == place.run);
-            let from = [place.stdout, place.stderr];
-            return match known {
-                Some((run, dir)) => Some(Reader::at(*run, dir.clone(), from)),
-                // The run's log was deleted, or is on another node: continue with the next later run.
-                None => {
-                    let read: Option<RunId> = place.run.parse().ok();
-                    let mut later = runs.iter().filter(|(run, _)| read.is_none_or(|read| *run > read));
-                    later.next().map(|(run, dir)| Reader::at(*run, dir.clone(), [0; 2]))
-                }
-            };
+            if let Some((run, dir)) = known {
+                return Some(Reader::at(*run, dir.clone(), [place.stdout, place.stderr]));
+            }
+            // The run's log was deleted, or is on another node: continue with the next later run.
+            let read: Option<RunId> = place.run.parse().ok();
+            let (run, dir) = runs.iter().find(|(run, _)| read.is_none_or(|read| *run > read))?;
+            return Some(Reader::at(*run, dir.clone(), [0; 2]));
         }
         let back = usize::from(wanted.previous);
         let (run, dir) = match wanted.run {
@@ -267,10 +265,6 @@ impl Reader {
         streams.filter(|(_, offset)| *offset > 0).map(empty).collect()
     }
 
-    fn go_on(&mut self, run: RunId, dir: PathBuf) {
-        *self = Reader::at(run, dir, [0; 2]);
-    }
-
     /// How many bytes of each stream come next: those up to the next mark or to the end, at most a chunk.
     fn next_lengths(&self) -> [usize; 2] {
         let Some(mark) = self.marks.front().or(self.until.as_ref()) else { return [MAX_CHUNK_BYTES; 2] };
@@ -282,15 +276,12 @@ impl Reader {
     async fn send_some(&mut self, out: &mut Out) -> Result<bool, Stopped> {
         let (dir, from, lengths) =
             (self.dir.clone(), self.from.map(segments::Position::Offset), self.next_lengths());
-        let read = spawn_blocking(move || {
-            let chunks = segments::read_both(&dir, from, lengths)?;
+        let read = reading(move || {
+            let chunks = segments::read_both(&dir, from, lengths).map_err(invalid)?;
             let is_new = chunks.iter().any(|chunk| !chunk.bytes.is_empty());
-            Ok::<_, segments::Error>((chunks, is_new.then(|| time_index::last_write_ms(&dir)).flatten()))
+            Ok((chunks, is_new.then(|| time_index::last_write_ms(&dir)).flatten()))
         });
-        let (chunks, written_ms) = match read.await {
-            Ok(chunks) => chunks.map_err(|e| invalid(e.to_string()))?,
-            Err(_) => return Err(invalid("the reading of logs was interrupted".to_string()).into()),
-        };
+        let (chunks, written_ms) = read.await?;
         // At a mark a line may be unfinished: the rest of it comes with what follows.
         let at_mark = !self.marks.is_empty() && lengths.iter().all(|length| *length < MAX_CHUNK_BYTES);
         if at_mark {
@@ -321,16 +312,8 @@ impl Reader {
                 let bytes = if text.as_bytes() == piece { Vec::new() } else { piece.to_vec() };
                 // The last write can be earlier than the entry that saw it.
                 let time_ms = time_ms.into_iter().chain(written_ms).min();
-                out.send(&Reply::Log {
-                    run: self.run.to_string(),
-                    stream,
-                    offset,
-                    text,
-                    bytes,
-                    lost,
-                    time_ms,
-                })
-                .await?;
+                let run = self.run.to_string();
+                out.send(&Reply::Log { run, stream, offset, text, bytes, lost, time_ms }).await?;
                 (offset, lost, rest) = (offset + length as u64, 0, later);
             }
         }

@@ -11,56 +11,39 @@ use placement::{
     job::name::is_node_label,
     ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{
     EventRecord,
     documents::node::{Drained, Labelled, Removed},
 };
 
-use super::{
-    Services,
-    change::{commit, propose},
-    forward::ForwardError,
-    invalid,
-    leave::hand_over,
-    remark::remark,
-};
+use super::{Context, Decided, Services, forward::ForwardError, invalid, leave::hand_over};
 use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
-pub(super) async fn label(
-    services: &Services,
-    stamp: &RequestStamp,
-    node: &str,
-    labels: BTreeMap<String, Option<String>>,
-) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.state(), node)?;
+pub(super) async fn label(cx: &Context<'_>, node: &str, labels: BTreeMap<String, Option<String>>) -> Decided {
+    let id = find(&cx.ledger(), node)?;
     check_labels(&labels)?;
     if labels.get(placement::image::ARCH).is_some_and(Option::is_some) {
         let message = "the label `arch` cannot be set: it decides which images the node can run";
-        return Err(invalid(message.to_owned()).into());
+        return Err(invalid(message).into());
     }
     if labels.contains_key(placement::node::ROLE) {
         let message = "the label `node.role` cannot be set: `covey node demote` and `promote` change it";
-        return Err(invalid(message.to_owned()).into());
+        return Err(invalid(message).into());
     }
-    let (by, remark) = (&stamp.principal.0, remark(services, stamp));
-    let shown: Vec<String> = labels
-        .iter()
-        .map(|(key, value)| match value {
-            Some(value) => format!("{key}={value}"),
-            None => format!("{key}-"),
-        })
-        .collect();
-    let (_, changed) = propose(services, stamp, Command::Label { node: id, labels }).await?;
-    let ledger = services.cell.state();
+    let (by, remark) = (cx.by(), cx.remark());
+    let show = |(key, value): (_, &Option<_>)| match value {
+        Some(value) => format!("{key}={value}"),
+        None => format!("{key}-"),
+    };
+    let shown: Vec<String> = labels.iter().map(show).collect();
+    let (_, changed) = cx.propose(Command::Label { node: id, labels }).await?;
+    let ledger = cx.ledger();
     let member = ledger.roster.get(&id);
     let name = member.map_or(node, |member| &member.name).to_owned();
     if changed {
-        services.journal.by(
-            &stamp.principal,
-            of_node("labelled", &name, format!("{by} labelled {name}: {}{remark}", shown.join(" "))),
-        );
+        cx.record(of_node("labelled", &name, format!("{by} labelled {name}: {}{remark}", shown.join(" "))));
     }
     let labels = member.map(|member| member.labels.clone());
     Ok(json!(Labelled { id, name, labels, changed }))
@@ -75,39 +58,38 @@ pub(super) fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Result<
 
 /// `covey drain NODE` and `covey undrain NODE`.
 pub(super) async fn drain(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     node: &str,
     (on, leaves): (bool, bool),
     deadline_ms: Option<u64>,
-) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.state(), node)?;
+) -> Decided {
+    let id = find(&cx.ledger(), node)?;
     let command = match deadline_ms {
         Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
         _ => Command::Drain { node: id, on, leaves },
     };
-    let remark = remark(services, stamp);
+    let remark = cx.remark();
     // Read first: some tasks have moved when the answer comes.
-    let tasks = if on { tasks_on(services, id).await } else { Vec::new() };
-    let (_, changed) = propose(services, stamp, command).await?;
-    let name = services.cell.name(id);
+    let tasks = if on { tasks_on(cx.services, id).await } else { Vec::new() };
+    let (_, changed) = cx.propose(command).await?;
+    let name = cx.cell.name(id);
     if changed {
-        let by = &stamp.principal.0;
+        let by = cx.by();
         let (kind, text) = match on {
             true => ("drain", format!("{by} drains {name}: its tasks move to other nodes")),
             false => ("undrain", format!("{by} lets {name} take tasks again")),
         };
-        services.journal.by(&stamp.principal, of_node(kind, &name, text + &remark));
+        cx.record(of_node(kind, &name, text + &remark));
         for (job, index) in tasks {
             let event = of_job("node_drained", &job, format!("{by} drains its node {name}"));
-            services.journal.by(&stamp.principal, EventRecord { index: Some(index), ..event });
+            cx.record(EventRecord { index: Some(index), ..event });
         }
     }
-    let (voters, here) = (services.cell.ledger.voters(), services.cell.full_nodes_alive());
+    let (voters, here) = (cx.cell.ledger.voters(), cx.cell.full_nodes_alive());
     let next_loss = voter_loss::consequence_without(id, &voters, &here).filter(|_| on && !leaves);
     let next_loss = next_loss.map(|means| format!("while {name} is off, {means}"));
-    super::gather::catch_up(services).await;
-    let drain = services.placer.read(move |core| core.drain_status(id)).await.flatten();
+    super::gather::catch_up(cx.services).await;
+    let drain = cx.services.placer.read(move |core| core.drain_status(id)).await.flatten();
     let drain = drain.as_ref().map(crate::api::drain);
     Ok(json!(Drained { id, name, draining: on, changed, next_loss, drain }))
 }
@@ -124,25 +106,20 @@ async fn tasks_on(services: &Services, node: NodeId) -> Vec<(JobKey, u32)> {
 
 /// `covey node rm NAME`. Only the placer decides this: when it reports a node as gone, that node's tasks are
 /// placed elsewhere, so no valid task runs there.
-pub(super) async fn remove(
-    services: &Services,
-    stamp: &RequestStamp,
-    node: &str,
-    (leaves, force): (bool, bool),
-) -> Result<Value, ForwardError> {
-    let id = match find(&services.cell.state(), node) {
+pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bool) -> Decided {
+    let id = match find(&cx.ledger(), node) {
         Ok(id) => id,
         // A retry of a request that was already executed.
-        Err(_) if was_done(&services.cell.state(), stamp) => {
+        Err(_) if was_done(&cx.ledger(), &cx.stamp) => {
             return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true, had_key: false }));
         }
         Err(refusal) => return Err(refusal.into()),
     };
-    let rows = services.placer.read(|core| core.nodes()).await.unwrap_or_default();
-    let draining = services.cell.state().roster.get(&id).is_some_and(|member| member.draining);
+    let rows = cx.services.placer.read(|core| core.nodes()).await.unwrap_or_default();
+    let draining = cx.ledger().roster.get(&id).is_some_and(|member| member.draining);
     // `None`: this node is not the placer; `propose` returns that error.
     let row = rows.iter().find(|row| row.id == id);
-    if row.is_none() && services.cell.ledger.role().borrow().is_leader() {
+    if row.is_none() && cx.cell.ledger.role().borrow().is_leader() {
         return Err(ForwardError::Broken(
             "it has just begun to place, and does not know yet who is here".into(),
         ));
@@ -150,20 +127,21 @@ pub(super) async fn remove(
     if let Some(row) = row.filter(|_| !force) {
         check_remove(&row.name, row.status, leaves, draining)?;
     }
-    let had_key = force && has_key(services, id);
+    let had_key = force && has_key(cx.services, id);
     if force {
-        take_vote(services, stamp, id).await?;
+        take_vote(cx, id).await?;
     }
-    let name = services.cell.state().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
-    let by = stamp.principal.0.clone();
+    let name = cx.ledger().roster.get(&id).map_or_else(|| node.into(), |m| m.name.clone());
+    let by = cx.by();
     // The placer is a voter, so it has the certificate authority's key.
-    let ledger = services.cell.state();
+    let ledger = cx.ledger();
     let signer = ledger.running_rotation().filter(|it| it.behind.contains(&id)).map(|it| it.old.clone());
-    let signer = services.identity.authority_of(&signer.unwrap_or_else(|| services.identity.identity().cell));
+    let signer =
+        cx.services.identity.authority_of(&signer.unwrap_or_else(|| cx.services.identity.identity().cell));
     drop(ledger);
     let proof = signer.and_then(|authority| authority.prove_removal(id).ok());
     let event = of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell"));
-    let changed = commit(services, stamp, Command::Remove { node: id, proof }, event).await?;
+    let changed = cx.commit(Command::Remove { node: id, proof }, event).await?;
     Ok(json!(Removed { id: Some(id), name, changed, had_key }))
 }
 
@@ -176,29 +154,28 @@ fn has_key(services: &Services, node: NodeId) -> bool {
 }
 
 /// Before a node is removed by force: if it is the placer, or the other voters are no majority, it hands over as if it left.
-async fn take_vote(services: &Services, stamp: &RequestStamp, node: NodeId) -> Result<(), ForwardError> {
-    let cell = &services.cell;
+async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
+    let cell = cx.cell;
     let (voters, alive) = (cell.ledger.voters(), cell.peers.alive());
     let stays = |voter: &&NodeId| **voter != node && cell.state().roster.contains_key(voter);
     if node != cell.me() && voters.intersection(&alive).filter(stays).count() * 2 > voters.len() {
         return Ok(());
     }
     check_leave(&cell.state(), node, &alive)?;
-    give_up_vote(services, stamp, node, Command::Drain { node, on: true, leaves: true }).await
+    give_up_vote(cx, node, Command::Drain { node, on: true, leaves: true }).await
 }
 
 /// Commits the command by which `node` gives up its vote, as a request of its own, and waits until it has handed over.
 pub(super) async fn give_up_vote(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     node: NodeId,
     command: Command,
 ) -> Result<(), ForwardError> {
-    let stamp = RequestStamp { id: RequestId(format!("{:.59}-vote", stamp.id.0)), ..stamp.clone() };
-    propose(services, &stamp, command).await?;
-    let mut role = services.cell.ledger.role();
+    let stamp = RequestStamp { id: RequestId(format!("{:.59}-vote", cx.stamp.id.0)), ..cx.stamp.clone() };
+    Context { stamp, ..cx.clone() }.propose(command).await?;
+    let mut role = cx.cell.ledger.role();
     tokio::select! {
-        done = hand_over(services, node) => Ok(done?),
+        done = hand_over(cx.services, node) => Ok(done?),
         // The request is repeated at the next placer.
         () = async { drop(role.wait_for(|role| !role.is_leader()).await) } => Err(ForwardError::NotPlacer(None)),
     }
@@ -216,10 +193,8 @@ fn was_done(ledger: &Ledger, stamp: &RequestStamp) -> bool {
 /// `not_found`, with a suggestion if a name is similar.
 pub(super) fn find(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
     let named = ledger.roster.iter().find(|(_, member)| member.name.eq_ignore_ascii_case(text));
-    if let Some((id, _)) = named {
-        return Ok(*id);
-    }
-    if let Some(id) = text.parse().ok().filter(|id| ledger.roster.contains_key(id)) {
+    let by_id = || text.parse().ok().filter(|id| ledger.roster.contains_key(id));
+    if let Some(id) = named.map(|(id, _)| *id).or_else(by_id) {
         return Ok(id);
     }
     let names: Vec<&str> = ledger.roster.values().map(|member| member.name.as_str()).collect();
@@ -227,7 +202,7 @@ pub(super) fn find(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
         Some(name) => format!("did you mean {name}? `covey nodes` lists all nodes"),
         None => "`covey nodes` lists all nodes".to_owned(),
     };
-    Err(Refusal::new("not_found", format_args!("there is no node `{text}` in this cell"), Some(&hint)))
+    Err(Refusal::not_found(format_args!("there is no node `{text}` in this cell"), &hint))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use host::clock;
 use placement::{
     ids::{JobKey, Principal, RequestId},
     job::{Job, document::has_metrics, selector::Selector},
-    ledger::{Command, Ledger, Monitoring, ROOT, Refusal, RequestStamp},
+    ledger::{Command, Ledger, Monitoring, ROOT, Refusal},
     node::HTTPS,
 };
 use serde_json::{Value, json};
@@ -18,14 +18,13 @@ use wire::{
     Call, PROTOCOL, ReadCall, Request,
     documents::{OpenEnum, cell},
     monitoring::{MonitoringRequest, MonitoringResponse, TaskMetrics},
-    peer_request::{ForwardTarget, ForwardedRequest, PeerRequest, PeerResponse},
+    peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };
 
 use super::{
-    Services,
-    change::propose,
-    forward::ForwardError,
+    Context, Decided, Services,
+    cell::token_expiry,
     gather, invalid,
     locate::{Located, locate},
     read::{Read, no_such_task},
@@ -35,52 +34,45 @@ use crate::journal::of_cell;
 
 /// `covey metrics`.
 pub(super) async fn of_task(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    (job, index): (JobKey, u32),
+    cx: &Context<'_>,
+    job: JobKey,
+    index: u32,
     select: Option<String>,
 ) -> Result<Value, Refusal> {
     if let Some(text) = &select {
         Selector::parse(text).map_err(|why| invalid(format!("the selector {why}")))?;
     }
     // The page asks for each task that it shows.
-    if services.cell.state().jobs.get(&job).is_some_and(|record| !has_metrics(&record.document)) {
+    if cx.ledger().jobs.get(&job).is_some_and(|record| !has_metrics(&record.document)) {
         return Ok(json!(TaskMetrics::default()));
     }
-    let Located { task, row, node } = locate(services, forwarded, &job, index).await?;
-    row.ok_or_else(|| no_such_task(&services.cell.state(), &job, index))?;
-    let Some(node) = node.filter(|node| *node != services.cell.me()) else {
-        return Ok(json!(services.scraper.of_task(task, select).await));
+    let Located { task, row, node } = locate(cx, &job, index).await?;
+    row.ok_or_else(|| no_such_task(&cx.ledger(), &job, index))?;
+    let Some(node) = node.filter(|node| *node != cx.cell.me()) else {
+        return Ok(json!(cx.services.scraper.of_task(task, select).await));
     };
     let request = PeerRequest::Monitoring(MonitoringRequest::Metrics { task, select });
-    let why = match services.cell.peers.ask(node, &request).await {
+    let why = match cx.cell.peers.ask(node, &request).await {
         Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(json!(metrics)),
         Ok(_) => "it answered something else".into(),
         Err(error) => error.of_it(),
     };
-    let message = format!("the task is on {}, and {why}", services.cell.name(node));
+    let message = format!("the task is on {}, and {why}", cx.cell.name(node));
     Err(Refusal::new("unreachable", message, Some("`covey nodes` shows its state and its version")))
 }
 
 /// `covey token --metrics`.
-pub(super) async fn token(
-    services: &Services,
-    stamp: &RequestStamp,
-    hash: &str,
-    ttl_ms: u64,
-) -> Result<Value, ForwardError> {
+pub(super) async fn token(cx: &Context<'_>, hash: &str, ttl_ms: u64) -> Decided {
     let command = Command::Monitoring(Monitoring::Token { hash: hash.into(), ttl_ms });
-    let (_, changed) = propose(services, stamp, command).await?;
-    let ledger = services.cell.state();
-    let expires_ms = ledger.tokens.get(hash).map(|token| token.expires_ms);
-    let expires = clock::rfc3339(expires_ms.unwrap_or(clock::now().wall_ms.saturating_add(ttl_ms)));
+    let (_, changed) = cx.propose(command).await?;
+    let expires = token_expiry(&cx.ledger(), hash, ttl_ms);
     if changed {
-        let text = format!("{} made a token for metrics, until {expires}", stamp.principal.0);
-        services.journal.by(&stamp.principal, of_cell("token_made", text));
+        let text = format!("{} made a token for metrics, until {expires}", cx.by());
+        cx.record(of_cell("token_made", text));
     }
     Ok(json!(cell::Token {
-        cell: Some(services.identity.identity().cell),
-        cell_name: ledger.cell.as_ref().map(|cell| cell.name.clone()),
+        cell: Some(cx.services.identity.identity().cell),
+        cell_name: cx.ledger().cell.as_ref().map(|cell| cell.name.clone()),
         role: OpenEnum::Unknown(cell::METRICS_ROLE.into()),
         expires,
         ..cell::Token::default()
@@ -119,7 +111,7 @@ pub(super) async fn page(
 
 async fn own(services: &Services) -> Result<String, Refusal> {
     let (cell, own) = (&services.cell, gather::own(services).await?);
-    let survey = survey::fresh(services, || gather::view_of(services, cell.state(), false)).await;
+    let survey = survey::fresh(services).await;
     let (ledger, voters) = (cell.state(), cell.ledger.voters());
     let alive_voters = voters.iter().filter(|voter| cell.peers.is_alive(**voter)).count();
     let knows_placer = cell.placer().is_some_and(|placer| placer != cell.me() && cell.peers.is_alive(placer));
@@ -144,9 +136,8 @@ async fn own(services: &Services) -> Result<String, Refusal> {
 async fn nodes(services: &Services) -> Result<String, Refusal> {
     let (principal, id) = (Some(Principal(ROOT.into())), RequestId("metrics".into()));
     let request = Request { protocol: PROTOCOL.into(), principal, id, call: Call::Read(ReadCall::Nodes) };
-    let forwarded =
-        ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
-    let list = gather::gather(services, &forwarded, &Read::Nodes).await?;
+    let stamp = super::admit(&request, services.cell.me())?;
+    let list = gather::gather(&Context::new(services, request, stamp), &Read::Nodes).await?;
     let target = |node: &Value| {
         let labels = json!({"__scheme__": "https", "instance": node["name"]});
         Some(json!({"targets": [node["labels"][HTTPS].as_str()?], "labels": labels}))

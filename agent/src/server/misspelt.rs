@@ -6,7 +6,7 @@ use placement::{
     ledger::{Ledger, Refusal},
     text::nearest,
 };
-use wire::{AttachCall, Call, ChangeCall, EventsCall, JobName, ReadCall, WhatIfCall};
+use wire::{Call, ChangeCall, EventsCall, JobName, ReadCall, WhatIfCall};
 
 /// The job that a call names.
 pub(super) fn job_of(call: &Call) -> Option<&JobName> {
@@ -27,17 +27,12 @@ pub(super) fn job_of(call: &Call) -> Option<&JobName> {
             | ChangeCall::Delete { job }
             | ChangeCall::Trigger { job },
         )
-        | Call::Attach(
-            AttachCall::Exec { job, .. }
-            | AttachCall::Forward { job, .. }
-            | AttachCall::CopyIn { job, .. }
-            | AttachCall::CopyOut { job, .. },
-        )
         | Call::Watch { job }
         | Call::Logs { job, .. }
         | Call::Metrics { job, .. }
         | Call::StopHere { job, .. }
         | Call::VolumeRm { job, .. } => Some(job),
+        Call::Attach(call) => Some(call.task().0),
         Call::Read(ReadCall::Tasks { job })
         | Call::Advise { job, .. }
         | Call::Endpoints { job, .. }

@@ -14,11 +14,11 @@ use history::{
 use host::clock;
 use placement::{
     ids::{NodeId, Principal},
-    ledger::{Refusal, RequestStamp},
+    ledger::Refusal,
 };
 use serde_json::{Value, json};
 use tokio::{
-    sync::{OnceCell, OwnedSemaphorePermit, Semaphore},
+    sync::{OnceCell, OwnedSemaphorePermit},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -30,7 +30,7 @@ use wire::{
     series::{PastUsage, PastUsageItem, Series, SeriesCall, Span, UsageSinceCall},
 };
 
-use super::{Services, change::key, invalid, member::find, request_limits::PerPrincipal};
+use super::{Context, Services, invalid, member::find, request_limits::FairTurns};
 use crate::{
     peers::Peers,
     recording::{CANDIDATES, successors},
@@ -64,22 +64,16 @@ pub(super) struct Found {
 type Kept = BTreeMap<String, Arc<OnceCell<Arc<Found>>>>;
 
 /// The queries of this node's clients.
+#[derive(Default)]
 pub(crate) struct Queries {
-    running: Semaphore,
-    each: PerPrincipal<MAX_RUNNING_PER_USER>,
+    turns: FairTurns<MAX_RUNNING, MAX_RUNNING_PER_USER>,
     kept: Arc<Mutex<Kept>>,
-}
-
-impl Default for Queries {
-    fn default() -> Queries {
-        Queries { running: Semaphore::new(MAX_RUNNING), each: PerPrincipal::default(), kept: Arc::default() }
-    }
 }
 
 impl Queries {
     /// Waits until a user may begin a query. Not for the work of `shared`: other users would wait with him.
     pub(super) async fn turn(&self, user: &Principal) -> Option<OwnedSemaphorePermit> {
-        self.each.of(user).acquire_owned().await.ok()
+        self.turns.take_own(user).await
     }
 
     /// The result of `work`, which all who ask with the same key share for some time.
@@ -105,24 +99,25 @@ impl Queries {
     }
 }
 
-/// Completes the names in a call: the job's with its owner, and the node's as the roster spells it.
-pub(super) fn complete(
-    services: &Services,
-    stamp: &RequestStamp,
-    (job, index): (&mut Option<JobName>, Option<u32>),
-    node: &mut Option<String>,
+/// Completes the name of the job in a call with its owner.
+pub(super) fn complete_job(
+    cx: &Context<'_>,
+    job: &mut Option<JobName>,
+    index: Option<u32>,
 ) -> Result<(), Refusal> {
-    match job {
-        Some(job) => job.owner = Some(key(stamp, job).owner),
-        None if index.is_some() => {
-            return Err(invalid("`index` names a task of a job, so it needs `job`".into()));
-        }
-        None => {}
-    }
-    if let Some(Ok(id)) = node.as_ref().map(|node| find(&services.cell.state(), node)) {
-        *node = Some(services.cell.name(id));
+    if let Some(job) = job {
+        job.owner = Some(cx.key(job).owner);
+    } else if index.is_some() {
+        return Err(invalid("`index` names a task of a job, so it needs `job`"));
     }
     Ok(())
+}
+
+/// Spells the name of a node as the roster does.
+pub(super) fn complete_node(cx: &Context<'_>, node: &mut Option<String>) {
+    if let Some(Ok(id)) = node.as_ref().map(|node| find(&cx.ledger(), node)) {
+        *node = Some(cx.cell.name(id));
+    }
 }
 
 /// Asks the cell. `node`: the name of the only node that the query is about.
@@ -133,18 +128,10 @@ pub(super) async fn gather(
     services: &Services,
     query: &Query,
     node: Option<&str>,
-) -> Result<Arc<Found>, Refusal> {
-    let (as_of_ms, cell) = (clock::now().wall_ms, &services.cell);
-    gather_at(services, query, node.map(|node| find(&cell.state(), node)), as_of_ms).await
-}
-
-async fn gather_at(
-    services: &Services,
-    query: &Query,
-    only: Option<Result<NodeId, Refusal>>,
     as_of_ms: u64,
 ) -> Result<Arc<Found>, Refusal> {
-    let (_turn, cell) = (services.queries.running.acquire().await, &services.cell);
+    let only = node.map(|node| find(&services.cell.state(), node));
+    let (_turn, cell) = (services.queries.turns.all.acquire().await, &services.cell);
     let members: Vec<NodeId> = cell.state().roster.keys().copied().collect();
     let (wanted, mut asked) = match only {
         Some(Ok(node)) if cell.peers.is_alive(node) => {
@@ -210,16 +197,11 @@ pub(super) async fn answer_query(
     // A worker passes nothing on.
     let workers: Vec<NodeId> = others.extract_if(.., |node| ledger.is_worker(*node)).collect();
     let (peers, passed_on) = (services.cell.peers.clone(), query.clone());
+    let pass_on = move |node, others| ask(peers.clone(), node, passed_on.clone(), others, None);
     let (of_workers, own, mut all) = tokio::join!(
         ask_each(&services.cell.peers, workers, query),
         timeout(READ_TIMEOUT, services.journal.history().read(query.clone(), copy)),
-        fan_out(&others, query, move |node, others| ask(
-            peers.clone(),
-            node,
-            passed_on.clone(),
-            others,
-            None
-        )),
+        fan_out(&others, query, pass_on),
     );
     merge(&mut all, own.unwrap_or_default(), query);
     merge(&mut all, of_workers, query);
@@ -269,21 +251,19 @@ fn period(span: Span, now_ms: u64) -> (u64, u64) {
 }
 
 /// A `Series`.
-pub(super) async fn series(
-    services: &Services,
-    stamp: &RequestStamp,
-    mut call: SeriesCall,
-) -> Result<Value, Refusal> {
-    complete(services, stamp, (&mut call.job, call.index), &mut call.node)?;
-    let _turn = services.queries.turn(&stamp.principal).await;
-    let (ledger, now_ms, span) = (services.cell.state(), clock::now().wall_ms, call.span);
-    let only = call.node.as_ref().map(|node| find(&ledger, node));
+pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Value, Refusal> {
+    complete_job(cx, &mut call.job, call.index)?;
+    complete_node(cx, &mut call.node);
+    let _turn = cx.services.queries.turn(&cx.stamp.principal).await;
+    let (ledger, now_ms, span) = (cx.ledger(), clock::now().wall_ms, call.span);
+    let only = call.node.clone();
     let nodes = if only.is_some() { 1 } else { ledger.roster.len() as u32 };
     let reuse =
         Duration::from_secs(if span == Span::Hour { SLOT_S / 2 } else { 60 }).max(REUSE_PER_NODE * nodes);
     let (key, (start_s, end_s)) = (format!("{call:?}"), period(span, now_ms));
     let query = Query::Series { call, start_s, end_s };
-    let found = services.queries.shared(key, reuse, gather_at(services, &query, only, now_ms)).await?;
+    let found =
+        cx.services.queries.shared(key, reuse, gather(cx.services, &query, only.as_deref(), now_ms)).await?;
     let (step_s, steps) = span.steps();
     let [cpu_milli, memory_bytes] = lines(&found.answer, steps);
     Ok(json!(Series {
@@ -298,13 +278,9 @@ pub(super) async fn series(
 }
 
 /// A `PastUsage`.
-pub(super) async fn usage_since(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: UsageSinceCall,
-) -> Result<Value, Refusal> {
-    let _turn = services.queries.turn(&stamp.principal).await;
-    let found = gather(services, &Query::Totals(call), None).await?;
+pub(super) async fn usage_since(cx: &Context<'_>, call: UsageSinceCall) -> Result<Value, Refusal> {
+    let _turn = cx.services.queries.turn(&cx.stamp.principal).await;
+    let found = gather(cx.services, &Query::Totals(call), None, clock::now().wall_ms).await?;
     let totals = &found.answer.totals;
     let items =
         totals.iter().take(MAX_TOTALS).map(|(name, sum)| PastUsageItem { name: name.clone(), ..*sum });

@@ -6,19 +6,14 @@ use host::clock;
 use placement::{
     ids::Principal,
     job::Band,
-    ledger::{Command, Ledger, NewBounds, NewQuota, Refusal, RequestStamp, Role, grants},
+    ledger::{Command, Ledger, NewBounds, NewQuota, Refusal, Role, grants},
     resources::Resources,
     view::{NodeStatus, View},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 
-use super::{
-    Services,
-    change::{commit, propose},
-    forward::ForwardError,
-    invalid,
-};
+use super::{Context, Decided, Services, forward::ForwardError, invalid};
 use crate::journal::of_cell;
 
 /// The capacity of all nodes that are not gone.
@@ -31,9 +26,8 @@ pub(super) fn capacity(view: &View) -> Resources {
 
 /// All quotas, with what is used of them.
 pub(super) fn list(ledger: &Ledger) -> Vec<Quota> {
-    let used = |owner: &String| -> BTreeMap<Band, Resources> { ledger.demand(owner) };
     let of_owner = |(owner, bands): (&String, &BTreeMap<Band, placement::ledger::Quota>)| {
-        let used = used(owner);
+        let used = ledger.demand(owner);
         let quota = |(band, quota): (&Band, &placement::ledger::Quota)| Quota {
             owner: owner.clone(),
             band: (*band).into(),
@@ -58,15 +52,10 @@ fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
     Bounds { owner: owner.into(), limits: ledger.bounds_of(owner), used: ledger.share_of(owner) }
 }
 
-pub(super) async fn set_bounds(
-    services: &Services,
-    stamp: &RequestStamp,
-    owner: &str,
-    new: NewBounds,
-) -> Result<Value, ForwardError> {
-    check_owner(&services.cell.state(), owner)?;
-    propose(services, stamp, Command::SetBounds { owner: owner.into(), bounds: new }).await?;
-    Ok(json!(bounds(&services.cell.state(), owner)))
+pub(super) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) -> Decided {
+    check_owner(&cx.ledger(), owner)?;
+    cx.propose(Command::SetBounds { owner: owner.into(), bounds: new }).await?;
+    Ok(json!(bounds(&cx.ledger(), owner)))
 }
 
 /// Whether the name is no user's, and has jobs or users who may submit some.
@@ -91,7 +80,7 @@ fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     let hint = format!(
         "a user begins with `covey token --role user --name {owner}`, a team with `covey grant USER {team}`"
     );
-    Err(Refusal::new("not_found", format_args!("this cell knows no user or team `{owner}`"), Some(&hint)))
+    Err(Refusal::not_found(format_args!("this cell knows no user or team `{owner}`"), &hint))
 }
 
 /// Refuses the name of a removed user while nodes have his volumes: they outlive their jobs. The ledger checks the rest.
@@ -104,7 +93,7 @@ pub(super) async fn check_volumes(services: &Services, name: &str) -> Result<(),
     let Some(job) = jobs.find(|job| job.split('/').next() == Some(name)) else { return Ok(()) };
     let message = format!("the user `{name}` was removed, and still has volumes: the name is taken");
     let hint = format!("choose another name, or first: covey volume rm {job}/INDEX");
-    Err(Refusal::new("conflict", message, Some(&hint)))
+    Err(Refusal::conflict(message, &hint))
 }
 
 /// The hashes of the stored tokens, and of those with which members have joined.
@@ -119,13 +108,8 @@ pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
         let (id, mut nodes) = (short(hash), members.map(|member| member.name.clone()).collect::<Vec<_>>());
         nodes.sort();
         let Some(token) = ledger.tokens.get(hash) else {
-            return KnownToken {
-                id,
-                role: Role::Node.into(),
-                used: nodes.len(),
-                nodes,
-                ..KnownToken::default()
-            };
+            let (role, used) = (Role::Node.into(), nodes.len());
+            return KnownToken { id, role, used, nodes, ..KnownToken::default() };
         };
         KnownToken {
             id,
@@ -149,75 +133,49 @@ pub(super) fn short(hash: &str) -> String {
     hash.chars().take(12).collect()
 }
 
-/// The properties of a new quota.
-pub(super) struct Wanted {
-    pub(super) limits: Resources,
-    pub(super) until_ms: Option<u64>,
-    pub(super) force: bool,
-}
-
 pub(super) async fn set(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     (owner, band): (&str, Band),
-    wanted: Wanted,
-) -> Result<Value, ForwardError> {
-    let Wanted { limits, until_ms, force } = wanted;
-    check_owner(&services.cell.state(), owner)?;
-    let seen = services.placer.read(|core| core.view().map(|(_, view)| capacity(view))).await;
+    limits: Resources,
+    until_ms: Option<u64>,
+    force: bool,
+) -> Decided {
+    check_owner(&cx.ledger(), owner)?;
+    let seen = cx.services.placer.read(|core| core.view().map(|(_, view)| capacity(view))).await;
     let Some(capacity) = seen.flatten() else {
         return Err(ForwardError::Broken("no placer acts that knows the cell's capacity".into()));
     };
-    let text = format!("{} set the {band} quota of {owner} to {}", stamp.principal.0, json!(limits));
+    let text = format!("{} set the {band} quota of {owner} to {}", cx.by(), json!(limits));
     let quota = NewQuota { limits, until_ms, force, capacity };
     let command = Command::SetQuota { owner: owner.into(), band, quota };
-    let changed = commit(services, stamp, command, of_cell("quota_set", text)).await?;
+    let changed = cx.commit(command, of_cell("quota_set", text)).await?;
     Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
 }
 
-pub(super) async fn remove(
-    services: &Services,
-    stamp: &RequestStamp,
-    (owner, band): (&str, Band),
-) -> Result<Value, ForwardError> {
-    let (_, changed) = propose(services, stamp, Command::RemoveQuota { owner: owner.into(), band }).await?;
-    services.journal.by(
-        &stamp.principal,
-        of_cell("quota_set", format!("{} removed the {band} quota of {owner}", stamp.principal.0)),
-    );
+pub(super) async fn remove(cx: &Context<'_>, (owner, band): (&str, Band)) -> Decided {
+    let (_, changed) = cx.propose(Command::RemoveQuota { owner: owner.into(), band }).await?;
+    cx.record(of_cell("quota_set", format!("{} removed the {band} quota of {owner}", cx.by())));
     Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
 }
 
 /// Ends the access of a user, or one of his logins.
-pub(super) async fn remove_user(
-    services: &Services,
-    stamp: &RequestStamp,
-    whom: &Principal,
-    login: Option<String>,
-) -> Result<Value, ForwardError> {
-    if *whom == stamp.principal && login.is_none() {
+pub(super) async fn remove_user(cx: &Context<'_>, whom: &Principal, login: Option<String>) -> Decided {
+    if *whom == cx.stamp.principal && login.is_none() {
         let message = format!("`{}` cannot remove himself", whom.0);
         let hint =
             "another admin can remove a user, and so can root on any node, which always stays an admin";
-        return Err(Refusal::new("conflict", message, Some(hint)).into());
+        return Err(Refusal::conflict(message, hint).into());
     }
     let what = login.as_ref().map_or("the user".to_string(), |login| format!("the login {login} of"));
     let command = Command::RemoveUser { principal: whom.clone(), login };
-    let (_, changed) = propose(services, stamp, command).await?;
-    services.journal.by(
-        &stamp.principal,
-        of_cell("user_removed", format!("{} removed {what} {}", stamp.principal.0, whom.0)),
-    );
+    let (_, changed) = cx.propose(command).await?;
+    cx.record(of_cell("user_removed", format!("{} removed {what} {}", cx.by(), whom.0)));
     Ok(json!(Removed { name: whom.0.clone(), changed, nodes: Vec::new() }))
 }
 
 /// Ends a token. `id`: the beginning of its hash.
-pub(super) async fn remove_token(
-    services: &Services,
-    stamp: &RequestStamp,
-    id: &str,
-) -> Result<Value, ForwardError> {
-    let ledger = services.cell.state();
+pub(super) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided {
+    let ledger = cx.ledger();
     let mut named = token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
     let hash = match (named.next(), named.next()) {
         (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),
@@ -225,17 +183,14 @@ pub(super) async fn remove_token(
         // The ledger says that there is none.
         (None, _) => id.to_string(),
     };
-    let (_, changed) = propose(services, stamp, Command::RemoveToken { hash: hash.clone() }).await?;
+    let (_, changed) = cx.propose(Command::RemoveToken { hash: hash.clone() }).await?;
     let name = short(&hash);
-    services.journal.by(
-        &stamp.principal,
-        of_cell("token_removed", format!("{} removed the token {name}", stamp.principal.0)),
-    );
+    cx.record(of_cell("token_removed", format!("{} removed the token {name}", cx.by())));
     // The ledger from before knows nodes that joined before members had their tokens.
-    let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), services.cell.state().nodes_of_token(&hash)]
+    let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), cx.ledger().nodes_of_token(&hash)]
         .into_iter()
         .flatten()
-        .map(|node| (Some(node) == stamp.node, services.cell.name(node)))
+        .map(|node| (Some(node) == cx.stamp.node, cx.cell.name(node)))
         .collect();
     Ok(json!(Removed { name, changed, nodes: nodes.into_iter().map(|(_, name)| name).collect() }))
 }

@@ -51,25 +51,22 @@ pub(super) async fn add(services: &Services, job: &JobKey, asker: &str, mut docu
     document
 }
 
+fn problem(text: String, hint: String) -> NameProblem {
+    NameProblem { text, nodes: Vec::new(), hint }
+}
+
 fn without_ports(name: &str) -> NameProblem {
-    NameProblem {
-        text: format!("{name} has no ports, so nobody can connect to it by its name"),
-        nodes: Vec::new(),
-        hint: "if they should: name its ports in the job file, such as ports = [\"http\"]".into(),
-    }
+    let text = format!("{name} has no ports, so nobody can connect to it by its name");
+    problem(text, "if they should: name its ports in the job file, such as ports = [\"http\"]".into())
 }
 
 fn not_listening(name: &str, port: &str) -> NameProblem {
-    NameProblem {
-        text: format!("{name} uses the network of its node, so it must listen on ${{PORT_{port}}}"),
-        nodes: Vec::new(),
-        hint: format!("for a program with a fixed port: covey set {name} task.network=private"),
-    }
+    let text = format!("{name} uses the network of its node, so it must listen on ${{PORT_{port}}}");
+    problem(text, format!("for a program with a fixed port: covey set {name} task.network=private"))
 }
 
 /// What the list of services says.
 fn of_service(service: &Service, name: &str) -> Vec<NameProblem> {
-    let problem = |text: String, hint: String| NameProblem { text, nodes: Vec::new(), hint };
     let mut problems = Vec::new();
     if service.address.is_none() {
         problems.push(problem(
@@ -101,13 +98,12 @@ fn of_service(service: &Service, name: &str) -> Vec<NameProblem> {
 fn of_nodes(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
     let findings = nodes.iter().flat_map(doctor::name_findings);
     let problems = findings.filter(|finding| finding.severity == Severity::Problem);
-    problems
-        .map(|finding| NameProblem {
-            text: format!("{}; {}", finding.text, finding.means),
-            nodes: finding.nodes,
-            hint: finding.hint,
-        })
-        .collect()
+    let item = |doctor::Finding { text, means, nodes, hint, .. }| NameProblem {
+        text: format!("{text}; {means}"),
+        nodes,
+        hint,
+    };
+    problems.map(item).collect()
 }
 
 /// All nodes, since those who connect may be anywhere. In a large cell those with tasks of the job, and this one.

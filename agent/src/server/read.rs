@@ -1,29 +1,22 @@
 //! Read requests that are answered with one document: the request and the form of its answer. `gather`
 //! selects the nodes that are queried.
 
-use std::collections::BTreeMap;
-
-use agent_core::{
-    alerts::messages,
-    place::{JobRow, NodeRow, PlacerCore, RolloutStatus, TaskRow, UpdateStatus},
-};
+use agent_core::{alerts::messages, place::PlacerCore};
 use placement::{
-    forecast::Forecast,
     ids::{JobKey, Principal, TaskKey},
-    ledger::{Ledger, Refusal, RequestStamp},
-    resources::Resources,
+    ledger::{JobRecord, Ledger, Refusal},
     view::NodeStatus,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 use wire::{
     ReadCall,
-    documents::{Coverage, Single, cell::Quotas, job::JobDetails, schedule::JobSchedule},
+    documents::{Coverage, Single, cell::Quotas, job::JobDetails},
 };
 
 use super::{
+    Context,
     cell::{cell, principals},
-    change::key,
     compute::{Question, Topic},
     quota,
     survey::Part,
@@ -54,41 +47,19 @@ pub(super) enum Read {
 
 /// The data that a placer core returns for a read.
 pub(super) struct Rows {
-    what: What,
+    show: Show,
     /// Names of the nodes that are not live, so that their data may be missing or outdated.
     missing: Vec<String>,
 }
 
-enum What {
-    /// No data of the core: the ledger contains the whole answer.
-    Ledger,
-    /// The capacity of all nodes.
-    Capacity(Resources),
-    Nodes(Vec<NodeRow>),
-    Jobs(Vec<JobRow>),
-    Job(Box<JobParts>),
-    Tasks(Vec<TaskRow>),
-    /// A copy of the placer's state, and the tasks that the question is about.
-    State(Option<Box<Forecast>>, Vec<TaskRow>),
-}
-
-/// The data of one job.
-struct JobParts {
-    row: Option<JobRow>,
-    tasks: Vec<TaskRow>,
-    settled: Option<RolloutStatus>,
-    update: Option<UpdateStatus>,
-    schedule: Option<JobSchedule>,
-}
+/// Makes a document of the data, outside of the placer's loop.
+type Show = Box<dyn FnOnce(&Seen, Coverage) -> Result<Value, Refusal> + Send>;
 
 impl Read {
     /// Converts the job names in `call` to keys. A name without an owner is a job of the requesting
     /// principal.
-    pub(super) fn of(
-        call: &ReadCall,
-        stamp: &RequestStamp,
-        images: Option<&BTreeMap<String, String>>,
-    ) -> Read {
+    pub(super) fn of(cx: &Context<'_>, call: &ReadCall) -> Read {
+        let (stamp, images) = (&cx.stamp, cx.forwarded.images.as_ref());
         let computed = |topic| {
             Read::Computed(Box::new(Question { topic, stamp: stamp.clone(), images: images.cloned() }))
         };
@@ -97,7 +68,7 @@ impl Read {
             ReadCall::Problems => survey(Part::Problems),
             ReadCall::Summary => survey(Part::Summary),
             ReadCall::FindJobs(filter) => survey(Part::Jobs(filter.clone())),
-            ReadCall::JobOverview { job, index } => survey(Part::Job(key(stamp, job), *index)),
+            ReadCall::JobOverview { job, index } => survey(Part::Job(cx.key(job), *index)),
             ReadCall::NodeOverview { node } => survey(Part::Node(node.clone())),
             ReadCall::Alerts => Read::Alerts(stamp.principal.clone()),
             ReadCall::Cell => Read::Cell,
@@ -106,113 +77,110 @@ impl Read {
             ReadCall::Tokens => Read::Tokens,
             ReadCall::Nodes => Read::Nodes,
             ReadCall::Jobs => Read::Jobs,
-            ReadCall::Job { job } => Read::Job(key(stamp, job)),
-            ReadCall::History { job } => Read::History(key(stamp, job)),
+            ReadCall::Job { job } => Read::Job(cx.key(job)),
+            ReadCall::History { job } => Read::History(cx.key(job)),
             ReadCall::Diff { documents, owner, .. } => {
                 computed(Topic::Diff { documents: documents.clone(), owner: owner.clone() })
             }
-            ReadCall::Tasks { job } => Read::Tasks(job.as_ref().map(|job| key(stamp, job))),
-            ReadCall::Task { job, index } => Read::Task(key(stamp, job), *index),
-            ReadCall::Why { job, index } => computed(Topic::Why { job: key(stamp, job), index: *index }),
+            ReadCall::Tasks { job } => Read::Tasks(job.as_ref().map(|job| cx.key(job))),
+            ReadCall::Task { job, index } => Read::Task(cx.key(job), *index),
+            ReadCall::Why { job, index } => computed(Topic::Why { job: cx.key(job), index: *index }),
             ReadCall::Fit => computed(Topic::Fit),
             ReadCall::WhatIf(call) => computed(Topic::WhatIf(call.clone())),
         }
     }
 
-    pub(super) fn look(&self, core: &PlacerCore) -> Rows {
-        let what = match self {
-            Read::Cell | Read::Principals | Read::Tokens | Read::History(_) | Read::Survey(..) => {
-                What::Ledger
+    /// Copies from the core what the answer needs. For some reads the ledger contains all of it.
+    pub(super) fn look(self, core: &PlacerCore) -> Rows {
+        let show: Show = match self {
+            Read::Cell | Read::Survey(..) => {
+                Box::new(|seen, coverage| Ok(one(coverage, cell(&seen.ledger, &seen.voters))))
             }
-            Read::Alerts(_) => What::Ledger,
+            Read::Principals => listed(|seen| Ok(principals(&seen.ledger))),
+            Read::Tokens => listed(|seen| Ok(quota::tokens(&seen.ledger))),
+            Read::History(job) => {
+                listed(move |seen| Ok(api::history(record(&seen.ledger, &job)?, &seen.ledger.roster)))
+            }
+            Read::Alerts(reader) => Box::new(move |seen, coverage| {
+                let empty = api::list(seen.now.wall_ms, coverage, Vec::new());
+                Ok(json!(messages::list(&seen.ledger, &reader, empty)))
+            }),
             Read::Quotas => {
-                What::Capacity(core.view().map_or_else(Resources::default, |(_, view)| quota::capacity(view)))
+                let capacity = core.view().map(|(_, view)| quota::capacity(view)).unwrap_or_default();
+                Box::new(move |Seen { ledger, .. }, coverage| {
+                    let (items, promised) = (quota::list(ledger), ledger.promised());
+                    Ok(one(coverage, Quotas { items, capacity, promised, bounds: quota::all_bounds(ledger) }))
+                })
             }
-            Read::Nodes => What::Nodes(core.nodes()),
-            Read::Jobs => What::Jobs(core.jobs()),
-            Read::Job(job) => What::Job(Box::new(JobParts {
-                row: core.job(job),
-                tasks: core.job_tasks(job),
-                settled: core.rollout_status(job),
-                update: core.update_status(job),
-                schedule: core.schedule(job),
-            })),
-            Read::Tasks(None) => What::Tasks(core.tasks()),
-            Read::Tasks(Some(job)) | Read::Task(job, _) => What::Tasks(core.job_tasks(job)),
+            Read::Nodes => {
+                let rows = core.nodes();
+                listed(move |seen| Ok(rows.iter().map(|row| api::node(row, &seen.about(row.id))).collect()))
+            }
+            Read::Jobs => {
+                let rows = core.jobs();
+                listed(move |_| Ok(rows.iter().map(api::job).collect()))
+            }
+            Read::Job(job) => whole_job(core, job),
+            Read::Tasks(job) => {
+                let rows = job.as_ref().map_or_else(|| core.tasks(), |job| core.job_tasks(job));
+                listed(move |seen| match job {
+                    Some(job) if !seen.ledger.jobs.contains_key(&job) => Err(Refusal::no_job(&job)),
+                    _ => Ok(rows.iter().map(api::task).collect()),
+                })
+            }
+            Read::Task(job, index) => {
+                let rows = core.job_tasks(&job);
+                Box::new(move |seen, coverage| match rows.iter().find(|row| row.key.index == index) {
+                    Some(row) => Ok(one(coverage, api::task(row))),
+                    None => Err(no_such_task(&seen.ledger, &job, index)),
+                })
+            }
             Read::Computed(question) => {
                 let rows = match &question.topic {
                     Topic::Why { job, .. } => core.job_tasks(job),
                     _ => Vec::new(),
                 };
-                What::State(core.forecast().map(Box::new), rows)
+                let cell =
+                    core.forecast().ok_or_else(|| super::invalid("the answer is not what was asked for"));
+                Box::new(move |seen, coverage| question.answer(cell?, rows, seen, coverage))
             }
         };
         let nodes = core.view().into_iter().flat_map(|(_, view)| view.nodes.values());
         let missing = nodes.filter(|n| n.status != NodeStatus::Live).map(|n| n.name.clone()).collect();
-        Rows { what, missing }
+        Rows { show, missing }
     }
+}
 
+impl Rows {
     /// Makes the JSON document of the answer (`wire::documents`).
     ///
     /// # Errors
     /// The job or task does not exist.
-    pub(super) fn show(&self, rows: Rows, seen: &Seen) -> Result<Value, Refusal> {
-        let record = |job| seen.ledger.jobs.get(job);
+    pub(super) fn show(self, seen: &Seen) -> Result<Value, Refusal> {
         let frozen = api::frozen(&seen.ledger);
-        let coverage = Coverage { stale: seen.stale, missing: rows.missing, removed: false, frozen };
-        match (self, rows.what) {
-            (Read::Job(job), What::Job(parts)) => {
-                let JobParts { row, tasks, settled, update, schedule } = *parts;
-                // Only a placer knows the rollout status: a merged answer can lack tasks that run on other
-                // nodes.
-                let settled = settled.filter(|_| !seen.stale);
-                match (row, record(job)) {
-                    (Some(row), Some(record)) => {
-                        let state = (settled.as_ref(), update.as_ref());
-                        let details = api::whole_job(&row, record, &tasks, state, coverage);
-                        Ok(json!(JobDetails { schedule, ..details }))
-                    }
-                    (None, Some(_)) => Err(behind(job)),
-                    (_, None) => Err(Refusal::no_job(job)),
-                }
-            }
-            (Read::History(job), _) => match record(job) {
-                Some(record) => Ok(list(seen, coverage, api::history(record, &seen.ledger.roster))),
-                None => Err(Refusal::no_job(job)),
-            },
-            (Read::Computed(question), What::State(Some(cell), rows)) => {
-                question.answer(*cell, rows, seen, coverage)
-            }
-            (Read::Tasks(Some(job)), What::Tasks(_)) if record(job).is_none() => Err(Refusal::no_job(job)),
-            (Read::Task(job, index), What::Tasks(rows)) => {
-                let row = rows.iter().find(|row| row.key.index == *index);
-                row.map(|row| one(coverage, api::task(row)))
-                    .ok_or_else(|| no_such_task(&seen.ledger, job, *index))
-            }
-            (Read::Alerts(reader), _) => {
-                let empty = api::list(seen.now.wall_ms, coverage, Vec::new());
-                Ok(json!(messages::list(&seen.ledger, reader, empty)))
-            }
-            (Read::Principals, _) => Ok(list(seen, coverage, principals(&seen.ledger))),
-            (Read::Tokens, _) => Ok(list(seen, coverage, quota::tokens(&seen.ledger))),
-            (_, What::Capacity(capacity)) => {
-                let (items, promised) = (quota::list(&seen.ledger), seen.ledger.promised());
-                Ok(one(
-                    coverage,
-                    Quotas { items, capacity, promised, bounds: quota::all_bounds(&seen.ledger) },
-                ))
-            }
-            (_, What::Ledger) => Ok(one(coverage, cell(&seen.ledger, &seen.voters))),
-            (_, What::Nodes(rows)) => {
-                Ok(list(seen, coverage, rows.iter().map(|row| api::node(row, &seen.about(row.id))).collect()))
-            }
-            (_, What::Jobs(rows)) => Ok(list(seen, coverage, rows.iter().map(api::job).collect())),
-            (_, What::Tasks(rows)) => Ok(list(seen, coverage, rows.iter().map(api::task).collect())),
-            (_, What::Job(..) | What::State(..)) => {
-                Err(super::invalid("the answer is not what was asked for".to_string()))
-            }
-        }
+        (self.show)(seen, Coverage { stale: seen.stale, missing: self.missing, removed: false, frozen })
     }
+}
+
+fn listed<T: Serialize>(items: impl FnOnce(&Seen) -> Result<Vec<T>, Refusal> + Send + 'static) -> Show {
+    Box::new(|seen, coverage| Ok(list(seen, coverage, items(seen)?)))
+}
+
+fn whole_job(core: &PlacerCore, job: JobKey) -> Show {
+    let (row, tasks, schedule) = (core.job(&job), core.job_tasks(&job), core.schedule(&job));
+    let (settled, update) = (core.rollout_status(&job), core.update_status(&job));
+    Box::new(move |seen, coverage| {
+        let record = record(&seen.ledger, &job)?;
+        // Only a placer knows the rollout status: a merged answer can lack tasks that run on other
+        // nodes.
+        let state = (settled.as_ref().filter(|_| !seen.stale), update.as_ref());
+        let details = api::whole_job(&row.ok_or_else(|| behind(&job))?, record, &tasks, state, coverage);
+        Ok(json!(JobDetails { schedule, ..details }))
+    })
+}
+
+fn record<'a>(ledger: &'a Ledger, job: &JobKey) -> Result<&'a JobRecord, Refusal> {
+    Ok(ledger.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?)
 }
 
 pub(super) fn one<T: Serialize>(coverage: Coverage, document: T) -> Value {
@@ -228,17 +196,13 @@ pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal
     if let Err(refusal) = record.check_has_tasks(job) {
         return Refusal { code: "not_found".into(), ..refusal };
     }
-    Refusal {
-        code: "not_found".into(),
-        message: match record.stopped {
-            true => format!("{job} has no task {index}: the job is stopped"),
-            false if record.is_system() => {
-                format!("{job} has no task {index}: no node that fits has this index")
-            }
-            false => format!("{job} has no task {index}: it has {}", task_count(record.count())),
-        },
-        hint: Some(format!("`covey tasks {job}` lists its tasks")),
-    }
+    let why = match record.stopped {
+        true => "the job is stopped",
+        false if record.is_system() => "no node that fits has this index",
+        false => &format!("it has {}", task_count(record.count())),
+    };
+    let hint = format!("`covey tasks {job}` lists its tasks");
+    Refusal::not_found(format!("{job} has no task {index}: {why}"), &hint)
 }
 
 /// The number of a job's tasks, and how their indexes are counted.
@@ -249,17 +213,11 @@ pub(super) fn task_count(count: u32) -> String {
 
 /// The ledger contains the job, but the core does not yet.
 pub(super) fn behind(job: &JobKey) -> Refusal {
-    Refusal {
-        code: "no_quorum".into(),
-        message: format!("the job {job} is known, but no placer acts that could say how it stands"),
-        hint: Some("try again in a moment; covey nodes shows who places".into()),
-    }
+    let message = format!("the job {job} is known, but no placer acts that could say how it stands");
+    Refusal::new("no_quorum", message, Some("try again in a moment; covey nodes shows who places"))
 }
 
-/// The key of a task whose job is in the ledger.
-pub(super) fn task_key(ledger: &Ledger, job: &JobKey, index: u32) -> Result<TaskKey, Refusal> {
-    match ledger.jobs.get(job) {
-        Some(record) => Ok(TaskKey { uid: record.uid, index }),
-        None => Err(Refusal::no_job(job)),
-    }
+/// The task that the forwarding node has named, or else that of the job in the ledger.
+pub(super) fn task_key(cx: &Context<'_>, job: &JobKey, index: u32) -> Result<TaskKey, Refusal> {
+    cx.forwarded.task.map_or_else(|| Ok(TaskKey { uid: record(&cx.ledger(), job)?.uid, index }), Ok)
 }

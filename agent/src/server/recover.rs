@@ -22,7 +22,10 @@ use placement::{
     ledger::{Ledger, Refusal},
 };
 use tokio::time::timeout;
-use wire::{documents::recovery::Recovered, recovery::RecoverCall};
+use wire::{
+    documents::recovery::Recovered,
+    recovery::{RecoverCall, RecoveryRequest},
+};
 
 pub(crate) use self::survey::{State, answer};
 pub(super) use self::{
@@ -53,7 +56,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     authority::check_not_replaced(cell, |node| survey.contains_key(node) || off.contains(node))?;
     let Some((number, owner)) = next_number(&survey, &copy).filter(|_| copy.roster.contains_key(&me)) else {
         let message = "no node that answers has a copy of the ledger in which this node is a member";
-        return Err(Refusal::new("conflict", message, Some("run `covey recover` on an older node")));
+        return Err(Refusal::conflict(message, "run `covey recover` on an older node"));
     };
     let unheard =
         copy.roster.keys().copied().filter(|node| !survey.contains_key(node) && !off.contains(node));
@@ -72,7 +75,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     if call.dry_run {
         return Ok(document);
     }
-    survey::claim(services, owner, number).await?;
+    survey::ask(services, owner, RecoveryRequest::Claim { number }).await?;
     let halted = cell.ledger.halt().await.map_err(failed)?;
     let reached = halted.newest.cell_generation();
     if reached.number > copy.cell_generation().number {
@@ -115,7 +118,7 @@ async fn follow_first(services: &Services, source: NodeId, survey: &Survey) -> R
     let follows = cell.wait_until(|| cell.state().cell_generation().number >= generation.number);
     timeout(FOLLOW_TIMEOUT, follows).await.map_err(|_| {
         let message = format_args!("this node is still fetching the newer ledger of {}", cell.name(source));
-        Refusal::new("conflict", message, Some("repeat the command"))
+        Refusal::conflict(message, "repeat the command")
     })
 }
 

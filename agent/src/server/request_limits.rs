@@ -53,7 +53,7 @@ pub(crate) struct Intake {
 }
 
 /// Memory that is reserved for a request. Dropping the value releases it.
-pub(super) struct Held(Vec<OwnedSemaphorePermit>);
+pub(super) type Held = Vec<OwnedSemaphorePermit>;
 
 impl Default for Intake {
     fn default() -> Intake {
@@ -94,23 +94,23 @@ impl Intake {
             Err(_) => return Err(Stopped::Frame(FrameError::Broken(std::io::ErrorKind::TimedOut.into()))),
         };
         if principal.is_task() {
-            held.0.push(self.open_of_tasks.of(principal).try_acquire_owned().map_err(|_| {
+            held.push(self.open_of_tasks.of(principal).try_acquire_owned().map_err(|_| {
                 let (owner, most) = (principal.owner(), MAX_OPEN_TASK_REQUESTS);
                 let message =
                     format!("the tasks of `{owner}` have {most} open requests to this node, the maximum");
-                Refusal::new("over_quota", message, Some("end some, and try again"))
+                Refusal::over_quota(message, "end some, and try again")
             })?);
         } else if principal.0 != ROOT {
-            held.0.push(self.open.of(principal).try_acquire_owned().map_err(|_| {
+            held.push(self.open.of(principal).try_acquire_owned().map_err(|_| {
                 let message = format!("you have {MAX_OPEN_REQUESTS} open requests to this node, the maximum");
-                Refusal::new("over_quota", message, Some("end some, or ask another node: --node HOST:PORT"))
+                Refusal::over_quota(message, "end some, or ask another node: --node HOST:PORT")
             })?);
         }
         let values = parsed_bytes(&json);
         if values > MAX_PARSED_BYTES {
             return Err(too_long("bytes in memory", values, MAX_PARSED_BYTES).into());
         }
-        held.0.append(&mut self.take(principal, values).await?.0);
+        held.append(&mut self.take(principal, values).await?);
         let request: Request = serde_json::from_slice(&json).map_err(|error| {
             Refusal::new(
                 "invalid",
@@ -120,9 +120,9 @@ impl Intake {
         })?;
         if principal.0 != ROOT && is_list(&request.call) {
             let turn = timeout(self.patience, self.lists.of(principal).acquire_owned()).await;
-            held.0.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
+            held.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
                 let message = format!("this node is sending you {MAX_OPEN_LISTS} lists already, the maximum");
-                Refusal::new("over_quota", message, Some("give the command again when others have ended"))
+                Refusal::over_quota(message, "give the command again when others have ended")
             })?);
         }
         Ok(Some((request, held)))
@@ -135,17 +135,15 @@ impl Intake {
             (principal.0 != ROOT).then(|| (self.all.clone(), "the requests of all users", MAX_TOTAL_BYTES));
         let mut held = Vec::new();
         for (room, whose, most) in [Some(own), all].into_iter().flatten() {
-            match timeout(self.patience, room.acquire_many_owned(permits)).await {
-                Ok(Ok(permit)) => held.push(permit),
-                _ => {
-                    let message =
-                        format_args!("{whose} to this node take all of the {} MiB that they may", most >> 20);
-                    let hint = "give the command again when others have ended, or through another node";
-                    return Err(Refusal::new("over_quota", message, Some(hint)));
-                }
-            }
+            let Ok(Ok(permit)) = timeout(self.patience, room.acquire_many_owned(permits)).await else {
+                let message =
+                    format_args!("{whose} to this node take all of the {} MiB that they may", most >> 20);
+                let hint = "give the command again when others have ended, or through another node";
+                return Err(Refusal::over_quota(message, hint));
+            };
+            held.push(permit);
         }
-        Ok(Held(held))
+        Ok(held)
     }
 }
 
@@ -174,6 +172,31 @@ impl<const PERMITS: usize> PerPrincipal<PERMITS> {
     }
 }
 
+/// Limits work of one kind to `ALL` at a time, and `EACH` of them for a principal.
+pub(super) struct FairTurns<const ALL: usize, const EACH: usize> {
+    pub(super) all: Arc<Semaphore>,
+    each: PerPrincipal<EACH>,
+}
+
+pub(super) type Turn = [OwnedSemaphorePermit; 2];
+
+impl<const ALL: usize, const EACH: usize> Default for FairTurns<ALL, EACH> {
+    fn default() -> Self {
+        FairTurns { all: Arc::new(Semaphore::new(ALL)), each: PerPrincipal::default() }
+    }
+}
+
+impl<const ALL: usize, const EACH: usize> FairTurns<ALL, EACH> {
+    /// Waits only for the principal's other work.
+    pub(super) async fn take_own(&self, principal: &Principal) -> Option<OwnedSemaphorePermit> {
+        self.each.of(principal).acquire_owned().await.ok()
+    }
+
+    pub(super) async fn take(&self, principal: &Principal) -> Option<Turn> {
+        Some([self.take_own(principal).await?, self.all.clone().acquire_owned().await.ok()?])
+    }
+}
+
 /// Validates a request that a client has sent to `node`. Returns its principal and its id, which together identify it.
 ///
 /// # Errors
@@ -186,16 +209,12 @@ pub(super) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Ref
     }
     request.check().map_err(|long| Refusal::new("invalid", format_args!("the request's {long}"), None))?;
     let principal = request.principal.clone();
-    let principal = principal.ok_or_else(|| invalid("the request does not say who asks".to_string()))?;
+    let principal = principal.ok_or_else(|| invalid("the request does not say who asks"))?;
     Ok(RequestStamp { principal, id: request.id.clone(), node: Some(node) })
 }
 
 fn too_long(unit: &str, length: usize, most: usize) -> Refusal {
-    Refusal::new(
-        "invalid",
-        format_args!("the request has {length} {unit}, and at most {most} are allowed"),
-        None,
-    )
+    invalid(format!("the request has {length} {unit}, and at most {most} are allowed"))
 }
 
 #[cfg(test)]

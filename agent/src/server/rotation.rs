@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use agent_core::{recovery::names, rotation::next_move};
 use host::clock;
-use placement::ledger::{
-    Command, Ledger, ROTATION_LEVEL, Refusal, RequestStamp, RotationStage, RotationStep,
-};
-use serde_json::{Value, json};
+use placement::ledger::{Command, Ledger, ROTATION_LEVEL, Refusal, RotationStage, RotationStep};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 use wire::{Reply, documents::rotation::Rotation, rotation::RotateCall};
 
-use super::{Out, Services, Stopped, change::propose, forward::ForwardError};
+use super::{Answered, Context, Decided, Out, Services, forward::ForwardError};
 use crate::journal::of_cell;
 
 /// The longest time between two reports of progress: a client gives up on a node that is silent.
@@ -20,32 +18,25 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// On the placer.
-pub(super) async fn change(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: RotateCall,
-) -> Result<Value, ForwardError> {
+pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided {
     let step = match call {
         RotateCall::Finish => RotationStep::Finish,
         RotateCall::Start { grace_ms } => {
-            check_levels(services).await?;
-            let (ledger, has) = (services.cell.state(), services.identity.authorities());
-            if ledger
-                .rotation
-                .as_ref()
-                .is_some_and(|last| !last.is_running() && next_move(last, &has).is_some())
-            {
+            check_levels(cx.services).await?;
+            let (ledger, has) = (cx.ledger(), cx.services.identity.authorities());
+            let last = ledger.rotation.as_ref().filter(|last| !last.is_running());
+            if last.is_some_and(|last| next_move(last, &has).is_some()) {
                 return Err(ForwardError::Broken("it has not completed the last rotation yet".into()));
             }
             RotationStep::Start { old: has.present, grace_ms }
         }
     };
-    let (_, changed) = propose(services, stamp, Command::Rotation(step)).await?;
+    let (_, changed) = cx.propose(Command::Rotation(step)).await?;
     if changed && call != RotateCall::Finish {
-        let text = format!("{} started a rotation of the cell's authority", stamp.principal.0);
-        services.journal.by(&stamp.principal, of_cell("rotation_started", text));
+        let text = format!("{} started a rotation of the cell's authority", cx.by());
+        cx.record(of_cell("rotation_started", text));
     }
-    Ok(json!(status(&services.cell.state())))
+    Ok(json!(status(&cx.ledger())))
 }
 
 /// A node of an older version could not follow.
@@ -62,7 +53,7 @@ async fn check_levels(services: &Services) -> Result<(), Refusal> {
 }
 
 /// Answers with the newest rotation. `wait_for`: not before this node is done with the rotation of that id.
-pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut Out) -> Result<(), Stopped> {
+pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut Out) -> Answered {
     let mut applied = services.cell.ledger.applied_index();
     if wait_for.is_none() {
         services.cell.catch_up().await;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use host::clock;
 use placement::{
     ids::Principal,
-    ledger::{Command, Ledger, Refusal, RequestStamp, SecretKey},
+    ledger::{Command, Ledger, Refusal, SecretKey},
 };
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -17,21 +17,16 @@ use wire::{
     },
 };
 
-use super::{Services, change::propose, forward::ForwardError, invalid};
+use super::{Context, Decided, Services, invalid};
 use crate::{api, journal::of_cell, secrets};
 
-pub(super) async fn set(
-    services: &Services,
-    stamp: &RequestStamp,
-    key: SecretKey,
-    value: &Secret,
-) -> Result<Value, ForwardError> {
-    let value = value.decode().ok_or_else(|| invalid("the value is not base64".into()))?;
-    check_variables(&services.cell.state(), &key, &value)?;
+pub(super) async fn set(cx: &Context<'_>, key: SecretKey, value: &Secret) -> Decided {
+    let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
+    check_variables(&cx.ledger(), &key, &value)?;
     // Also if the value is the same here: this node may not be the placer any more.
-    let command = secrets::change(&services.cell, &services.identity, key.clone(), &value)?;
-    let (_, changed) = propose(services, stamp, command).await?;
-    Ok(done(services, stamp, key, changed))
+    let command = secrets::change(cx.cell, &cx.services.identity, key.clone(), &value)?;
+    let (_, changed) = cx.propose(command).await?;
+    Ok(done(cx, key, changed))
 }
 
 /// Refuses a new value that a job cannot get as its variable: the tasks would be stopped for it, and could not start again.
@@ -60,25 +55,21 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
     Ok(())
 }
 
-pub(super) async fn remove(
-    services: &Services,
-    stamp: &RequestStamp,
-    key: SecretKey,
-) -> Result<Value, ForwardError> {
-    let (_, changed) = propose(services, stamp, Command::RemoveSecret { secret: key.clone() }).await?;
-    Ok(done(services, stamp, key, changed))
+pub(super) async fn remove(cx: &Context<'_>, key: SecretKey) -> Decided {
+    let (_, changed) = cx.propose(Command::RemoveSecret { secret: key.clone() }).await?;
+    Ok(done(cx, key, changed))
 }
 
 /// Records the event, and makes the answer.
-fn done(services: &Services, stamp: &RequestStamp, key: SecretKey, changed: bool) -> Value {
-    let version = services.cell.state().secrets.get(&key).map(|record| record.version);
+fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> Value {
+    let version = cx.ledger().secrets.get(&key).map(|record| record.version);
     if changed {
-        let by = stamp.principal.name();
+        let by = cx.stamp.principal.name();
         let event = match version {
             Some(version) => of_cell("secret_set", format!("{by} set version {version} of the secret {key}")),
             None => of_cell("secret_removed", format!("{by} deleted the secret {key}")),
         };
-        services.journal.by(&stamp.principal, EventRecord { owner: Some(key.owner.clone()), ..event });
+        cx.record(EventRecord { owner: Some(key.owner.clone()), ..event });
     }
     json!(SecretChanged { owner: key.owner, name: key.name, version, changed })
 }

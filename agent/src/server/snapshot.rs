@@ -22,10 +22,11 @@ use wire::{
 };
 
 use super::{
-    Out, Services, Stopped,
-    compute::{self, Question, Topic, Turn},
+    Answered, Context, Out, Services,
+    compute::{self, Question, Topic},
     gather, invalid,
     read::one,
+    request_limits::Turn,
 };
 use crate::domains::is_own_secret;
 
@@ -41,13 +42,8 @@ pub(super) enum Extra {
     Machines,
 }
 
-pub(super) async fn save(
-    services: &Services,
-    stamp: &RequestStamp,
-    extra: Extra,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let (text, _turn) = take(services, &stamp.principal, extra).await?;
+pub(super) async fn save(cx: &Context<'_>, extra: Extra, out: &mut Out) -> Answered {
+    let (text, _turn) = take(cx.services, &cx.stamp.principal, extra).await?;
     send(&text, out).await
 }
 
@@ -58,7 +54,7 @@ pub(super) async fn take(
     extra: Extra,
 ) -> Result<(String, Turn), Refusal> {
     let turn = services.computations.take(by).await?;
-    let mut reports = gather::parts_within(services, NODE_TIMEOUT).await?;
+    let mut reports = gather::parts(services, NODE_TIMEOUT).await?;
     let ledger = gather::newest(services, services.cell.state(), &reports, NODE_TIMEOUT).await;
     let has_machines = matches!(extra, Extra::Machines);
     let secrets = match extra {
@@ -86,12 +82,12 @@ pub(super) async fn take(
         let covey_snapshot = SnapshotHeader { format: FORMAT, version: env!("CARGO_PKG_VERSION").into() };
         let taken_ms = clock::now().wall_ms;
         let snapshot = CellSnapshot { covey_snapshot, taken_ms, ledger, reports, secrets, omitted_secrets };
-        let mut text = serde_json::to_string(&snapshot).map_err(|error| invalid(error.to_string()))?;
+        let mut text = serde_json::to_string(&snapshot).map_err(invalid)?;
         text.pop();
         text += &last_field(text.as_bytes());
         Ok((text, turn))
     });
-    written.await.map_err(|error| invalid(error.to_string()))?
+    written.await.map_err(invalid)?
 }
 
 /// The end of a file that begins with these bytes.
@@ -107,7 +103,7 @@ pub fn is_unchanged_snapshot(file: &[u8]) -> bool {
 }
 
 /// Sends a file in parts.
-pub(super) async fn send(text: &str, out: &mut Out) -> Result<(), Stopped> {
+pub(super) async fn send(text: &str, out: &mut Out) -> Answered {
     let mut offset = 0;
     while offset < text.len() {
         let end = text.floor_char_boundary(offset + MAX_PART_BYTES);
@@ -132,7 +128,7 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
     let (ledger, now) = (Arc::new(ledger), Now { mono_ms: 0, wall_ms: taken_ms });
     let alive = reports.iter().map(|report| report.node.id).collect();
     let cell = PlacerCore::from_node_reports(ledger.clone(), reports, now).forecast();
-    let mut cell = cell.ok_or_else(|| invalid("the snapshot has no state".into()))?;
+    let mut cell = cell.ok_or_else(|| invalid("the snapshot has no state"))?;
     cell.view.wall_ms = taken_ms;
     for node in cell.view.nodes.values_mut().filter(|node| node.status != NodeStatus::Live) {
         node.status = NodeStatus::Gone;

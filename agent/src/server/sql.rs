@@ -4,7 +4,7 @@
 mod process;
 mod sources;
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use host::clock;
 use placement::{
@@ -13,19 +13,14 @@ use placement::{
 };
 use query::message::{LESS_HINT, Start};
 use serde_json::{Value, json};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep, timeout, timeout_at},
-};
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use wire::{
-    Reply,
     documents::Coverage,
     sql::{ExportPart, SqlAnswer, SqlCall},
 };
 
-pub(super) use self::sources::answer_page;
 use self::{process::Statement, sources::Sources};
-use super::{Out, Services, Stopped, request_limits::PerPrincipal};
+use super::{Answered, Context, Out, Stopped, request_limits::FairTurns};
 
 /// Statements of users that run on a node at a time. Root has a turn of his own.
 const MAX_STATEMENTS: usize = 2;
@@ -45,25 +40,16 @@ const MAX_ANSWER_BYTES: usize = 6 << 20;
 const VALUE_BYTES: usize = 24;
 
 /// Limits the statements of a node. A user has one at a time.
-pub(crate) struct Turns {
-    all: Arc<Semaphore>,
-    each: PerPrincipal<1>,
-}
-
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns { all: Arc::new(Semaphore::new(MAX_STATEMENTS)), each: PerPrincipal::default() }
-    }
-}
+#[derive(Default)]
+pub(crate) struct Turns(FairTurns<MAX_STATEMENTS, 1>);
 
 impl Turns {
     async fn take(&self, user: &Principal) -> Result<Vec<OwnedSemaphorePermit>, Refusal> {
         let turn = async {
-            let mut turn = vec![self.each.of(user).acquire_owned().await.ok()?];
-            if user.0 != ROOT {
-                turn.push(self.all.clone().acquire_owned().await.ok()?);
+            match user.0 == ROOT {
+                true => self.0.take_own(user).await.map(|own| vec![own]),
+                false => self.0.take(user).await.map(Vec::from),
             }
-            Some(turn)
         };
         timeout(TURN_TIMEOUT, turn).await.ok().flatten().ok_or_else(|| {
             let message =
@@ -87,38 +73,23 @@ fn out_of_time(limit: Duration) -> Refusal {
     Refusal::new("timeout", message, Some(&format!("{LESS_HINT}{longer}")))
 }
 
-fn start<'a>(
-    services: &'a Services,
-    user: &Principal,
-    sql: String,
-    limit: Duration,
-) -> impl Future<Output = Result<Statement<'a>, Refusal>> + use<'a> {
+async fn start<'a>(cx: &Context<'a>, sql: String, limit: Duration) -> Result<Statement<'a>, Refusal> {
+    let (services, user) = (cx.services, &cx.stamp.principal);
     let machine_bytes = services.containers.tree.capacity().memory_bytes;
     let memory_bytes = (machine_bytes / MEMORY_DIVISOR).clamp(MIN_MEMORY_BYTES, MAX_MEMORY_BYTES);
     let start = Start { sql, user: user.owner().into(), memory_bytes, seconds: limit.as_secs() as u32 + 5 };
-    Statement::start(start, Sources::new(services, services.cell.state().readable_owners(user)))
+    Statement::start(start, Sources::new(services, services.cell.state().readable_owners(user))).await
 }
 
 /// Answers with a `SqlAnswer`.
-pub(super) async fn sql(
-    services: &Services,
-    user: &Principal,
-    call: SqlCall,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn sql(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Answered {
     let limit = limit(&call, DEFAULT_TIMEOUT)?;
-    let mut answer = pin!(async {
-        let _turn = services.statements.take(user).await?;
-        let work = async { collect(start(services, user, call.sql, limit).await?).await };
+    let answer = pin!(async {
+        let _turn = cx.services.statements.take(&cx.stamp.principal).await?;
+        let work = async { collect(start(cx, call.sql, limit).await?).await };
         timeout(limit, work).await.unwrap_or_else(|_| Err(out_of_time(limit)))
     });
-    let answer = loop {
-        tokio::select! {
-            answer = &mut answer => break answer?,
-            () = sleep(PROGRESS_INTERVAL) => {}
-        }
-        out.send(&Reply::Progress { what: "runs the statement".into(), done: 0, total: 0 }).await?;
-    };
+    let answer = out.during("runs the statement", PROGRESS_INTERVAL, answer).await??;
     out.item(json!(answer)).await
 }
 
@@ -140,16 +111,11 @@ async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
 }
 
 /// Answers with `ExportPart`s. The statement waits for a client that reads slowly, within its time.
-pub(super) async fn export(
-    services: &Services,
-    user: &Principal,
-    call: SqlCall,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(super) async fn export(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Answered {
     let limit = limit(&call, MAX_TIMEOUT)?;
-    let _turn = services.statements.take(user).await?;
+    let _turn = cx.services.statements.take(&cx.stamp.principal).await?;
     let send = async {
-        let (mut statement, mut offset) = (start(services, user, call.sql, limit).await?, 0);
+        let (mut statement, mut offset) = (start(cx, call.sql, limit).await?, 0);
         loop {
             let rows: Option<Vec<Vec<Value>>> = statement.rows().await?;
             let (is_last, rows) = (rows.is_none(), rows.unwrap_or_default());
@@ -161,7 +127,7 @@ pub(super) async fn export(
             offset += count as u64;
         }
     };
-    timeout_at(Instant::now() + limit, send).await.unwrap_or_else(|_| Err(out_of_time(limit).into()))
+    timeout(limit, send).await.unwrap_or_else(|_| Err(out_of_time(limit).into()))
 }
 
 #[cfg(test)]

@@ -3,49 +3,38 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{event::Event, record::CopyId};
-use placement::{
-    ids::JobKey,
-    ledger::{Refusal, RequestStamp},
-};
+use placement::{ids::JobKey, ledger::Refusal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use wire::{Reply, documents::change::StoppedHere};
+use wire::documents::change::StoppedHere;
 
-use super::{Out, Services, Stopped};
+use super::{Answered, Context, Out, Services};
 
 /// Interval of the checks whether the copies have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Answers when the processes have ended and that is on disk. The stop goes on if the client leaves.
-pub(super) async fn stop(
-    services: &Services,
-    stamp: &RequestStamp,
-    (job, index): (JobKey, Option<u32>),
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let node = services.cell.name(services.cell.me());
-    let copies = open(services, &job, index).await?;
+pub(super) async fn stop(cx: &Context<'_>, job: JobKey, index: Option<u32>, out: &mut Out) -> Answered {
+    let node = cx.services.name();
+    let copies = open(cx.services, &job, index).await?;
     if copies.is_empty() {
         let index = index.map(|index| format!("/{index}")).unwrap_or_default();
         let hint = format!("`covey tasks {job}` shows where its tasks run");
-        return Err(
-            Refusal::new("not_found", format!("{job}{index} does not run on {node}"), Some(&hint)).into()
-        );
+        return Err(Refusal::not_found(format!("{job}{index} does not run on {node}"), &hint).into());
     }
-    let reason = format!("stopped on {node} by {} with `covey stop --here`", stamp.principal.0);
-    services.node.tell(Event::StopHere { copies: copies.clone(), reason });
+    let reason = format!("stopped on {node} by {} with `covey stop --here`", cx.by());
+    cx.services.node.tell(Event::StopHere { copies: copies.clone(), reason });
     let (total, mut shown) = (copies.len() as u64, Instant::now());
     loop {
         let left =
-            open(services, &job, index).await?.iter().filter(|copy| copies.contains(copy)).count() as u64;
+            open(cx.services, &job, index).await?.iter().filter(|copy| copies.contains(copy)).count() as u64;
         if left == 0 {
             break;
         }
         if shown.elapsed() >= PROGRESS_INTERVAL {
             shown = Instant::now();
-            out.send(&Reply::Progress { what: "tasks that have ended".into(), done: total - left, total })
-                .await?;
+            out.progress("tasks that have ended", total - left, total).await?;
         }
         sleep(CHECK_INTERVAL).await;
     }

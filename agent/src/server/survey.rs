@@ -20,7 +20,9 @@ use wire::{
 };
 
 use super::{
-    Services, log, member,
+    Services,
+    gather::view_of,
+    log, member,
     read::{Seen, behind},
 };
 
@@ -44,26 +46,25 @@ pub(super) enum Part {
 /// The placer's answer. None: this node is not the placer.
 pub(super) async fn as_placer(
     services: &Services,
-    (part, reader): (&Part, &Principal),
-    seen: impl Fn() -> Seen + Sync,
+    part: Part,
+    reader: Principal,
 ) -> Option<Result<Value, Refusal>> {
-    let survey = fresh(services, &seen).await?;
-    let (part, reader, seen) = (part.clone(), reader.clone(), seen());
-    services
-        .placer
-        .read(move |core| core.activation().map(|_| answer(&survey, core, &seen, (&part, &reader))))
-        .await?
+    let survey = fresh(services).await?;
+    let seen = view_of(services, services.cell.state(), false);
+    let read =
+        move |core: &PlacerCore| core.activation().map(|_| answer(&survey, core, &seen, (&part, &reader)));
+    services.placer.read(read).await?
 }
 
 /// The last survey, or a new one if that is too old. None: this node is not the placer.
-pub(super) async fn fresh(services: &Services, seen: impl Fn() -> Seen) -> Option<Arc<Survey>> {
+pub(super) async fn fresh(services: &Services) -> Option<Arc<Survey>> {
     let mut last = services.survey.0.lock().await;
     let is_fresh = match last.clone() {
         Some(survey) => services.placer.read(move |core| survey.is_fresh(core, clock::now())).await?,
         None => false,
     };
     if !is_fresh {
-        let seen = seen();
+        let seen = view_of(services, services.cell.state(), false);
         let timed = move |core: &PlacerCore| {
             let begun = Instant::now();
             let mut survey = Survey::new(core, seen)?;

@@ -2,42 +2,37 @@
 
 use agent_core::upgrade::{Node, finished_level, plan, short_leases};
 use host::clock;
-use placement::ledger::{Command, Ledger, Release, RequestStamp, Turn, UpgradeState as Stored, UpgradeStep};
-use serde_json::{Value, json};
-use tokio::io::AsyncRead;
+use placement::ledger::{Command, Ledger, Release, Turn, UpgradeState as Stored, UpgradeStep};
+use serde_json::json;
 use wire::{
     documents::upgrade::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
     upgrade::UpgradeCall,
 };
 
-use super::{Out, Services, Stopped, change::commit, forward::ForwardError, invalid};
+use super::{Answered, Context, Decided, Incoming, Out, Services, forward::ForwardError, invalid};
 use crate::{journal::of_cell, upgrade::roll::members};
 
 /// Stores a binary. It runs nowhere until the ledger names its digest.
 pub(super) async fn upload(
     services: &Services,
     (digest, bytes): (&str, u64),
-    read: &mut (impl AsyncRead + Unpin),
+    mut read: Incoming<'_>,
     out: &mut Out,
-) -> Result<(), Stopped> {
+) -> Answered {
     out.item(json!({})).await?;
-    services.upgrades.receive(read, digest, bytes).await.map_err(invalid)?;
+    services.upgrades.receive(&mut read, digest, bytes).await.map_err(invalid)?;
     out.item(json!(Uploaded { node: services.cell.me() })).await
 }
 
 /// On the placer.
-pub(super) async fn decide(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: &UpgradeCall,
-) -> Result<Value, ForwardError> {
-    super::gather::catch_up(services).await;
-    let nodes = members(&services.cell, &services.placer).await;
-    let is_running = services.cell.state().running_upgrade().is_some();
+pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided {
+    super::gather::catch_up(cx.services).await;
+    let nodes = members(cx.cell, &cx.services.placer).await;
+    let is_running = cx.ledger().running_upgrade().is_some();
     let nodes = nodes.filter(|nodes| is_running || nodes.iter().all(Node::is_live_or_gone));
     let nodes =
         nodes.ok_or_else(|| ForwardError::Broken("it does not know yet which nodes are alive".into()))?;
-    let ledger = services.cell.state();
+    let ledger = cx.ledger();
     let (command, kind, text) = match call {
         // The same command again follows the upgrade.
         UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
@@ -70,9 +65,9 @@ pub(super) async fn decide(
         }
     };
     drop(ledger);
-    let event = of_cell(kind, format!("{} {text}", stamp.principal.0));
-    let changed = commit(services, stamp, command, event).await?;
-    Ok(json!(Upgrade { changed, ..status(&services.cell.state()) }))
+    let event = of_cell(kind, format!("{} {text}", cx.by()));
+    let changed = cx.commit(command, event).await?;
+    Ok(json!(Upgrade { changed, ..status(&cx.ledger()) }))
 }
 
 /// The newest upgrade.

@@ -10,11 +10,10 @@ use host::clock;
 use placement::{
     ids::NodeId,
     job::Band,
-    ledger::{Ledger, Refusal},
+    ledger::Refusal,
     resources::{CPU, MEMORY, Resources},
     task::Cause,
 };
-use serde_json::{Value, json};
 use wire::{
     documents::{
         Coverage, OpenEnum,
@@ -30,16 +29,8 @@ use wire::{
 use super::{Services, gather};
 use crate::api::allocatable;
 
-pub(super) async fn usage(services: &Services, by: UsageBy) -> Result<Value, Refusal> {
-    Ok(json!(Seen::look(services).await?.usage(by)))
-}
-
-pub(super) async fn top(services: &Services) -> Result<Value, Refusal> {
-    Ok(json!(Seen::look(services).await?.top()))
-}
-
 /// The snapshots of the nodes that answered.
-struct Seen {
+pub(super) struct Seen {
     parts: Vec<NodeSnapshot>,
     /// The names of all members.
     names: BTreeMap<NodeId, String>,
@@ -49,12 +40,9 @@ struct Seen {
 }
 
 impl Seen {
-    async fn look(services: &Services) -> Result<Seen, Refusal> {
-        let parts = gather::parts(services).await?;
-        Ok(Seen::new(parts, &services.cell.state(), services.cell.placer()))
-    }
-
-    fn new(parts: Vec<NodeSnapshot>, ledger: &Ledger, placer: Option<NodeId>) -> Seen {
+    pub(super) async fn look(services: &Services) -> Result<Seen, Refusal> {
+        let parts = gather::parts(services, gather::SNAPSHOT_TIMEOUT).await?;
+        let (ledger, placer) = (services.cell.state(), services.cell.placer());
         let heard: BTreeSet<NodeId> = parts.iter().map(|part| part.node.id).collect();
         let members = || ledger.roster.iter();
         let mut names: BTreeMap<NodeId, String> =
@@ -67,10 +55,10 @@ impl Seen {
         // placer has answered.
         let stale = !placer.is_some_and(|placer| heard.contains(&placer));
         let draining = members().filter(|(_, m)| m.draining).map(|(id, _)| *id).collect();
-        Seen { parts, names, coverage: Coverage { stale, missing, ..Coverage::default() }, draining }
+        Ok(Seen { parts, names, coverage: Coverage { stale, missing, ..Coverage::default() }, draining })
     }
 
-    fn usage(&self, by: UsageBy) -> Usage {
+    pub(super) fn usage(&self, by: UsageBy) -> Usage {
         Usage {
             as_of: clock::rfc3339(clock::now().wall_ms),
             coverage: self.coverage.clone(),
@@ -86,7 +74,7 @@ impl Seen {
         }
     }
 
-    fn top(&self) -> Top {
+    pub(super) fn top(&self) -> Top {
         Top {
             as_of: clock::rfc3339(clock::now().wall_ms),
             coverage: self.coverage.clone(),
@@ -274,6 +262,8 @@ fn word(cause: Cause) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

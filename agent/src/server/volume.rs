@@ -6,7 +6,7 @@ use std::time::Duration;
 use host::clock;
 use placement::{
     ids::{JobKey, NodeId},
-    ledger::{Refusal, RequestStamp},
+    ledger::Refusal,
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -21,7 +21,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse, VolumeSelector},
 };
 
-use super::{Services, invalid, member::find};
+use super::{Context, Services, failed, invalid, member::find};
 use crate::journal::of_job;
 use crate::{api, volumes::VolumeList};
 
@@ -40,13 +40,8 @@ struct Answers {
 }
 
 /// Removes volumes of an index. `on`: only on that node.
-pub(super) async fn remove(
-    services: &Services,
-    stamp: &RequestStamp,
-    of: VolumeSelector,
-    on: Option<&str>,
-) -> Result<Value, Refusal> {
-    let ledger = services.cell.state();
+pub(super) async fn remove(cx: &Context<'_>, of: VolumeSelector, on: Option<&str>) -> Result<Value, Refusal> {
+    let ledger = cx.ledger();
     let nodes: Vec<NodeId> = match on {
         Some(name) => vec![find(&ledger, name)?],
         None => ledger.roster.keys().copied().collect(),
@@ -56,7 +51,7 @@ pub(super) async fn remove(
         ledger.jobs.get(&of.job).is_none_or(|job| job.stopped || job.stopped_indexes.contains(&of.index));
     let until = Instant::now() + if is_stopped { STOP_TIMEOUT } else { Duration::ZERO };
     let looked = loop {
-        match ask(services, nodes.clone(), &of, false).await {
+        match ask(cx.services, nodes.clone(), &of, false).await {
             Err(in_use) if in_use.code == "conflict" && Instant::now() < until => {
                 sleep(STOP_CHECK_INTERVAL).await
             }
@@ -68,7 +63,7 @@ pub(super) async fn remove(
     if have.is_empty() {
         return Err(nothing(&of, on, &looked.missing));
     }
-    let done = ask(services, have, &of, true).await?;
+    let done = ask(cx.services, have, &of, true).await?;
     if let (true, Some((node, why))) = (done.found.is_empty(), done.missing.first()) {
         let message = format!("it is not known whether {} was removed: {node}: {why}", shown(&of));
         let hint = Some("covey volume ls shows what is left; repeat the command to delete it");
@@ -76,9 +71,9 @@ pub(super) async fn remove(
     }
     let mut items = Vec::new();
     for (node, VolumeList { names, bytes }) in done.found {
-        let node = services.cell.name(node);
-        let text = format!("{} removed {} from {node}", stamp.principal.name(), names.join(", "));
-        services.journal.by(&stamp.principal, of_job("volume_removed", &of.job, text));
+        let node = cx.cell.name(node);
+        let text = format!("{} removed {} from {node}", cx.stamp.principal.name(), names.join(", "));
+        cx.record(of_job("volume_removed", &of.job, text));
         items.push(NodeVolumesRemoved { node, names, freed_bytes: bytes });
     }
     let freed_bytes: u64 = items.iter().map(|item| item.freed_bytes).sum();
@@ -125,13 +120,17 @@ async fn ask(
 }
 
 /// Finds the volumes on this node. With `remove`, removes them and returns the removed ones.
-async fn here(services: &Services, of: &VolumeSelector, remove: bool) -> Result<VolumeList, Refusal> {
+pub(super) async fn here(
+    services: &Services,
+    of: &VolumeSelector,
+    remove: bool,
+) -> Result<VolumeList, Refusal> {
     // Prevents a task from starting to use the volumes between the check and the removal.
     let quiet = services.storage.volumes.block_starts().await;
     let VolumeSelector { job, index, name } = of.clone();
     let (owner, wanted) = (job.clone(), name.clone());
     let user = services.node.read(move |core| core.uses_volume(&owner, index, wanted.as_deref())).await;
-    let user = user.ok_or_else(|| invalid("the agent is ending".to_string()))?;
+    let user = user.ok_or_else(|| invalid("the agent is ending"))?;
     let (volumes, bundles) = (services.storage.volumes.clone(), services.containers.bundles.clone());
     let done = spawn_blocking(move || {
         // Held by this thread, which goes on when the request is cancelled.
@@ -144,10 +143,9 @@ async fn here(services: &Services, of: &VolumeSelector, remove: bool) -> Result<
             false => Ok((found, user, mounted)),
         }
     });
-    let done = done.await.map_err(|_| invalid("the removal was interrupted".to_string()))?;
-    let node = services.cell.name(services.cell.me());
-    let (found, user, mounted) =
-        done.map_err(|error| Refusal::new("failed", format!("on {node}: {error}"), None))?;
+    let done = done.await.map_err(|_| invalid("the removal was interrupted"))?;
+    let node = services.name();
+    let (found, user, mounted) = done.map_err(|error| failed(format!("on {node}: {error}")))?;
     if !found.names.is_empty() && (mounted || user.is_some()) {
         let how = user.map_or_else(
             || "its container has not gone yet".to_string(),
@@ -167,14 +165,6 @@ async fn here(services: &Services, of: &VolumeSelector, remove: bool) -> Result<
     Ok(found)
 }
 
-/// Answers another node's query.
-pub(super) async fn answer_volumes(services: &Services, of: &VolumeSelector, remove: bool) -> PeerResponse {
-    match here(services, of, remove).await {
-        Ok(VolumeList { names, bytes }) => PeerResponse::Volumes { names, bytes },
-        Err(refusal) => PeerResponse::Refused(refusal),
-    }
-}
-
 fn shown(of: &VolumeSelector) -> String {
     match &of.name {
         Some(name) => format!("volume {name} of {}/{}", of.job, of.index),
@@ -183,24 +173,15 @@ fn shown(of: &VolumeSelector) -> String {
 }
 
 fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) -> Refusal {
-    let JobKey { owner, name } = &of.job;
+    let VolumeSelector { job, index, .. } = of;
     let what = of.name.as_ref().map_or_else(|| "no volumes".to_string(), |name| format!("no volume {name}"));
     let place = on.map_or_else(|| "any node".to_string(), str::to_owned);
     let hint = Some("covey volume ls shows which there are");
-    match missing {
-        [] => {
-            let message = format!("{owner}/{name}/{} has {what} on {place}", of.index);
-            Refusal::new("not_found", message, hint)
-        }
-        missing => {
-            let silent: Vec<String> = missing.iter().map(|(node, why)| format!("{node}: {why}")).collect();
-            let message = format!(
-                "{what} of {owner}/{name}/{} on the nodes that answer ({})",
-                of.index,
-                silent.join("; ")
-            );
-            let hint = "repeat it when all nodes answer; `covey node rm NODE` forgets one that never returns, with its volumes";
-            Refusal::new("unreachable", message, Some(hint))
-        }
+    if missing.is_empty() {
+        return Refusal::new("not_found", format!("{job}/{index} has {what} on {place}"), hint);
     }
+    let silent: Vec<String> = missing.iter().map(|(node, why)| format!("{node}: {why}")).collect();
+    let message = format!("{what} of {job}/{index} on the nodes that answer ({})", silent.join("; "));
+    let hint = "repeat it when all nodes answer; `covey node rm NODE` forgets one that never returns, with its volumes";
+    Refusal::new("unreachable", message, Some(hint))
 }

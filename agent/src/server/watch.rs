@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use agent_core::place::RolloutStatus;
-use placement::ids::{JobKey, NodeId};
+use placement::ids::JobKey;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout_at},
 };
-use wire::{Reply, documents::job::JobSettled, peer_request::ForwardedRequest};
+use wire::{Reply, documents::job::JobSettled};
 
 use super::{
-    Out, Services, Stopped,
-    forward::{CHANGE_TIMEOUT, ForwardError, ForwardedResponse, Tried, another, pass},
+    Answered, Context, Out, Services,
+    forward::{CHANGE_TIMEOUT, ForwardError, ForwardedResponse, Tried, another, pass, redirect},
     gather::as_placer,
     invalid,
     read::Read,
@@ -49,7 +49,7 @@ impl Watching {
     /// Returns the next document that differs from the last one.
     pub(super) async fn next(&mut self, services: &Services) -> Result<Value, ForwardError> {
         loop {
-            let ending = |_| ForwardError::Refused(invalid("the agent is ending".to_string()));
+            let ending = |_| ForwardError::Refused(invalid("the agent is ending"));
             self.changed.changed().await.map_err(ending)?;
             if Instant::now() < self.pause_end {
                 let _ = timeout_at(self.pause_end, self.while_in_progress(services)).await;
@@ -85,13 +85,8 @@ pub(super) fn settled(document: &Value) -> bool {
     JobSettled::deserialize(document).is_ok_and(|job| job.settled.is_decided())
 }
 
-pub(super) async fn watch(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    job: &JobKey,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let cell = &services.cell;
+pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Out) -> Answered {
+    let cell = cx.cell;
     let mut tried = Tried::default();
     let mut last = Value::Null;
     let mut named = None;
@@ -105,16 +100,20 @@ pub(super) async fn watch(
         let failed = loop {
             // A step is not cancel-safe, so a cancelled step is never resumed: its source is dropped too.
             let step = async {
-                if source.is_none() {
-                    source = Some(begin(services, forwarded, job, node).await?);
-                }
-                match source.as_mut() {
-                    Some(Source::Here(watching)) => watching.next(services).await.map(Some),
-                    Some(Source::There(passing)) => passing.next().await.map(|reply| match reply {
+                let source = match (&mut source, node) {
+                    (Some(source), _) => source,
+                    (none, Some(node)) if node == cell.me() => {
+                        none.insert(Source::Here(Watching::new(cx.services, job)))
+                    }
+                    (none, Some(node)) => none.insert(Source::There(pass(cell, node, &cx.forwarded).await?)),
+                    (None, None) => std::future::pending().await,
+                };
+                match source {
+                    Source::Here(watching) => watching.next(cx.services).await.map(Some),
+                    Source::There(passing) => passing.next().await.map(|reply| match reply {
                         Some(Reply::Item(document)) => Some(document),
                         _ => None,
                     }),
-                    None => std::future::pending().await,
                 }
             };
             let document = tokio::select! {
@@ -126,7 +125,7 @@ pub(super) async fn watch(
                     Err(failed) => break failed,
                 },
                 () = another(cell, known, node) => break ForwardError::Broken("another one places now".into()),
-                () = sleep_until(give_up), if node.is_none() => return Err(tried.no_quorum(&services.cell).into()),
+                () = sleep_until(give_up), if node.is_none() => return Err(tried.no_quorum(cx.cell).into()),
             };
             without = None;
             if document != last {
@@ -140,28 +139,9 @@ pub(super) async fn watch(
         if let Some(node) = node {
             tried.note(cell.name(node), &failed);
         }
-        match failed {
-            ForwardError::NotPlacer(Some(other)) if Some(other) != node => named = Some(other),
-            _ => tokio::select! {
-                () = another(cell, known, node) => {}
-                () = tokio::time::sleep(super::forward::RETRY_INTERVAL) => {}
-            },
-        }
+        named = redirect(cell, known, node, failed).await;
         if without.is_some_and(|since| since.elapsed() >= CHANGE_TIMEOUT) {
-            return Err(tried.no_quorum(&services.cell).into());
+            return Err(tried.no_quorum(cx.cell).into());
         }
-    }
-}
-
-async fn begin(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    job: &JobKey,
-    node: Option<NodeId>,
-) -> Result<Source, ForwardError> {
-    match node {
-        Some(node) if node == services.cell.me() => Ok(Source::Here(Watching::new(services, job))),
-        Some(node) => Ok(Source::There(pass(&services.cell, node, forwarded).await?)),
-        None => std::future::pending().await,
     }
 }

@@ -11,7 +11,7 @@ use std::{
 use host::clock;
 use placement::{
     ids::NodeId,
-    ledger::{Command, Refusal, RequestStamp, WorkerStep},
+    ledger::{Command, Refusal, WorkerStep},
 };
 use serde_json::{Value, json};
 use wire::{
@@ -23,8 +23,7 @@ use wire::{
 pub(crate) use self::local::send_on;
 pub(super) use self::local::{admits, ask_placer, read, way_back};
 use super::{
-    Services,
-    change::commit,
+    Context, Decided, Services,
     forward::ForwardError,
     gather, invalid,
     member::{find, give_up_vote},
@@ -88,7 +87,7 @@ pub(crate) async fn answer(
     let (ledger, name) = (services.cell.state(), services.cell.name(from));
     let is_draining = ledger.roster.get(&from).is_some_and(|member| member.draining);
     let (command, kind, text) = match request {
-        WorkerRequest::PullPart { .. } => return Err(invalid("the ledger is sent in parts".into())),
+        WorkerRequest::PullPart { .. } => return Err(invalid("the ledger is sent in parts")),
         WorkerRequest::Credentials => {
             return Ok(PeerResponse::Credentials(services.storage.images.credentials_for(from)));
         }
@@ -114,35 +113,26 @@ pub(crate) async fn answer(
 }
 
 /// `covey node promote`, `demote` and `capacity`.
-pub(super) async fn change(
-    services: &Services,
-    stamp: &RequestStamp,
-    node: &str,
-    change: &WorkerChange,
-) -> Result<Value, ForwardError> {
-    let id = find(&services.cell.state(), node)?;
-    let name = services.cell.name(id);
+pub(super) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) -> Decided {
+    let id = find(&cx.ledger(), node)?;
+    let name = cx.cell.name(id);
     // The node may have its next certificate already, with the earlier role.
-    if !matches!(change, WorkerChange::Capacity(_)) && services.cell.state().running_rotation().is_some() {
+    if !matches!(change, WorkerChange::Capacity(_)) && cx.ledger().running_rotation().is_some() {
         let message = format_args!("the role of {name} cannot change while the cell's authority is rotated");
-        return Err(
-            Refusal::new("conflict", message, Some("wait for its end: covey cell rotate --status")).into()
-        );
+        return Err(Refusal::conflict(message, "wait for its end: covey cell rotate --status").into());
     }
     let (step, kind, text) = match change {
         WorkerChange::Promote => (WorkerStep::Promote, "node_promoted", format!("made {name} a full node")),
-        WorkerChange::Demote => {
-            (demotion(services, stamp, id).await?, "node_demoted", format!("made {name} a worker"))
-        }
+        WorkerChange::Demote => (demotion(cx, id).await?, "node_demoted", format!("made {name} a worker")),
         WorkerChange::Capacity(capacity) => (
             WorkerStep::SetCapacity(capacity.clone()),
             "capacity_set",
             format!("changed the capacity of {name}: {}", json!(capacity)),
         ),
     };
-    let event = of_node(kind, &name, format!("{} {text}", stamp.principal.0));
-    let changed = commit(services, stamp, Command::Worker(id, step), event).await?;
-    let worker = services.cell.state().roster.get(&id).and_then(|member| member.worker.clone());
+    let event = of_node(kind, &name, format!("{} {text}", cx.by()));
+    let changed = cx.commit(Command::Worker(id, step), event).await?;
+    let worker = cx.ledger().roster.get(&id).and_then(|member| member.worker.clone());
     Ok(json!(RoleChanged {
         id,
         name,
@@ -153,30 +143,21 @@ pub(super) async fn change(
 }
 
 /// Takes a node's vote, and returns the entry that makes it a worker.
-async fn demotion(
-    services: &Services,
-    stamp: &RequestStamp,
-    node: NodeId,
-) -> Result<WorkerStep, ForwardError> {
-    let cell = &services.cell;
+async fn demotion(cx: &Context<'_>, node: NodeId) -> Result<WorkerStep, ForwardError> {
+    let cell = cx.cell;
     if cell.state().is_worker(node) {
         // It changes nothing, and a repeated request gets its first answer.
         return Ok(WorkerStep::GiveUpVote);
     }
     // What stands in the way is found before the node loses its vote.
-    with_tasks(services, node).await?;
+    with_tasks(cx.services, node).await?;
     if cell.full_nodes_alive().iter().all(|other| *other == node) {
         let message = format_args!("{} is the only full node that is alive", cell.name(node));
-        return Err(Refusal::new(
-            "conflict",
-            message,
-            Some("first add a node, or run `covey node promote NODE`"),
-        )
-        .into());
+        return Err(Refusal::conflict(message, "first add a node, or run `covey node promote NODE`").into());
     }
     // From now on it is not chosen as a voter either.
-    give_up_vote(services, stamp, node, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
-    with_tasks(services, node).await
+    give_up_vote(cx, node, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
+    with_tasks(cx.services, node).await
 }
 
 async fn with_tasks(services: &Services, node: NodeId) -> Result<WorkerStep, ForwardError> {
@@ -190,7 +171,7 @@ async fn with_tasks(services: &Services, node: NodeId) -> Result<WorkerStep, For
         None => {
             let hint =
                 format!("start its agent, so that it can delete what it has; or: covey node rm {name}");
-            Err(Refusal::new("conflict", format_args!("{name} is not alive"), Some(&hint)).into())
+            Err(Refusal::conflict(format_args!("{name} is not alive"), &hint).into())
         }
     }
 }

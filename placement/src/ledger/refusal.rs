@@ -26,19 +26,19 @@ impl Refusal {
         }
     }
 
-    pub(super) fn conflict(message: impl fmt::Display, hint: &str) -> Self {
+    pub fn conflict(message: impl fmt::Display, hint: &str) -> Self {
         Refusal::new("conflict", message, Some(hint))
     }
 
-    pub(super) fn denied(message: impl fmt::Display, hint: &str) -> Self {
+    pub fn denied(message: impl fmt::Display, hint: &str) -> Self {
         Refusal::new("denied", message, Some(hint))
     }
 
-    pub(super) fn not_found(message: impl fmt::Display, hint: &str) -> Self {
+    pub fn not_found(message: impl fmt::Display, hint: &str) -> Self {
         Refusal::new("not_found", message, Some(hint))
     }
 
-    pub(super) fn over_quota(message: impl fmt::Display, hint: &str) -> Self {
+    pub fn over_quota(message: impl fmt::Display, hint: &str) -> Self {
         Refusal::new("over_quota", message, Some(hint))
     }
 

@@ -20,10 +20,7 @@ use placement::{
     ids::{Activation, JobKey, NodeId},
     ledger::{ActiveRule, Alert, AlertState, Command, Ledger, Refusal, RuleSource, Subject},
 };
-use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use wire::{
     EventRecord,
     monitoring::{MonitoringRequest, MonitoringResponse},
@@ -186,14 +183,14 @@ async fn evaluate(
     let figures = figures(services, look.nodes).await;
     let mut seen = observe(ledger, &rules, &look.problems, &figures);
     if !is_placer {
-        let name = services.cell.name(services.cell.me());
+        let name = services.name();
         seen.iter_mut().for_each(|one| one.text += &format!(" (as {name} sees it)"));
     }
     Some((seen, look.is_complete))
 }
 
 async fn as_placer(services: &Services, jobs: BTreeSet<JobKey>) -> Option<Look> {
-    let survey = survey::fresh(services, || gather::view_of(services, services.cell.state(), false)).await?;
+    let survey = survey::fresh(services).await?;
     let look =
         move |core: &PlacerCore| core.view().map(|(_, view)| (nodes_with(view, &jobs), view.all_reported()));
     let (nodes, is_complete) = services.placer.read(look).await??;
@@ -201,28 +198,25 @@ async fn as_placer(services: &Services, jobs: BTreeSet<JobKey>) -> Option<Look> 
 }
 
 async fn without_placer(services: &Services, ledger: &Arc<Ledger>, jobs: BTreeSet<JobKey>) -> Option<Look> {
-    let parts = gather::parts_within(services, TIMEOUT).await.ok()?;
+    let parts = gather::parts(services, TIMEOUT).await.ok()?;
     let seen = gather::view_of(services, ledger.clone(), true);
     let core = PlacerCore::from_node_reports(ledger.clone(), parts, seen.now);
     let (problems, nodes) = (Survey::new(&core, seen)?.affected(), nodes_with(core.view()?.1, &jobs));
     Some(Look { problems, nodes, is_complete: false })
 }
 
-async fn figures(services: &Services, nodes: BTreeMap<NodeId, BTreeSet<JobKey>>) -> Figures {
-    let (cell, mut all, mut asked) = (&services.cell, Figures::default(), JoinSet::new());
-    for (node, jobs) in nodes {
-        if node == cell.me() {
-            all.add(services.scraper.figures().await);
-            continue;
-        }
-        let (peers, request) = (cell.peers.clone(), PeerRequest::Monitoring(MonitoringRequest::Figures));
-        asked.spawn(async move { (node, jobs, peers.ask_within(node, &request, TIMEOUT).await) });
+async fn figures(services: &Services, mut nodes: BTreeMap<NodeId, BTreeSet<JobKey>>) -> Figures {
+    let (cell, mut all) = (&services.cell, Figures::default());
+    let others = nodes.keys().copied().filter(|node| *node != cell.me());
+    let mut asked =
+        cell.peers.ask_each(others, &PeerRequest::Monitoring(MonitoringRequest::Figures), TIMEOUT);
+    if nodes.contains_key(&cell.me()) {
+        all.add(services.scraper.figures().await);
     }
-    while let Some(answer) = asked.join_next().await {
+    while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok((.., Ok(PeerResponse::Monitoring(MonitoringResponse::Figures(figures))))) => all.add(figures),
-            Ok((node, jobs, _)) => all.add_silent(&cell.name(node), jobs),
-            Err(error) => tracing::debug!("a request for figures was interrupted: {error}"),
+            Ok(PeerResponse::Monitoring(MonitoringResponse::Figures(figures))) => all.add(figures),
+            _ => all.add_silent(&cell.name(node), nodes.remove(&node).unwrap_or_default()),
         }
     }
     all

@@ -5,21 +5,21 @@ use std::{path::PathBuf, time::Duration};
 use gossip::parts::Part;
 use oci::{
     copy::{self, CopyResult, CopyStats, Destination},
-    exec::{CommandHandle, CommandIo, RunningCommand, Signals},
+    exec::{CommandIo, RunningCommand},
 };
 use placement::ledger::Refusal;
 use serde_json::json;
-use tokio::{io::AsyncReadExt as _, net::unix::pipe, task::JoinSet, time::timeout};
+use tokio::{io::AsyncReadExt as _, task::JoinSet, time::timeout};
 use wire::documents::attach::{Copied, CopyStarted};
 
 use super::{
     Here, Incoming,
     carry::{self, As, drain, feed},
-    exec::{broke_off, connect},
+    exec::connect,
 };
 use crate::{
     own_thread::in_own_thread,
-    server::{Out, Services, Stopped, invalid},
+    server::{Answered, Out, failed, invalid},
 };
 
 /// Maximum size of the result that the copy process reports, in bytes.
@@ -28,46 +28,29 @@ const MAX_RESULT_BYTES: u64 = 64 << 10;
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies files out of a task.
-pub(super) async fn out(
-    services: &Services,
-    here: &Here,
-    by: &str,
-    path: String,
-    read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let from = absolute(&path)?;
-    here.note(
-        services,
-        "cp",
-        by,
-        format!("{by} copies {path} out of {}", if here.over { "what it has left" } else { "it" }),
-    );
-    let (exe, bundle, over) = (here.exe.clone(), here.bundle.clone(), here.over);
-    let running = in_own_thread(move || match over {
-        true => copy::copy_out_exited(&exe, &bundle, &from),
-        false => copy::copy_out(&exe, &bundle, &from),
-    })
-    .await;
-    carry(here, running.map_err(|_| broke_off())?, As::Bytes, read, out).await
+pub(super) async fn out(here: &Here<'_>, path: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
+    let (from, over) = (absolute(path)?, here.over);
+    here.note("cp", format!("copies {path} out of {}", if over { "what it has left" } else { "it" }));
+    let running = here.spawn("copy files", move |exe, bundle| match over {
+        true => copy::copy_out_exited(exe, bundle, &from),
+        false => copy::copy_out(exe, bundle, &from),
+    });
+    carry(here, running.await?, As::Bytes, read, out).await
 }
 
 /// Copies files into a task.
 pub(super) async fn inside(
-    services: &Services,
-    here: &Here,
-    by: &str,
-    path: String,
+    here: &Here<'_>,
+    path: &str,
     all: bool,
     read: Incoming<'_>,
     out: &mut Out,
-) -> Result<(), Stopped> {
-    let to = absolute(&path)?;
-    here.note(services, "cp", by, format!("{by} copies files to {path} in it"));
+) -> Answered {
+    let to = absolute(path)?;
+    here.note("cp", format!("copies files to {path} in it"));
     let to = if all { Destination::Directory(to) } else { Destination::Place(to) };
-    let (exe, bundle) = (here.exe.clone(), here.bundle.clone());
-    let running = in_own_thread(move || copy::copy_in(&exe, &bundle, to)).await;
-    carry(here, running.map_err(|_| broke_off())?, As::Chunks, read, out).await
+    let running = here.spawn("copy files", move |exe, bundle| copy::copy_in(exe, bundle, to)).await?;
+    carry(here, running, As::Chunks, read, out).await
 }
 
 fn absolute(path: &str) -> Result<PathBuf, Refusal> {
@@ -78,41 +61,27 @@ fn absolute(path: &str) -> Result<PathBuf, Refusal> {
 }
 
 async fn carry(
-    here: &Here,
-    running: Result<RunningCommand, oci::exec::Error>,
+    here: &Here<'_>,
+    running: RunningCommand,
     how: As,
     read: Incoming<'_>,
     out: &mut Out,
-) -> Result<(), Stopped> {
-    let RunningCommand { io: ends, handle: end, .. } =
-        running.map_err(|error| here.refusal("copy files", error))?;
+) -> Answered {
+    let RunningCommand { io: ends, handle: end, .. } = running;
     let (node, generation) = (here.node.clone(), here.run.generation);
     out.item(json!(CopyStarted { node, generation, over: here.over })).await?;
-    let failed = |message: String| Refusal { code: "failed".into(), message, hint: None };
     let pipes = match ends {
         CommandIo::Pipes { stdin, stdout, stderr } => connect([stdin, stdout, stderr]),
         CommandIo::Terminal(_) => Err(std::io::ErrorKind::Unsupported.into()),
     };
-    let last = match pipes.and_then(|pipes| Ok((pipes, end.signals()?))) {
-        Ok((pipes, signals)) => {
-            work(here, pipes, end, signals, how, read, out).await;
+    let ((stdin, stdout, mut stderr), signals) = match (pipes, end.signals()) {
+        (Ok(pipes), Ok(signals)) => (pipes, signals),
+        (Err(error), _) | (_, Err(error)) => {
+            let _ =
+                out.part(&Part::Failed(failed(format!("the copy's streams cannot be read: {error}")))).await;
             return Ok(());
         }
-        Err(error) => failed(format!("the copy's streams cannot be read: {error}")),
     };
-    let _ = out.part(&Part::Failed(last)).await;
-    Ok(())
-}
-
-async fn work(
-    here: &Here,
-    (stdin, stdout, mut stderr): (pipe::Sender, pipe::Receiver, pipe::Receiver),
-    end: CommandHandle,
-    signals: Signals,
-    how: As,
-    read: Incoming<'_>,
-    out: &mut Out,
-) {
     let (say, said) = carry::saying();
     let (inlet, input) = carry::input();
     let (mut feeding, mut draining) = (JoinSet::new(), JoinSet::new());
@@ -143,11 +112,7 @@ async fn work(
                     Err(_) => "nobody waited for it".to_string(),
                 };
                 let message = format!("the process that copies was interrupted: {why}");
-                Part::Failed(Refusal {
-                    code: "failed".into(),
-                    message,
-                    hint: Some("does the task still run?".into()),
-                })
+                Part::Failed(Refusal::new("failed", message, Some("does the task still run?")))
             }
         };
         let _ = say.send(last).await;
@@ -161,4 +126,5 @@ async fn work(
         feeding.shutdown().await;
         signals.hang_up();
     }
+    Ok(())
 }

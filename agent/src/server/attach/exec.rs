@@ -1,6 +1,6 @@
 //! `covey exec`: runs a command in a task.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use gossip::parts::{Part, TerminalSize};
 use oci::exec::{self, CommandIo, Exec, RunningCommand, WindowSize};
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     own_thread::in_own_thread,
-    server::{Out, Services, Stopped},
+    server::{Answered, Out, failed},
 };
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
@@ -24,50 +24,22 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a command in an event, in characters.
 const MAX_SHOWN_CHARS: usize = 500;
 
-/// The requested command and its options.
-pub(super) struct Wish {
-    pub(super) command: Vec<String>,
-    pub(super) env: BTreeMap<String, String>,
-    pub(super) user: Option<String>,
-    pub(super) workdir: Option<String>,
-    pub(super) terminal: Option<TerminalSize>,
-}
-
-pub(super) async fn exec(
-    services: &Services,
-    here: &Here,
-    by: &str,
-    wish: Wish,
-    read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let shown = shown(&wish.command);
-    let whom = wish.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
-    here.note(services, "exec", by, format!("{by} executes{whom}: {shown}"));
-    let exec = Exec {
-        args: wish.command,
-        env: wish.env.into_iter().map(|(name, value)| format!("{name}={value}")).collect(),
-        cwd: wish.workdir.map(Into::into),
-        user: wish.user,
-        terminal: wish.terminal.map(size),
-        kill_children_first: false,
-    };
-    let (exe, bundle) = (here.exe.clone(), here.bundle.clone());
-    let running = in_own_thread(move || exec::spawn(&exe, &bundle, &exec)).await;
-    let running =
-        running.map_err(|_| broke_off())?.map_err(|error| here.refusal("execute a command", error))?;
+pub(super) async fn exec(here: &Here<'_>, exec: Exec, read: Incoming<'_>, out: &mut Out) -> Answered {
+    let whom = exec.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
+    here.note("exec", format!("executes{whom}: {}", shown(&exec.args)));
+    let running = here.spawn("execute a command", move |exe, bundle| exec::spawn(exe, bundle, &exec)).await?;
     let (node, generation) = (here.node.clone(), here.run.generation);
     out.item(json!(ExecStarted { node, pid: running.pid, generation })).await?;
     attend(running, read, out).await;
     Ok(())
 }
 
-fn size(size: TerminalSize) -> WindowSize {
+pub(super) fn size(size: TerminalSize) -> WindowSize {
     WindowSize { rows: size.rows, columns: size.columns }
 }
 
 pub(super) fn broke_off() -> Refusal {
-    Refusal { code: "failed".into(), message: "the start of the command was interrupted".into(), hint: None }
+    failed("the start of the command was interrupted")
 }
 
 /// Connects the client to the command until the command ends. If the client disconnects, the command is
@@ -97,7 +69,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         (Ok(terminal), Ok(signals)) => (terminal, HangUp(signals)),
         (Err(error), _) | (_, Err(error)) => {
             let message = format!("the command's streams cannot be read: {error}");
-            let _ = out.part(&Part::Failed(Refusal { code: "failed".into(), message, hint: None })).await;
+            let _ = out.part(&Part::Failed(failed(message))).await;
             return;
         }
     };
@@ -106,9 +78,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         let _ = timeout(OUTPUT_TIMEOUT, async { while draining.join_next().await.is_some() {} }).await;
         let last = match status {
             Ok(Ok(status)) => Part::End(json!(ExecEnded { code: status.code, signal: status.signal })),
-            Ok(Err(error)) => {
-                Part::Failed(Refusal { code: "failed".into(), message: error.to_string(), hint: None })
-            }
+            Ok(Err(error)) => Part::Failed(failed(error)),
             Err(_) => Part::Failed(broke_off()),
         };
         let _ = say.send(last).await;

@@ -1,12 +1,11 @@
 //! `covey port-forward`: connects to a port of a task, from within the task's network.
 
+use std::io::ErrorKind;
+
 use gossip::parts::Part;
 use oci::{container::LiveRun, dial::dial};
 use oci_spec::runtime::LinuxNamespaceType;
-use placement::{
-    ids::Principal,
-    ledger::{Refusal, grants::HOST_NETWORK},
-};
+use placement::ledger::{Refusal, grants::HOST_NETWORK};
 use serde_json::json;
 use tokio::{net::TcpStream, task::spawn_blocking};
 use wire::documents::attach::PortForwarded;
@@ -16,57 +15,39 @@ use super::{
     carry::{self, As, drain, feed},
     exec::broke_off,
 };
-use crate::server::{Out, Services, Stopped};
+use crate::server::{Answered, Out};
 
 /// Answers as if the connection was opened. The program may not listen yet.
-pub(super) async fn check(
-    services: &Services,
-    here: &Here,
-    who: &Principal,
-    port: &str,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let port = number(services, here, who, port).await?;
+pub(super) async fn check(here: &Here<'_>, port: &str, out: &mut Out) -> Answered {
+    let port = number(here, port).await?;
     out.item(json!(PortForwarded { node: here.node.clone(), port })).await?;
     let _ = out.part(&Part::End(json!({}))).await;
     Ok(())
 }
 
-pub(super) async fn forward(
-    services: &Services,
-    here: &Here,
-    who: &Principal,
-    port: &str,
-    read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<(), Stopped> {
-    let About { job, index } = &here.about;
-    let number = number(services, here, who, port).await?;
+pub(super) async fn forward(here: &Here<'_>, port: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
+    let task = format!("{}/{}", here.about.job, here.about.index);
+    let number = number(here, port).await?;
     let bundle = here.bundle.clone();
     let dialled = spawn_blocking(move || {
         let live = LiveRun::find(&bundle).ok().flatten().and_then(|live| live.state);
-        let init = live.ok_or(std::io::ErrorKind::NotFound)?.init;
+        let init = live.ok_or(ErrorKind::NotFound)?.init;
         let stream = dial(&init, number)?;
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
         Ok::<_, std::io::Error>(stream)
     });
     let dialled = dialled.await.map_err(|_| broke_off())?.and_then(TcpStream::from_std);
-    let stream = dialled.map_err(|error| Refusal {
-        code: "failed".into(),
-        message: match error.kind() {
-            std::io::ErrorKind::NotFound => format!("{job}/{index} does not run any more"),
-            std::io::ErrorKind::ConnectionRefused => {
-                format!("nothing listens on port {number} of {job}/{index}")
-            }
-            _ => format!("cannot connect to port {number} of {job}/{index}: {error}"),
-        },
-        hint: Some(format!(
-            "covey task {job}/{index} shows its ports, covey logs {job}/{index} whether it is up"
-        )),
+    let stream = dialled.map_err(|error| {
+        let message = match error.kind() {
+            ErrorKind::NotFound => format!("{task} does not run any more"),
+            ErrorKind::ConnectionRefused => format!("nothing listens on port {number} of {task}"),
+            _ => format!("cannot connect to port {number} of {task}: {error}"),
+        };
+        let hint = format!("covey task {task} shows its ports, covey logs {task} whether it is up");
+        Refusal::new("failed", message, Some(&hint))
     })?;
-    let by = who.name();
-    here.note(services, "port_forward", by, format!("{by} connects to port {number}"));
+    here.note("port_forward", format!("connects to port {number}"));
     out.item(json!(PortForwarded { node: here.node.clone(), port: number })).await?;
 
     let (say, said) = carry::saying();
@@ -87,15 +68,15 @@ pub(super) async fn forward(
     Ok(())
 }
 
-fn has_own_network(here: &Here) -> bool {
+fn has_own_network(here: &Here<'_>) -> bool {
     let namespaces = here.bundle.spec().ok().and_then(|spec| spec.linux().as_ref()?.namespaces().clone());
     namespaces.iter().flatten().any(|namespace| namespace.typ() == LinuxNamespaceType::Network)
 }
 
 /// The port number in the task's network. `port` is a port name or a number.
-async fn number(services: &Services, here: &Here, who: &Principal, port: &str) -> Result<u16, Refusal> {
+async fn number(here: &Here<'_>, port: &str) -> Result<u16, Refusal> {
     let About { job, index } = &here.about;
-    let copy = here.run.copy();
+    let (services, who, copy) = (here.cx.services, &here.cx.stamp.principal, here.run.copy());
     let known = services.node.read(move |core| core.container_ports(copy)).await.unwrap_or_default();
     if let Ok(number @ 1..) = port.parse::<u16>() {
         // In the node's network, other ports belong to the node's own services, or to other tasks.
@@ -109,17 +90,12 @@ async fn number(services: &Services, here: &Here, who: &Principal, port: &str) -
             format!("port {number} is not one of {job}/{index}, which uses the network of its node");
         let by = who.owner();
         let hint = format!("name one of its `ports`, or ask an admin: covey grant {by} {HOST_NETWORK}");
-        return Err(Refusal::new("denied", message, Some(&hint)));
+        return Err(Refusal::denied(message, &hint));
     }
     known.get(port).copied().ok_or_else(|| {
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
-        Refusal {
-            code: "not_found".into(),
-            message: match names.is_empty() {
-                true => format!("{job}/{index} has no port called `{port}`: it has none with a name"),
-                false => format!("{job}/{index} has no port called `{port}`: it has {}", names.join(", ")),
-            },
-            hint: Some("a port's number does as well".into()),
-        }
+        let has = if names.is_empty() { "none with a name".into() } else { names.join(", ") };
+        let message = format!("{job}/{index} has no port called `{port}`: it has {has}");
+        Refusal { code: "not_found".into(), message, hint: Some("a port's number does as well".into()) }
     })
 }

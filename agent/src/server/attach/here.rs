@@ -1,6 +1,6 @@
 //! A task on this node, with the data that is needed to attach to it.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use agent_core::event::{self, RunId, TaskEvent};
 use host::clock;
@@ -11,37 +11,35 @@ use oci::{
 use placement::{ids::TaskKey, ledger::Refusal};
 use wire::documents::task::Task;
 
-use super::{About, Services};
+use super::{About, exec::broke_off};
+use crate::{own_thread::in_own_thread, server::Context};
 
-pub(super) struct Here {
+pub(super) struct Here<'a> {
+    pub(super) cx: &'a Context<'a>,
     pub(super) about: About,
     pub(super) run: RunId,
     pub(super) bundle: Bundle,
     /// The run has ended, and only its files remain.
     pub(super) over: bool,
-    /// The covey binary, which runs the helper processes.
-    pub(super) exe: PathBuf,
     pub(super) node: String,
 }
 
-impl Here {
+impl<'a> Here<'a> {
     /// Finds the running container of a task on this node.
     ///
     /// # Errors
     /// The container does not run on this node. The refusal contains the known state of the task.
-    pub(super) async fn find(services: &Services, about: About, task: TaskKey) -> Result<Here, Refusal> {
-        let node = services.cell.name(services.cell.me());
-        let seen = services.node.read(move |core| (core.running_container(task), core.report(task))).await;
+    pub(super) async fn find(cx: &'a Context<'a>, about: About, task: TaskKey) -> Result<Self, Refusal> {
+        let (node, About { job, index }) = (cx.services.name(), &about);
+        let seen = cx.services.node.read(move |core| (core.running_container(task), core.report(task))).await;
         match seen {
             Some((Some((run, _)), _)) => {
-                let bundle = services.containers.bundle(run);
-                Ok(Here { about, run, bundle, over: false, exe: services.containers.exe.clone(), node })
+                Ok(Here { cx, about, run, bundle: cx.services.containers.bundle(run), over: false, node })
             }
-            Some((None, Some(report))) if report.kind == placement::job::Kind::Alloc => Err(Refusal {
-                code: "invalid".into(),
-                message: format!("{}/{} is an alloc, and has no container", about.job, about.index),
-                hint: Some("name a task of a job that runs in it".into()),
-            }),
+            Some((None, Some(report))) if report.kind == placement::job::Kind::Alloc => {
+                let message = format!("{job}/{index} is an alloc, and has no container");
+                Err(Refusal::new("invalid", message, Some("name a task of a job that runs in it")))
+            }
             Some((None, Some(report))) => {
                 let task = Task {
                     state: report.state.into(),
@@ -53,72 +51,56 @@ impl Here {
                 Err(super::not_running(&about, &task))
             }
             _ => {
-                let About { job, index } = &about;
-                Err(Refusal {
-                    code: "not_found".into(),
-                    message: format!("{job}/{index} is not on {node} any more"),
-                    hint: Some(format!("covey task {job}/{index} shows where it is; repeat the command")),
-                })
+                let hint = format!("covey task {job}/{index} shows where it is; repeat the command");
+                Err(Refusal::not_found(format!("{job}/{index} is not on {node} any more"), &hint))
             }
         }
     }
 
     /// Finds the retained files of an ended run.
-    pub(super) fn left(services: &Services, about: About, run: RunId) -> Result<Here, Refusal> {
-        let node = services.cell.name(services.cell.me());
-        match services.storage.retained.bundle(run) {
-            Some(bundle) => {
-                Ok(Here { about, run, bundle, over: true, exe: services.containers.exe.clone(), node })
-            }
-            None => {
-                let message =
-                    format!("the files that {}/{} has left on {node} are gone", about.job, about.index);
-                Err(Refusal::new("not_found", message, None))
-            }
-        }
+    pub(super) fn left(cx: &'a Context<'a>, about: About, run: RunId) -> Result<Self, Refusal> {
+        let node = cx.services.name();
+        let Some(bundle) = cx.services.storage.retained.bundle(run) else {
+            let message = format!("the files that {}/{} has left on {node} are gone", about.job, about.index);
+            return Err(Refusal::new("not_found", message, None));
+        };
+        Ok(Here { cx, about, run, bundle, over: true, node })
     }
 
     /// Records an event with the principal and its action.
-    pub(super) fn note(&self, services: &Services, kind: &'static str, by: &str, text: String) {
+    pub(super) fn note(&self, kind: &'static str, action: String) {
         let About { job, index } = self.about.clone();
-        let about = event::TaskRef { job, index, generation: self.run.generation };
-        services.journal.note(TaskEvent {
-            kind,
-            task: Some(about),
-            text,
-            by: Some(by.to_owned()),
-            ..TaskEvent::default()
-        });
+        let task = Some(event::TaskRef { job, index, generation: self.run.generation });
+        let by = self.cx.stamp.principal.name();
+        let (text, by) = (format!("{by} {action}"), Some(by.to_owned()));
+        self.cx.services.journal.note(TaskEvent { kind, task, text, by, ..TaskEvent::default() });
     }
 
-    /// The refusal for the client if an action in the container failed.
-    pub(super) fn refusal(&self, what: &str, error: exec::Error) -> Refusal {
+    /// Starts a helper process in the container. `start` gets the covey binary, which runs it. `what`: for the refusal.
+    pub(super) async fn spawn(
+        &self,
+        what: &str,
+        start: impl FnOnce(&Path, &Bundle) -> Result<exec::RunningCommand, exec::Error> + Send + 'static,
+    ) -> Result<exec::RunningCommand, Refusal> {
+        let (exe, bundle) = (self.cx.services.containers.exe.clone(), self.bundle.clone());
         let About { job, index } = &self.about;
-        let hint = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
-        match error {
-            exec::Error::NotRunning(record) => Refusal {
-                code: "not_found".into(),
-                message: format!("{job}/{index} does not run (any more){}", ended(record.as_ref())),
-                hint: hint(&format!(
-                    "covey task {job}/{index} shows what becomes of it, covey logs what it said"
-                )),
-            },
-            exec::Error::Failed(failure) => Refusal {
-                code: "invalid".into(),
-                message: format!("{job}/{index}: {failure}"),
-                hint: hint(&failure.hint),
-            },
-            exec::Error::TooLong => Refusal {
-                code: "invalid".into(),
-                message: error.to_string(),
-                hint: hint("put it into a file and copy that: covey cp"),
-            },
-            error => Refusal {
-                code: "failed".into(),
-                message: format!("{} cannot {what} in {job}/{index}: {error}", self.node),
-                hint: None,
-            },
-        }
+        let (code, message, hint) = match in_own_thread(move || start(&exe, &bundle)).await {
+            Ok(Ok(running)) => return Ok(running),
+            Ok(Err(exec::Error::NotRunning(record))) => (
+                "not_found",
+                format!("{job}/{index} does not run (any more){}", ended(record.as_ref())),
+                format!("covey task {job}/{index} shows what becomes of it, covey logs what it said"),
+            ),
+            Ok(Err(exec::Error::Failed(why))) => ("invalid", format!("{job}/{index}: {why}"), why.hint),
+            Ok(Err(error @ exec::Error::TooLong)) => {
+                ("invalid", error.to_string(), "put it into a file and copy that: covey cp".into())
+            }
+            Ok(Err(error)) => {
+                ("failed", format!("{} cannot {what} in {job}/{index}: {error}", self.node), String::new())
+            }
+            Err(_) => return Err(broke_off()),
+        };
+        Err(Refusal { code: code.into(), message, hint: Some(hint).filter(|hint| !hint.is_empty()) })
     }
 }
 

@@ -10,8 +10,7 @@ use placement::{
 use tokio::task::spawn_blocking;
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use super::Services;
-use crate::logs;
+use crate::{logs, server::Services};
 
 /// Timeout for a node to report its retained files.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);

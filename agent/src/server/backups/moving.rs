@@ -17,7 +17,7 @@ use wire::{
     Call, ChangeCall, EventRecord, JobName, ReadCall,
     backup::{BackupRequest, Step},
     documents::backup::VolumesCopied,
-    peer_request::{ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeSelector},
+    peer_request::{NodeSnapshot, PeerRequest, PeerResponse, VolumeSelector},
 };
 
 use super::{
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     journal::of_job,
-    server::{Services, change, forward, gather, invalid, member::find, read::Read, volume},
+    server::{Context, Services, change, gather, invalid, member::find, read::Read, volume},
 };
 
 /// How long the new node may take to accept the task.
@@ -34,8 +34,7 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Move<'a> {
     services: &'a Services,
-    forwarded: ForwardedRequest,
-    stamp: RequestStamp,
+    cx: &'a Context<'a>,
     of: Index,
     from: NodeId,
     to: NodeId,
@@ -43,16 +42,16 @@ struct Move<'a> {
 
 /// It can be cancelled until the task is stopped.
 pub(super) async fn run(
-    services: Arc<Services>,
-    (forwarded, stamp): (ForwardedRequest, RequestStamp),
-    (of, to): (Index, String),
+    cx: &Context<'_>,
+    of: Index,
+    to: &str,
     cancel: Cancel,
 ) -> Result<VolumesCopied, Refusal> {
-    let (services, ledger) = (&*services, services.cell.state());
+    let (services, ledger) = (cx.services, cx.ledger());
     let _claim = services.backups.claim(&format!("move {}", step::repository(&of)))?;
-    let (from, to) = (home(services, &of).await?, find(&ledger, &to)?);
-    check(&ledger, &stamp, &of)?;
-    let moving = Move { services, forwarded, stamp, of, from, to };
+    let (from, to) = (home(services, &of).await?, find(&ledger, to)?);
+    check(&ledger, &cx.stamp, &of)?;
+    let moving = Move { services, cx, of, from, to };
     moving.check_target(&ledger).await?;
     let base = cancel.or(moving.prepare()).await.flatten();
     let moved = match base {
@@ -63,10 +62,7 @@ pub(super) async fn run(
     match &moved {
         Ok(moved) => {
             let text = format!("its volumes were moved from {} to {}", services.cell.name(from), moved.node);
-            services.journal.by(
-                &moving.stamp.principal,
-                EventRecord { index: Some(index), ..of_job("volume_moved", &job, text) },
-            );
+            cx.record(EventRecord { index: Some(index), ..of_job("volume_moved", &job, text) });
         }
         Err(_) => {
             drop(ask(services, to, BackupRequest::Step { job, index, step: Step::Discard, by: None }).await)
@@ -91,11 +87,7 @@ fn check(ledger: &Ledger, stamp: &RequestStamp, (key, index): &Index) -> Result<
         ledger.jobs_of(&key.owner).find(|(it, other)| *it != key && !other.is_ended() && shares(other))
     {
         let hint = format!("stop it for the move: covey stop {other}");
-        return Err(Refusal::new(
-            "conflict",
-            format_args!("the job {other} uses the volumes too"),
-            Some(&hint),
-        ));
+        return Err(Refusal::conflict(format_args!("the job {other} uses the volumes too"), &hint));
     }
     if !record.desired_indexes().any(|desired| desired == *index) {
         return Ok(());
@@ -153,7 +145,7 @@ impl Move<'_> {
                     ([wanted, has].map(|it| format_amount(resource, it)), resource_name(resource));
                 let message =
                     format_args!("{key}/{index} needs {resource} {wanted}, and {name} has room for {has}");
-                return Err(Refusal::new("conflict", message, Some("`covey nodes` shows what is free")));
+                return Err(Refusal::conflict(message, "`covey nodes` shows what is free"));
             }
         }
         let volumes = self.report(self.from).await?.node.volumes;
@@ -176,16 +168,14 @@ impl Move<'_> {
     /// Whether the job may run on the node with this name.
     async fn is_allowed(&self, ledger: &Ledger, name: &str) -> Result<bool, Refusal> {
         let Some(record) = ledger.jobs.get(&self.of.0) else { return Ok(true) };
-        let mut forwarded = self.forwarded.clone();
-        forwarded.request.call = Call::Read(ReadCall::Nodes);
-        let nodes = gather::gather(self.services, &forwarded, &Read::Nodes).await?;
+        let nodes = gather::gather(&self.cx.with_call(Call::Read(ReadCall::Nodes)), &Read::Nodes).await?;
         let node = nodes["items"].as_array().into_iter().flatten().find(|node| node["name"] == name);
         let label = |key: &str| node?["labels"][key].as_str().or((key == "node").then_some(name));
         Ok(record.job()?.allows(label))
     }
 
     async fn copy(&self, node: NodeId, step: Step) -> Result<VolumesCopied, Refusal> {
-        copy(self.services, &self.stamp.principal, &self.of, node, step).await
+        copy(self.cx, &self.of, node, step).await
     }
 
     /// Copies while the task runs. Returns the id of that backup.
@@ -224,8 +214,7 @@ impl Move<'_> {
     async fn copy_rest(&self, base: String) -> Result<VolumesCopied, Refusal> {
         wait_unused(self.services, &self.of, self.from).await?;
         let last = self.copy(self.from, Step::SaveForMove).await?.backup.id;
-        settle(self.services, (&self.stamp.principal, &self.of), self.to, (Some(last), Some(base), false))
-            .await
+        settle(self.cx, &self.of, self.to, (Some(last), Some(base), false)).await
     }
 
     /// If the new node does not take the task, its volumes are deleted. Then the old ones count again.
@@ -244,11 +233,7 @@ impl Move<'_> {
         }
         let (from, to) = (services.cell.name(self.from), services.cell.name(self.to));
         let message = format_args!("the task was not placed on {to}, so it stays on {from} with its volumes");
-        Err(Refusal::new(
-            "conflict",
-            message,
-            Some("the node must fit the job's `require`, and have room for its limits"),
-        ))
+        Err(Refusal::conflict(message, "the node must fit the job's `require`, and have room for its limits"))
     }
 
     async fn remove_old(&self) -> Result<(), Refusal> {
@@ -260,19 +245,17 @@ impl Move<'_> {
 
     async fn remove(&self, node: NodeId) -> Result<(), Refusal> {
         let of = VolumeSelector { job: self.of.0.clone(), index: self.of.1, name: None };
-        volume::remove(self.services, &self.stamp, of, Some(&self.services.cell.name(node))).await.map(drop)
+        volume::remove(self.cx, of, Some(&self.services.cell.name(node))).await.map(drop)
     }
 
     /// Makes a change in the user's name, and waits until this node's ledger has it.
     async fn change(&self, verb: &str, call: ChangeCall) -> Result<(), Refusal> {
         // Not the same as that of another move, nor of a repetition of this one.
-        let unique = format!("{} {} {verb}", self.stamp.id.0, clock::now().wall_ms);
+        let unique = format!("{} {} {verb}", self.cx.stamp.id.0, clock::now().wall_ms);
         let id = RequestId(wire::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));
-        let (mut forwarded, stamp) =
-            (self.forwarded.clone(), RequestStamp { id: id.clone(), ..self.stamp.clone() });
-        (forwarded.request.id, forwarded.request.call) = (id, Call::Change(call.clone()));
-        let here = || change::decide(self.services, &stamp, &call, None);
-        forward::forward_with_retry(&self.services.cell, &forwarded, here).await?;
+        let mut own = self.cx.with_call(Call::Change(call.clone()));
+        (own.stamp.id, own.forwarded.request.id) = (id.clone(), id);
+        change::submit(&own, &call).await?;
         self.services.cell.catch_up().await;
         Ok(())
     }

@@ -22,14 +22,16 @@ use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStdin, Command},
-    sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
 
 use super::{Cancel, blocking, failed};
 use crate::{
     runner::Containers,
-    server::{Services, request_limits::PerPrincipal},
+    server::{
+        Services,
+        request_limits::{FairTurns, Turn},
+    },
 };
 
 /// The names of the processes' cgroups begin with it.
@@ -49,23 +51,14 @@ const MAX_PROCESSES: usize = 3;
 const MAX_OWNER_PROCESSES: usize = 2;
 
 /// Limits the processes of one kind. An owner can make his take hours, so others do not wait behind them.
-pub(super) struct Turns {
-    all: Arc<Semaphore>,
-    each: PerPrincipal<MAX_OWNER_PROCESSES>,
-}
-
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns { all: Arc::new(Semaphore::new(MAX_PROCESSES)), each: PerPrincipal::default() }
-    }
-}
+#[derive(Default)]
+pub(super) struct Turns(FairTurns<MAX_PROCESSES, MAX_OWNER_PROCESSES>);
 
 impl Turns {
     /// `repository`: `volumes/OWNER/…`, or that of the cell.
-    async fn take(&self, repository: &str) -> Option<[OwnedSemaphorePermit; 2]> {
+    async fn take(&self, repository: &str) -> Option<Turn> {
         let owner = Principal(repository.split('/').nth(1).unwrap_or_default().into());
-        let own = self.each.of(&owner).acquire_owned().await.ok()?;
-        Some([own, self.all.clone().acquire_owned().await.ok()?])
+        self.0.take(&owner).await
     }
 }
 
@@ -80,7 +73,7 @@ struct Process {
 pub(super) async fn run(
     services: &Services,
     turns: &Turns,
-    request: &Request,
+    request: Request,
     cancel: &Cancel,
 ) -> Result<Outcome, Refusal> {
     let _turn = cancel.or(turns.take(&request.repository)).await?;
@@ -94,14 +87,14 @@ pub(super) async fn run(
     let cgroup = services.containers.tree.placement(Band::Production, &format!("{CGROUP_PREFIX}{pid}"));
     let mut process = Process { containers: services.containers.clone(), cgroup, frozen: Vec::new() };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
-    let outcome = cancel.or(timeout(most, process.attend(&mut child, pid, request))).await;
+    let outcome = cancel.or(timeout(most, process.attend(&mut child, pid, &request))).await;
     let _ = child.start_kill();
     // At once, since it may hang on a disk; and again, since it may have been about to freeze.
     process.thaw();
     let status = child.wait().await;
     process.end_pause();
     let _ = blocking(move || process.cgroup.remove().map_err(io::Error::other)).await;
-    let (node, url) = (services.cell.name(services.cell.me()), &request.store.url);
+    let (node, url) = (services.name(), &request.store.url);
     let (code, text) = match outcome? {
         Ok(Ok(Some(Ok(outcome)))) => return Ok(outcome),
         Ok(Ok(Some(Err(error)))) => (code(error.fault), error.text),

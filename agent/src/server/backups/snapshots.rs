@@ -111,16 +111,14 @@ async fn write(
 ) -> Result<Outcome, Refusal> {
     let (store, ledger) = (store::open(services).await?, services.cell.state());
     let (password, user) = (store.password.clone(), by.cloned().unwrap_or_else(|| Principal(ROOT.into())));
-    let secrets = match ledger.secrets.is_empty() && ledger.settings.alerts.receivers.is_empty() {
-        true => None,
+    let extra = match ledger.secrets.is_empty() && ledger.settings.alerts.receivers.is_empty() {
+        true => snapshot::Extra::Nothing,
         false => {
             let (recipient, key) = blocking(move || Ok(saved::new_key(&password))).await??;
-            Some(secrets(services, &user, recipient, Some(key)).await?)
+            snapshot::Extra::Secrets(secrets(services, &user, recipient, Some(key)).await?)
         }
     };
-    let (text, turn) =
-        snapshot::take(services, &user, secrets.map_or(snapshot::Extra::Nothing, snapshot::Extra::Secrets))
-            .await?;
+    let (text, turn) = snapshot::take(services, &user, extra).await?;
     let (source, stage) = (work.join("source"), work.join("stage"));
     empty_dir(&source.join(DIRECTORY)).await?;
     empty_dir(&stage).await?;
@@ -129,16 +127,10 @@ async fn write(
     drop(turn);
     let origin = ledger.cell.as_ref().map(|cell| format!("{:.8}", cell.id.0)).unwrap_or_default();
     let keep = Some(ledger.settings.backups.snapshots.as_ref().map_or(DEFAULT_KEPT_BACKUPS, |it| it.keep));
-    let save =
-        Save { source, stage, host: services.cell.name(services.cell.me()), origin, keep, max_pause_ms: 0 };
+    let save = Save { source, stage, host: services.name(), origin, keep, max_pause_ms: 0 };
     let turns = if by.is_some() { &services.backups.commands } else { &services.backups.scheduled };
-    process::run(
-        services,
-        turns,
-        &Request { store, repository: FIRST_REPOSITORY.into(), work: Work::Save(save) },
-        cancel,
-    )
-    .await
+    let request = Request { store, repository: FIRST_REPOSITORY.into(), work: Work::Save(save) };
+    process::run(services, turns, request, cancel).await
 }
 
 /// The file of a snapshot in the store.
@@ -149,7 +141,7 @@ pub(super) async fn fetch(services: &Services, backup: Option<String>) -> Result
         empty_dir(&into).await?;
         let work = Work::Restore(Restore { backup, into: into.clone(), base: None });
         let request = Request { store, repository: FIRST_REPOSITORY.into(), work };
-        let restored = process::run(&services, &services.backups.lists, &request, &cancel).await;
+        let restored = process::run(&services, &services.backups.lists, request, &cancel).await;
         let text = blocking(move || (read(&into.join(FILE)), delete_tree(&into)).0).await;
         restored.and(text)
     })

@@ -65,10 +65,9 @@ async fn check_room(services: &Services, bytes: u64) -> Result<(), Refusal> {
     else {
         return Ok(());
     };
-    let (name, [bytes, room]) =
-        (services.cell.name(services.cell.me()), [bytes, room].map(|it| format_amount(DISK, it)));
+    let (name, [bytes, room]) = (services.name(), [bytes, room].map(|it| format_amount(DISK, it)));
     let message = format_args!("the volumes have {bytes}, and the disk of {name} has room for {room}");
-    Err(Refusal::new("conflict", message, Some("free some space there, or name another node")))
+    Err(Refusal::conflict(message, "free some space there, or name another node"))
 }
 
 /// Whether a task here uses the volumes, from its acceptance until its container is removed.
@@ -85,13 +84,13 @@ pub(super) async fn is_in_use(services: &Services, (job, index): &Index) -> Resu
 pub(super) fn in_use((job, index): &Index, node: &str) -> Refusal {
     let hint =
         format!("covey stop {job}/{index} ends the task; after the restore: covey restart {job}/{index}");
-    Refusal::new("conflict", format_args!("a task on {node} uses the volumes of {job}/{index}"), Some(&hint))
+    Refusal::conflict(format_args!("a task on {node} uses the volumes of {job}/{index}"), &hint)
 }
 
 /// The same if it would delete data.
 pub(super) fn exists((job, index): &Index, node: &str) -> Refusal {
     let hint = "--replace gives up what they contain; `covey volume backup` saves it first";
-    Refusal::new("conflict", format_args!("{job}/{index} has volumes on {node}"), Some(hint))
+    Refusal::conflict(format_args!("{job}/{index} has volumes on {node}"), hint)
 }
 
 /// Creates a directory, and deletes what it had.
@@ -137,10 +136,6 @@ impl Here {
         })
     }
 
-    fn name(&self) -> String {
-        self.services.cell.name(self.services.cell.me())
-    }
-
     /// Gets the images of the task while it still runs on its old node.
     async fn prefetch_images(&self) {
         let (key, index) = &self.index;
@@ -164,19 +159,18 @@ impl Here {
     async fn process(&self, store: backup::Store, work: Work) -> Result<Outcome, Refusal> {
         let state = &self.services.backups;
         let turns = if self.by.is_some() { &state.commands } else { &state.scheduled };
-        process::run(
-            &self.services,
-            turns,
-            &Request { store, repository: repository(&self.index), work },
-            &self.cancel,
-        )
-        .await
+        let request = Request { store, repository: repository(&self.index), work };
+        process::run(&self.services, turns, request, &self.cancel).await
     }
 
     async fn save(&self, work: &Path, is_backup: bool) -> Result<Outcome, Refusal> {
         let (services, (job, index)) = (&*self.services, &self.index);
         let nothing = || {
-            Refusal::new("not_found", format_args!("{job}/{index} has no volumes on {}", self.name()), None)
+            Refusal::new(
+                "not_found",
+                format_args!("{job}/{index} has no volumes on {}", self.services.name()),
+                None,
+            )
         };
         let (origin, store) = (self.origin().await?.ok_or_else(nothing)?, store::open(services).await?);
         let record = services.cell.state().jobs.get(job).cloned();
@@ -191,7 +185,14 @@ impl Here {
         let source = services.storage.volumes.index_dir(job, *index);
         self.process(
             store,
-            Work::Save(Save { source, stage: work.into(), host: self.name(), origin, keep, max_pause_ms }),
+            Work::Save(Save {
+                source,
+                stage: work.into(),
+                host: self.services.name(),
+                origin,
+                keep,
+                max_pause_ms,
+            }),
         )
         .await
     }
@@ -215,10 +216,10 @@ impl Here {
 
     async fn check_replaceable(&self, replace: bool) -> Result<(), Refusal> {
         if is_in_use(&self.services, &self.index).await? {
-            return Err(in_use(&self.index, &self.name()));
+            return Err(in_use(&self.index, &self.services.name()));
         }
         if !replace && self.origin().await?.is_some() {
-            Err(exists(&self.index, &self.name()))
+            Err(exists(&self.index, &self.services.name()))
         } else {
             Ok(())
         }

@@ -1,8 +1,8 @@
 //! The cell's store, and the changes of admins. The ledger has the password and the keys only sealed; a node gets them for each
 //! backup, and never writes them to its disk.
 
-use placement::ledger::{BackupStep, BackupStore, Command, Entry, Refusal, RequestStamp};
-use serde_json::{Value, json};
+use placement::ledger::{BackupStep, BackupStore, Command, Entry, Refusal};
+use serde_json::json;
 use wire::{
     backup::{BackupChange, BackupRequest, BackupResponse, NewStore},
     documents::backup::{PartRestored, Store},
@@ -12,7 +12,7 @@ use super::{ask_authority, detached, failed, process, unexpected, with_progress}
 use crate::{
     journal::of_cell,
     secrets,
-    server::{Out, Services, Stopped, change::commit, forward::ForwardError, invalid},
+    server::{Answered, Context, Decided, Out, Services, invalid},
 };
 
 const MIN_PASSWORD_BYTES: usize = 8;
@@ -25,7 +25,7 @@ pub(super) fn describe(services: &Services, changed: bool) -> Store {
 
 fn stored(services: &Services) -> Result<BackupStore, Refusal> {
     let store = services.cell.state().settings.backups.store.clone();
-    store.ok_or_else(|| Refusal::new("not_found", "the cell has no store for backups", Some(SET_HINT)))
+    store.ok_or_else(|| Refusal::not_found("the cell has no store for backups", SET_HINT))
 }
 
 /// On a node with the authority.
@@ -55,15 +55,10 @@ fn for_process(NewStore { url, password, region, key_id, secret_key }: NewStore)
 }
 
 /// Tries a new store from this node, and creates its first repository. From then on it accepts only that password.
-pub(in crate::server) async fn try_new(
-    services: &Services,
-    stamp: &RequestStamp,
-    new: &NewStore,
-    out: &mut Out,
-) -> Result<(), Stopped> {
+pub(in crate::server) async fn try_new(cx: &Context<'_>, new: &NewStore, out: &mut Out) -> Answered {
     // For other changes only the placer checks the rights.
-    let (ledger, command) = (services.cell.state(), Command::Backup(BackupStep::Store(None)));
-    ledger.authorize(&stamp.principal, &command)?;
+    let (ledger, command) = (cx.ledger(), Command::Backup(BackupStep::Store(None)));
+    ledger.authorize(&cx.stamp.principal, &command)?;
     ledger.supports(&Entry::new(None, 0, command))?;
     if new.password.0.len() < MIN_PASSWORD_BYTES {
         return Err(
@@ -72,55 +67,42 @@ pub(in crate::server) async fn try_new(
     }
     let (store, repository) = (for_process(new.clone()), backup::FIRST_REPOSITORY.into());
     let request = backup::Request { store, repository, work: backup::Work::Prepare };
-    let prepared = detached(services, |services, cancel| async move {
-        process::run(&services, &services.backups.lists, &request, &cancel).await
+    let prepared = detached(cx.services, |services, cancel| async move {
+        process::run(&services, &services.backups.lists, request, &cancel).await
     });
     with_progress(out, prepared).await.map(drop)
 }
 
 /// On the placer.
-pub(in crate::server) async fn change(
-    services: &Services,
-    stamp: &RequestStamp,
-    change: &BackupChange,
-) -> Result<Value, ForwardError> {
-    let (step, kind, text) = match change {
+pub(in crate::server) async fn change(cx: &Context<'_>, change: &BackupChange) -> Decided {
+    let (step, text) = match change {
         BackupChange::SetStore(new) => {
-            let same = stored(services).ok().filter(|_| unseal(services).is_ok_and(|old| old == *new));
-            let sealed = secrets::seal(&services.identity, &serde_json::to_vec(new).map_err(failed)?)?;
+            let same = stored(cx.services).ok().filter(|_| unseal(cx.services).is_ok_and(|old| old == *new));
+            let sealed = secrets::seal(&cx.services.identity, &serde_json::to_vec(new).map_err(failed)?)?;
             let store = same.unwrap_or(BackupStore { url: new.url.clone(), sealed });
-            (BackupStep::Store(Some(store)), "cell_set", format!("set the store of backups to {}", new.url))
+            (BackupStep::Store(Some(store)), format!("set the store of backups to {}", new.url))
         }
-        BackupChange::RemoveStore => {
-            (BackupStep::Store(None), "cell_set", "removed the store of backups".into())
-        }
+        BackupChange::RemoveStore => (BackupStep::Store(None), "removed the store of backups".into()),
         BackupChange::ScheduleSnapshots(new) => {
-            new.iter().try_for_each(|_| stored(services).map(drop))?;
+            new.iter().try_for_each(|_| stored(cx.services).map(drop))?;
             let text = new.as_ref().map_or("never", |new| &new.schedule.0);
-            (
-                BackupStep::Snapshots(new.clone()),
-                "cell_set",
-                format!("set the schedule of snapshots to {text}"),
-            )
+            (BackupStep::Snapshots(new.clone()), format!("set the schedule of snapshots to {text}"))
         }
         BackupChange::Restore(part) => {
             let what = match part.cell {
                 Some(_) => "settings, quotas and rights".into(),
                 None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
             };
-            (
-                BackupStep::Restore(part.clone()),
-                "snapshot_restored",
-                format!("restored a part of a snapshot: {what}"),
-            )
+            (BackupStep::Restore(part.clone()), format!("restored a part of a snapshot: {what}"))
         }
     };
-    let event = of_cell(kind, format!("{} {text}", stamp.principal.0));
-    let changed = commit(services, stamp, Command::Backup(step), event).await?;
+    let kind = if matches!(change, BackupChange::Restore(_)) { "snapshot_restored" } else { "cell_set" };
+    let event = of_cell(kind, format!("{} {text}", cx.by()));
+    let changed = cx.commit(Command::Backup(step), event).await?;
     Ok(match change {
         BackupChange::Restore(part) => {
             json!(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
         }
-        _ => json!(describe(services, changed)),
+        _ => json!(describe(cx.services, changed)),
     })
 }

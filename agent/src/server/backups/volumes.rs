@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use placement::{
-    ids::{Generation, NodeId, Principal},
+    ids::{Generation, NodeId},
     job::Job,
     ledger::Refusal,
 };
@@ -14,7 +14,7 @@ use wire::{
 };
 
 use super::{Index, ask, step, unexpected};
-use crate::server::{Services, forward::CHANGE_TIMEOUT, member::find, no_quorum};
+use crate::server::{Context, Services, forward::CHANGE_TIMEOUT, member::find, no_quorum};
 
 /// How long the placer may take to learn of a change of volumes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,18 +109,17 @@ pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refu
 
 /// Has a node do a step that copies.
 pub(super) async fn copy(
-    services: &Services,
-    by: &Principal,
+    cx: &Context<'_>,
     of: &Index,
     node: NodeId,
     step: Step,
 ) -> Result<VolumesCopied, Refusal> {
     let (job, index) = of.clone();
-    let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(by.clone()) };
-    let BackupResponse::Copied { backup, warning } = ask(services, node, request).await? else {
+    let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(cx.stamp.principal.clone()) };
+    let BackupResponse::Copied { backup, warning } = ask(cx.services, node, request).await? else {
         return Err(unexpected());
     };
-    let node = services.cell.name(node);
+    let node = cx.cell.name(node);
     Ok(VolumesCopied { owner: job.owner, job: job.name, index, node, backup, stopped_ms: None, warning })
 }
 
@@ -150,21 +149,20 @@ pub(super) async fn wait_unused(services: &Services, of: &Index, node: NodeId) -
 
 /// Restores a backup on a node, and makes that node the index's home. `base`: what `Step::Prepare` has left there.
 pub(super) async fn settle(
-    services: &Services,
-    (by, of): (&Principal, &Index),
+    cx: &Context<'_>,
+    of: &Index,
     node: NodeId,
     (backup, base, replace): (Option<String>, Option<String>, bool),
 ) -> Result<VolumesCopied, Refusal> {
     // Above all copies so far, also those on nodes that were gone before this placer began.
-    let placer = services.cell.state().activation;
+    let placer = cx.ledger().activation;
     let first = Generation { cell: placer.cell, activation: placer.index, seq: 0 };
-    let newest = holders(services, of).await?.last().map_or(first, |holder| holder.generation.max(first));
+    let newest = holders(cx.services, of).await?.last().map_or(first, |holder| holder.generation.max(first));
     let generation = Generation { seq: newest.seq.saturating_add(1), ..newest };
-    let mut copied =
-        copy(services, by, of, node, Step::Restore { backup, base, generation, replace }).await?;
+    let mut copied = copy(cx, of, node, Step::Restore { backup, base, generation, replace }).await?;
     let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
     let reported = until(REPORT_TIMEOUT, || async {
-        Ok(holders(services, of).await.is_ok_and(|all| all.iter().any(is_known)))
+        Ok(holders(cx.services, of).await.is_ok_and(|all| all.iter().any(is_known)))
     });
     if !reported.await? {
         copied.warning = Some(
@@ -174,25 +172,24 @@ pub(super) async fn settle(
     Ok(copied)
 }
 
-pub(super) async fn save(services: &Services, by: &Principal, of: &Index) -> Result<VolumesCopied, Refusal> {
-    copy(services, by, of, home(services, of).await?, Step::Save).await
+pub(super) async fn save(cx: &Context<'_>, of: &Index) -> Result<VolumesCopied, Refusal> {
+    copy(cx, of, home(cx.services, of).await?, Step::Save).await
 }
 
 pub(super) async fn restore(
-    services: &Services,
-    by: &Principal,
+    cx: &Context<'_>,
     of: &Index,
     (backup, on, replace): (Option<String>, Option<String>, bool),
 ) -> Result<VolumesCopied, Refusal> {
-    let on = on.map(|name| find(&services.cell.state(), &name)).transpose()?;
-    let holders = holders(services, of).await?.into_iter().map(|holder| holder.node);
-    let alive: Vec<NodeId> = holders.filter(|node| services.cell.peers.is_alive(*node)).collect();
+    let on = on.map(|name| find(&cx.ledger(), &name)).transpose()?;
+    let holders = holders(cx.services, of).await?.into_iter().map(|holder| holder.node);
+    let alive: Vec<NodeId> = holders.filter(|node| cx.cell.peers.is_alive(*node)).collect();
     for node in &alive {
-        wait_unused(services, of, *node).await?;
+        wait_unused(cx.services, of, *node).await?;
     }
     if let (Some(node), false) = (alive.last(), replace) {
-        return Err(step::exists(of, &services.cell.name(*node)));
+        return Err(step::exists(of, &cx.cell.name(*node)));
     }
-    let node = on.or(alive.last().copied()).unwrap_or(services.cell.me());
-    settle(services, (by, of), node, (backup, None, replace)).await
+    let node = on.or(alive.last().copied()).unwrap_or(cx.cell.me());
+    settle(cx, of, node, (backup, None, replace)).await
 }

@@ -2,22 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    job::Job,
-    ledger::{Refusal, RequestStamp},
-};
+use placement::{job::Job, ledger::Refusal};
 use serde_json::Value;
 use wire::{Call, ChangeCall, ReadCall};
 
-use crate::server::{Services, image};
+use crate::server::{Context, image};
 
 /// For a `Run`: the digests of the job's images, resolved by the node that received the request.
-pub(in crate::server) async fn images(
-    services: &Services,
-    stamp: &RequestStamp,
-    call: &Call,
-) -> Result<Option<BTreeMap<String, String>>, Refusal> {
-    let documents = match call {
+pub(in crate::server) async fn images(cx: &Context<'_>) -> Result<Option<BTreeMap<String, String>>, Refusal> {
+    let documents = match &cx.forwarded.request.call {
         Call::Change(ChangeCall::Run { document, keep_images: false, .. }) => std::slice::from_ref(document),
         Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents,
         Call::Read(ReadCall::WhatIf(call)) => call.documents(),
@@ -28,7 +21,7 @@ pub(in crate::server) async fn images(
     };
     let mut images = BTreeMap::new();
     for document in documents {
-        images.extend(image::pin(services, stamp, &Job::from_submission(document)?).await?);
+        images.extend(image::pin(cx, &Job::from_submission(document)?).await?);
     }
     Ok(Some(images))
 }

@@ -1,10 +1,10 @@
 //! Tells a misspelt name from a selection without events. A name exists if the cell has it now, or its history does.
 
 use placement::{ids::JobKey, ledger::Refusal, text::nearest};
-use wire::{EventsCall, peer_request::ForwardedRequest};
+use wire::EventsCall;
 
 use super::EventFilter;
-use crate::server::{Services, locate::exists, member::find};
+use crate::server::{Context, locate::exists, member::find};
 
 /// The kinds of events that this version writes. One that is missing here is still accepted if the history has such an event.
 const KINDS: &str = "\
@@ -32,14 +32,10 @@ const KINDS: &str = "\
 ///
 /// # Errors
 /// `not_found`: the node, the kind or the job is unknown.
-pub(super) async fn check(
-    services: &Services,
-    forwarded: &ForwardedRequest,
-    filter: &EventFilter,
-) -> Result<(), Refusal> {
+pub(super) async fn check(cx: &Context<'_>, filter: &EventFilter) -> Result<(), Refusal> {
     let (call, any) = (&filter.call, EventsCall { last: Some(1), ..EventsCall::default() });
     let mut unknown = Vec::new();
-    if let Some(Err(refusal)) = call.about.as_ref().map(|node| find(&services.cell.state(), node)) {
+    if let Some(Err(refusal)) = call.about.as_ref().map(|node| find(&cx.ledger(), node)) {
         unknown.push((refusal, EventsCall { about: call.about.clone(), ..any.clone() }));
     }
     if let Some(refusal) = call.kind.as_deref().and_then(unknown_kind) {
@@ -48,12 +44,12 @@ pub(super) async fn check(
     // A follower may wait for a job that is submitted later.
     if let Some(job) = call.job.as_ref().filter(|_| !call.follow) {
         let job = JobKey { owner: job.owner.clone().unwrap_or_default(), name: job.name.clone() };
-        let refusal = exists(services, forwarded, &job).await.err().filter(|why| why.code == "not_found");
+        let refusal = exists(cx, &job).await.err().filter(|why| why.code == "not_found");
         unknown.extend(refusal.map(|refusal| (refusal, EventsCall { job: call.job.clone(), ..any })));
     }
     for (refusal, call) in unknown {
         let past = EventFilter { call, ..filter.clone() };
-        if past.gather(services).await?.answer.events.is_empty() {
+        if past.gather(cx.services).await?.answer.events.is_empty() {
             return Err(refusal);
         }
     }
@@ -71,5 +67,5 @@ fn unknown_kind(kind: &str) -> Option<Refusal> {
         true => "`covey events` shows kinds in its fourth column, such as exited, moved or node_gone".into(),
         false => format!("did you mean {}?", similar.join(" or ")),
     };
-    Some(Refusal::new("not_found", format_args!("there is no kind of event `{kind}`"), Some(&hint)))
+    Some(Refusal::not_found(format_args!("there is no kind of event `{kind}`"), &hint))
 }

@@ -65,8 +65,13 @@ pub(super) async fn find(
     earlier: Option<&JobKey>,
 ) -> Result<Found, Refusal> {
     let mut found = Found::default();
+    let (cell, question) = (&services.cell, PeerRequest::Runs { task, job: earlier.cloned() });
     if let (Some(node), None) = (likely, earlier) {
-        match ask(services, node, task, TASK_NODE_TIMEOUT).await? {
+        let runs = match node == cell.me() {
+            true => Some(log::names(services, task, None).await?),
+            false => cell.peers.ask_within(node, &question, TASK_NODE_TIMEOUT).await.ok().map(told_runs),
+        };
+        match runs {
             Some(runs) if runs.newest.is_some() => {
                 found.add(node, runs);
                 return Ok(found);
@@ -75,37 +80,17 @@ pub(super) async fn find(
             None => found.newest_missing = true,
         }
     }
-    let question = PeerRequest::Runs { task, job: earlier.cloned() };
-    let (mut asked, missing) = services.cell.ask_members(&question, LIST_TIMEOUT);
+    let (mut asked, missing) = cell.ask_members(&question, LIST_TIMEOUT);
     found.missing = missing;
-    found.add(services.cell.me(), log::names(services, task, earlier.cloned()).await?);
+    found.add(cell.me(), log::names(services, task, earlier.cloned()).await?);
     while let Some((node, answer)) = asked.next().await {
         match answer {
             Ok(told) => found.add(node, told_runs(told)),
-            Err(_) => found.missing.push(services.cell.name(node)),
+            Err(_) => found.missing.push(cell.name(node)),
         }
     }
     found.missing.sort();
     Ok(found)
-}
-
-/// Returns `None` if the node does not answer.
-async fn ask(
-    services: &Services,
-    node: NodeId,
-    task: TaskKey,
-    within: Duration,
-) -> Result<Option<TaskRuns>, Refusal> {
-    if node == services.cell.me() {
-        return log::names(services, task, None).await.map(Some);
-    }
-    Ok(services
-        .cell
-        .peers
-        .ask_within(node, &PeerRequest::Runs { task, job: None }, within)
-        .await
-        .ok()
-        .map(told_runs))
 }
 
 fn told_runs(told: PeerResponse) -> TaskRuns {

@@ -21,7 +21,7 @@ pub(super) fn check_not_replaced(cell: &Cell, is_explained: impl Fn(&NodeId) -> 
     let ahead = ledger.roster.keys().find(|node| !is_explained(node) && cell.is_ahead_in_authority(**node));
     let Some(name) = ahead.map(|node| cell.name(*node)) else { return Ok(()) };
     let hint = format!("{}. If you know that {name} is off, name it in --off", join::MISSED_HINT);
-    Err(Refusal::new("conflict", format_args!("{name} answers with another authority"), Some(&hint)))
+    Err(Refusal::conflict(format_args!("{name} answers with another authority"), &hint))
 }
 
 /// Makes a new authority, and trusts only it. Returns the command that makes another node trust it.
@@ -45,15 +45,15 @@ pub(crate) async fn trust(
     secret: Option<Secret>,
 ) -> Result<Trusted, Refusal> {
     if fingerprint.len() != 64 || wire::unhex(&fingerprint).is_none() {
-        return Err(invalid("the fingerprint of an authority has 64 hex digits".into()));
+        return Err(invalid("the fingerprint of an authority has 64 hex digits"));
     }
     let identity = Identity { cell: CellId(fingerprint.to_lowercase()), ..services.identity.identity() };
     if services.cell.state().rotation.as_ref().is_some_and(|it| it.old == identity.cell && !it.is_running()) {
-        return Err(invalid("`covey cell rotate` has retired this authority".into()));
+        return Err(invalid("`covey cell rotate` has retired this authority"));
     }
     if identity.cell != services.identity.identity().cell {
         let hint = "copy the command that `covey doctor` shows on a node of the cell";
-        let refused = |why: String| Refusal::new("conflict", why, Some(hint));
+        let refused = |why: String| Refusal::conflict(why, hint);
         let (certificate, authority) = match secret {
             None => join::come_back(&identity, &[address]).await.map_err(|why| refused(why.to_string()))?,
             Some(Secret(secret)) => {
@@ -80,7 +80,7 @@ fn check_generation(services: &Services, theirs: u64) -> Result<(), Refusal> {
     let message = "this node has recovered the cell by itself since it missed the rotation, and its ledger would replace the cell's";
     let hint =
         "save its volumes; remove it with `covey node rm`, and let it join with an empty data directory";
-    Err(Refusal::new("conflict", message, Some(hint)))
+    Err(Refusal::conflict(message, hint))
 }
 
 /// Uses the credentials of another authority, and closes the connections that were made with the old ones.

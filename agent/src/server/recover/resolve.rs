@@ -8,10 +8,10 @@ use std::{
 use agent_core::recovery::names;
 use placement::{
     ids::{JobKey, NodeId, Uid},
-    ledger::{CellGeneration, Command, Ledger, RecoveryStep, Refusal, RequestStamp},
+    ledger::{CellGeneration, Command, Ledger, RecoveryStep, Refusal},
     view::NodeStatus,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{
     documents::recovery::Resolved,
     peer_request::PeerRequest,
@@ -21,7 +21,7 @@ use wire::{
 use crate::{
     cell::Cell,
     journal::of_cell,
-    server::{Services, change::commit, forward::ForwardError, member, no_quorum},
+    server::{Context, Decided, Services, member, no_quorum},
 };
 
 /// Timeout for a node that is said to be off.
@@ -74,14 +74,14 @@ pub(crate) async fn held_jobs(services: &Services) -> BTreeMap<JobKey, BTreeSet<
 
 /// Commits an operator's decision on the named nodes or changes. `all`: on all held changes.
 pub(in crate::server) async fn resolve(
-    services: &Services,
-    stamp: &RequestStamp,
+    cx: &Context<'_>,
     verb: Resolution,
-    (given, all): (&[String], bool),
-) -> Result<Value, ForwardError> {
-    let tasks = held_jobs(services).await;
-    let ledger = services.cell.state();
-    let is_repeated = ledger.previous_answer(stamp).is_some();
+    given: &[String],
+    all: bool,
+) -> Decided {
+    let tasks = held_jobs(cx.services).await;
+    let ledger = cx.ledger();
+    let is_repeated = ledger.previous_answer(&cx.stamp).is_some();
     let (decided, step) = match verb {
         Resolution::Off => {
             let find = |name: &String| match name.parse() {
@@ -90,7 +90,7 @@ pub(in crate::server) async fn resolve(
             };
             let nodes = given.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
             if !is_repeated && !ledger.recoveries.is_empty() {
-                check_off(&services.cell, &nodes).await?;
+                check_off(cx.cell, &nodes).await?;
             }
             (names(&ledger, nodes.iter().copied()), RecoveryStep::Off(nodes))
         }
@@ -99,7 +99,7 @@ pub(in crate::server) async fn resolve(
             let tasks: BTreeMap<String, _> =
                 tasks.into_iter().map(|(job, uids)| (job.to_string(), uids)).collect();
             let full = |name: &String| {
-                if name.contains(['/', ':']) { name.clone() } else { format!("{}/{name}", stamp.principal.0) }
+                if name.contains(['/', ':']) { name.clone() } else { format!("{}/{name}", cx.by()) }
             };
             let mut names: BTreeSet<String> = given.iter().map(full).collect();
             if all {
@@ -120,9 +120,9 @@ pub(in crate::server) async fn resolve(
         Resolution::Adopt => ("adopted", "adopted these held changes"),
         Resolution::Drop => ("dropped", "dropped these held changes"),
     };
-    let event = of_cell(kind, format!("{} {did}: {}", stamp.principal.0, decided.join(", ")));
-    let changed = !decided.is_empty() && commit(services, stamp, Command::Recovery(step), event).await?;
-    let ledger = services.cell.state();
+    let event = of_cell(kind, format!("{} {did}: {}", cx.by(), decided.join(", ")));
+    let changed = !decided.is_empty() && cx.commit(Command::Recovery(step), event).await?;
+    let ledger = cx.ledger();
     Ok(json!(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed }))
 }
 
@@ -142,9 +142,9 @@ fn check_held(ledger: &Ledger, name: &str, has_tasks: bool, adopt: bool) -> Resu
     }
     if !has_tasks {
         let message = format_args!("nothing is held under the name `{}`", name.escape_debug());
-        return Err(Refusal::new("not_found", message, Some("`covey doctor` lists what is held")));
+        return Err(Refusal::not_found(message, "`covey doctor` lists what is held"));
     }
     let message = format_args!("only tasks of {name} are left: no node has reported their job");
     let hint = format!("wait for a node that has it; or `covey recover drop {name}`, and run its file again");
-    Err(Refusal::new("conflict", message, Some(&hint)))
+    Err(Refusal::conflict(message, &hint))
 }

@@ -105,7 +105,7 @@ async fn standing_of(cell: &Cell, node: NodeId) -> Result<Option<(NodeId, Standi
         let message = format_args!("{} answers, but does not say what it has of the ledger", cell.name(node));
         let hint =
             "repeat the command; if that node runs an older version of covey, upgrade it or stop it first";
-        return Err(Refusal::new("conflict", message, Some(hint)));
+        return Err(Refusal::conflict(message, hint));
     }
     Ok(standing.map(|standing| (node, standing)))
 }
@@ -144,11 +144,6 @@ pub(super) async fn standing(services: &Services) -> Standing {
     }
 }
 
-/// Claims the number of a cell generation from the node that it belongs to.
-pub(super) async fn claim(services: &Services, owner: NodeId, number: u64) -> Result<(), Refusal> {
-    ask(services, owner, RecoveryRequest::Claim { number }).await
-}
-
 /// Sends a request that is answered by `Done`. The node may be this one.
 pub(super) async fn ask(services: &Services, node: NodeId, request: RecoveryRequest) -> Result<(), Refusal> {
     let cell = &services.cell;
@@ -179,7 +174,7 @@ pub(crate) async fn answer(
         RecoveryRequest::Report { generation, part } => {
             resolve::take_report(services, from, generation, part).await?
         }
-        RecoveryRequest::Ledger => return Err(crate::server::invalid("the ledger is sent in parts".into())),
+        RecoveryRequest::Ledger => return Err(crate::server::invalid("the ledger is sent in parts")),
     }
     Ok(PeerResponse::Done)
 }

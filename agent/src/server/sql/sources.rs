@@ -8,7 +8,7 @@ use std::{
 };
 
 use history::History;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::ids::NodeId;
 use query::{message::NextPage, tables::Table};
 use tokio::{task::JoinSet, time::timeout};
 use wire::{
@@ -179,13 +179,4 @@ impl Fetcher {
         locked(&self.missing).insert(node);
         None
     }
-}
-
-/// Answers another node.
-pub(in crate::server) async fn answer_page(
-    services: &Services,
-    request: PageRequest,
-) -> Result<Page, Refusal> {
-    let page = services.journal.history().page(request).await;
-    page.map_err(|error| Refusal::new("failed", format!("cannot read the history: {error}"), None))
 }

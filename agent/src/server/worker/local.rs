@@ -15,8 +15,12 @@ use wire::{
 };
 
 use crate::{
+    cell::Cell,
     peers::AskError,
-    server::{Client, Services, gather, no_quorum, read::Read},
+    server::{
+        Client, Services, gather, no_quorum,
+        read::{Read, Seen},
+    },
 };
 
 /// For how long a worker that leaves looks for a placer.
@@ -24,23 +28,18 @@ const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The addresses of the full nodes that are alive.
-fn full_nodes(services: &Services) -> Vec<SocketAddr> {
-    services
-        .cell
-        .full_nodes_alive()
-        .into_iter()
-        .filter_map(|node| services.cell.peers.address(node))
-        .collect()
+fn full_nodes(cell: &Cell) -> Vec<SocketAddr> {
+    cell.full_nodes_alive().into_iter().filter_map(|node| cell.peers.address(node)).collect()
 }
 
 /// What to do on a worker that sees no full node.
-pub(in crate::server) fn way_back(cell: &crate::cell::Cell) -> &'static str {
+pub(in crate::server) fn way_back(cell: &Cell) -> &'static str {
     if cell.is_left_behind() { crate::join::MISSED_HINT } else { WITHOUT_FULL_NODE }
 }
 
 fn refusal(services: &Services) -> Refusal {
     let name = services.identity.identity().name;
-    let Some(address) = full_nodes(services).into_iter().next() else {
+    let Some(address) = full_nodes(&services.cell).into_iter().next() else {
         let message = format_args!(
             "{name} is a worker, and no full node is alive: its tasks go on, but nothing can be asked or changed"
         );
@@ -57,7 +56,7 @@ fn refusal(services: &Services) -> Refusal {
 
 /// Answers a client from the network without reading its request. `frame`: how its protocol refuses.
 pub(crate) async fn send_on<T: Serialize>(services: &Services, stream: Stream, frame: fn(Refusal) -> T) {
-    stream.send_on(&frame(refusal(services)), full_nodes(services)).await;
+    stream.send_on(&frame(refusal(services)), full_nodes(&services.cell)).await;
 }
 
 /// Checks whether this node answers the call. A full node answers all.
@@ -86,22 +85,17 @@ pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<
     let (cell, part) = (&services.cell, services.cell.state());
     let roster = part.roster.get(&cell.me()).map(|me| (cell.me(), me.clone())).into_iter().collect();
     let ledger = Arc::new(Ledger { cell: part.cell.clone(), roster, ..Ledger::default() });
-    let mut seen = gather::view_of(
-        services,
-        ledger.clone(),
-        cell.placer().is_none_or(|node| !cell.peers.is_alive(node)),
-    );
-    seen.placer = None;
+    let stale = cell.placer().is_none_or(|node| !cell.peers.is_alive(node));
+    let seen = Seen { placer: None, ..gather::view_of(services, ledger.clone(), stale) };
     let core = PlacerCore::from_node_reports(ledger, vec![gather::own(services).await?], seen.now);
-    read.show(read.look(&core), &seen)
+    read.clone().look(&core).show(&seen)
 }
 
 /// Has the placer make the two changes of `covey leave`.
 pub(in crate::server) async fn ask_placer(services: &Services, change: &ChangeCall) -> Result<(), Refusal> {
-    let request = if matches!(change, ChangeCall::NodeRemove { .. }) {
-        WorkerRequest::Remove
-    } else {
-        WorkerRequest::Drain
+    let request = match change {
+        ChangeCall::NodeRemove { .. } => WorkerRequest::Remove,
+        _ => WorkerRequest::Drain,
     };
     let (request, until) = (PeerRequest::Worker(request), Instant::now() + PLACER_TIMEOUT);
     loop {
