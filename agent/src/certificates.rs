@@ -88,9 +88,9 @@ pub fn due(from: SystemTime, renew: SystemTime, until: SystemTime, now: SystemTi
     }
 }
 
-/// Renews this node's certificate as long as the agent runs. `tell` receives each new reason for a failure
+/// Renews this node's certificate as long as the agent runs. It logs each new reason for a failure
 /// once. `removed` receives the proof if the cell has removed the node.
-pub async fn keep(cell: Cell, held: IdentityHandle, tell: impl Fn(&str), removed: impl Fn(&str)) {
+pub async fn keep(cell: Cell, held: IdentityHandle, removed: impl Fn(&str)) {
     let mut told = String::new();
     loop {
         let wait = match renew_if_due(&cell, &held).await {
@@ -104,7 +104,7 @@ pub async fn keep(cell: Cell, held: IdentityHandle, tell: impl Fn(&str), removed
                 }
                 let why = format!("this node's certificate is not renewed: {error}");
                 if why != told {
-                    tell(&why);
+                    tracing::warn!("{why}");
                     told = why;
                 }
                 wait
@@ -130,8 +130,8 @@ pub async fn renew_if_due(
     let again = if due == Due::Return { EXPIRED_RETRY_INTERVAL } else { RETRY_INTERVAL };
     let new = match due {
         Due::In(left) => return Ok(left.min(MAX_CHECK_INTERVAL)),
-        Due::Renewal => issued_by(cell, held, &identity.cell).await,
-        Due::Return => returned(cell, held, &identity).await,
+        Due::Return if held.authority_of(&identity.cell).is_none() => returned(cell, &identity).await,
+        Due::Renewal | Due::Return => issued_by(cell, held, &identity.cell).await,
     };
     let take = |certificate| -> Result<(), CertificateError> {
         Ok(cell.peers.transport().renew(&held.renewed(certificate)?)?)
@@ -145,10 +145,7 @@ pub async fn renew_if_due(
 fn clock_behind(identity: &Identity) -> Option<CertificateError> {
     let (from, _) = identity.credentials().ok()?.validity().ok()?;
     let now = SystemTime::now();
-    let shown = |time: SystemTime| {
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        clock::rfc3339(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-    };
+    let shown = |time| clock::rfc3339(clock::wall_ms(time));
     (now < from).then(|| CertificateError::ClockBehind { now: shown(now), from: shown(from) })
 }
 
@@ -159,8 +156,9 @@ pub(crate) async fn issued_by(
     authority: &CellId,
 ) -> Result<String, CertificateError> {
     let key = Key::from_pem(&held.identity().key)?;
-    if let Some(made) = by_itself(cell, held, authority, &key) {
-        return made;
+    if let Some(own) = held.authority_of(authority) {
+        return join::renew(&cell.state(), &own, key.public(), SystemTime::now())
+            .map_err(CertificateError::Refused);
     }
     from_others(cell, &key, authority).await
 }
@@ -196,15 +194,7 @@ pub(crate) async fn from_others(
     Err(failed)
 }
 
-async fn returned(
-    cell: &Cell,
-    held: &IdentityHandle,
-    identity: &Identity,
-) -> Result<String, CertificateError> {
-    let key = Key::from_pem(&identity.key)?;
-    if let Some(made) = by_itself(cell, held, &identity.cell, &key) {
-        return made;
-    }
+async fn returned(cell: &Cell, identity: &Identity) -> Result<String, CertificateError> {
     let state = cell.state();
     let known = state.full_nodes().filter(|(node, _)| **node != cell.me());
     let known = known.filter_map(|(node, member)| {
@@ -217,17 +207,6 @@ async fn returned(
         Err(JoinError::OtherCell(_)) => Err(CertificateError::OtherAuthority),
         renewed => Ok(renewed?.0),
     }
-}
-
-fn by_itself(
-    cell: &Cell,
-    held: &IdentityHandle,
-    authority: &CellId,
-    key: &Key,
-) -> Option<Result<String, CertificateError>> {
-    let authority = held.authority_of(authority)?;
-    let made = join::renew(&cell.state(), &authority, key.public(), SystemTime::now());
-    Some(made.map_err(CertificateError::Refused))
 }
 
 /// Sends the authority's key to `node`, which is about to become a voter; during a rotation both keys. It is safe to repeat this.

@@ -18,6 +18,9 @@ pub const SOCKET: &str = "/run/covey/agent.sock";
 /// The default UDP port of nodes.
 pub const PORT: u16 = 7411;
 
+/// Host ports that a node allocates to tasks.
+pub(crate) const TASK_PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
+
 /// The default listen address: all addresses of the machine.
 pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
 

@@ -28,9 +28,12 @@ use std::{env, fs, path::PathBuf, pin::Pin};
 use host::supervision::Supervisor;
 use nix::sys::stat::{Mode, umask};
 use placement::node::NodeInfo;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::mpsc::unbounded_channel,
+};
 
-use self::{assemble::assemble, end::End, open::open, start::Started};
+use self::{assemble::assemble, end::End, open::open};
 pub use self::{
     error::{AgentError, Lasting},
     wait::{should_wait, wait},
@@ -86,23 +89,23 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
         crate::standby::assume_large_from(members);
     }
 
-    let opened = open(&config).await?;
+    let mut opened = open(&config).await?;
     let new_address = own_address::changed(&config, opened.addr.ip(), opened.seeds.clone());
-    let agent = assemble(&config, opened)?;
-    let Started { running, report, requests, left, new_role, mut duplicate, mut next_binary } =
-        agent.start(&config, &supervisor);
+    let agent = assemble(&config, &mut opened)?;
+    let (ends, mut asked_to_end) = unbounded_channel();
+    let (running, report) = agent.start(opened, &config, &supervisor, ends);
+    let mut next_binary = running.services.upgrades.next_binary();
     ready(report);
     let end = tokio::select! {
-            _ = terminate.recv() => End::Told,
-            _ = interrupt.recv() => End::Told,
-            () = left.notified() => End::Left,
-    () = new_role.notified() => End::NewRole(config.exe.clone()),
-            address = new_address => End::NewAddress(config.exe.clone(), address),
-            Ok(met) = duplicate.wait_for(Option::is_some) => met.map_or(End::Told, End::DuplicateNode),
-            Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
-            Some(why) = failures.recv() => End::Fault(why),
-        };
-    requests.abort();
+        _ = terminate.recv() => End::Told,
+        _ = interrupt.recv() => End::Told,
+        () = running.services.left.notified() => End::Left,
+        Some(end) = asked_to_end.recv() => end,
+        address = new_address => End::NewAddress(address),
+        Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
+        Some(why) = failures.recv() => End::Fault(why),
+    };
+    running.requests.abort();
     let _ = fs::remove_file(&config.socket);
     running.end(end).await
 }

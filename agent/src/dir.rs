@@ -20,7 +20,7 @@ use nix::{
     errno::Errno,
     fcntl::{Flock, FlockArg},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Serialize, de::DeserializeOwned};
 
 /// The newest format that this build writes and reads. Changes are additive: version N−1 can read what
 /// version N wrote, until the ledger's level rises (see `format`).
@@ -223,26 +223,18 @@ pub(crate) fn lock_private(dir: &Path) -> Result<Flock<File>, DirError> {
     lock(dir)
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
+pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
     let path = path.to_path_buf();
     move |source| DirError::Io { what, path, source }
 }
 
 /// Reads a JSON file; none if it does not exist.
-pub(crate) fn read_json<T: for<'de> Deserialize<'de>>(
-    path: &Path,
-    what: &'static str,
-) -> Result<Option<T>, DirError> {
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, what: &'static str) -> Result<Option<T>, DirError> {
+    let unreadable = |why| DirError::Unreadable { path: path.to_path_buf(), what, why };
     match fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| DirError::Unreadable {
-            path: path.to_path_buf(),
-            what,
-            why: e.to_string(),
-        }),
+        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| unreadable(e.to_string())),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) if is_damage(&e) => {
-            Err(DirError::Unreadable { path: path.to_path_buf(), what, why: e.to_string() })
-        }
+        Err(e) if is_damage(&e) => Err(unreadable(e.to_string())),
         Err(e) => Err(io_error("read", path)(e)),
     }
 }

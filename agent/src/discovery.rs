@@ -13,7 +13,6 @@ mod stored;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
     thread,
@@ -27,7 +26,7 @@ use agent_core::{
         routes::{NodeAddress, RouteChanges, Routes, ServiceRoutes},
     },
 };
-use host::clock;
+use host::{clock, ticks::instant_at};
 use oci::network::{self, Monitor, Networks, PublicPort, Service, ServiceNetwork, ServicePort, Subnet};
 use placement::ids::NodeId;
 use tokio::{
@@ -42,8 +41,8 @@ use self::{
     published::PublishedPorts,
 };
 use crate::{
-    accept_queue::AcceptQueue, cell::Cell, firewall, journal::Journal, node_handle::NodeHandle,
-    runner::Containers, task_dns::DnsState,
+    accept_queue::AcceptQueue, cell::Cell, config::TASK_PORTS, firewall, journal::Journal,
+    node_handle::NodeHandle, runner::Containers, task_dns::DnsState,
 };
 
 /// Time until rules that could not be written are tried again.
@@ -62,8 +61,6 @@ pub(crate) struct Settings {
     pub(crate) addr: SocketAddr,
     /// The range of service addresses. None: 240.x.0.0/16, with x from the cell's id.
     pub(crate) range: Option<Subnet>,
-    /// The node's ports for tasks.
-    pub(crate) ports: RangeInclusive<u16>,
 }
 
 pub(crate) struct Discovery {
@@ -87,16 +84,15 @@ pub(crate) struct Discovery {
 impl Discovery {
     pub(crate) fn new(
         containers: Arc<Containers>,
-        cell: Cell,
         node: NodeHandle,
         journal: Journal,
         settings: Settings,
     ) -> Discovery {
-        let dns = Dns::new(&containers, &settings);
+        let (cell, dns) = (containers.cell.clone(), Dns::new(&containers, &settings));
         let routes = Routes::new(cell.me());
         let (applied, changes) = mpsc::channel();
-        let (runtime, ports, warnings) = (containers.clone(), settings.ports.clone(), journal.clone());
-        thread::spawn(move || end_connections(&runtime.networks, &changes, &ports, &warnings));
+        let (runtime, warnings) = (containers.clone(), journal.clone());
+        thread::spawn(move || end_connections(&runtime.networks, &changes, &warnings));
         Discovery {
             containers,
             cell,
@@ -171,10 +167,7 @@ impl Discovery {
 
     fn next(&self) -> Instant {
         let now = Instant::now();
-        let waits = self.routes.next_ms().map(|at| {
-            let wait = at.saturating_sub(clock::now().mono_ms);
-            now + Duration::from_millis(wait)
-        });
+        let waits = self.routes.next_ms().map(instant_at);
         // While names do not work, nothing is tried before `retry`.
         let ports = self.published.retry.filter(|_| self.retry.is_none());
         [waits, self.retry, ports, self.dns.next_write()].into_iter().flatten().min().unwrap_or(now + IDLE)
@@ -248,9 +241,8 @@ impl Discovery {
 
     /// Starts the DNS responder, and installs the packet rules.
     async fn enable(&mut self) -> Result<Subnet, String> {
-        let IpAddr::V4(node) = self.settings.addr.ip() else {
-            return Err(format!("the node's address {} is not IPv4", self.settings.addr.ip()));
-        };
+        let own = self.settings.addr;
+        let node = ipv4(own).ok_or_else(|| format!("the node's address {} is not IPv4", own.ip()))?;
         let resolver = self.dns.start().await?;
         let ranges = match self.settings.range {
             Some(range) => vec![range],
@@ -279,13 +271,9 @@ impl Discovery {
     /// The addresses of the living members, and of the dead nodes that still have endpoints or were lost.
     fn nodes(&self, services: &LocalServices) -> BTreeMap<NodeId, NodeAddress> {
         let peers = &self.cell.peers;
-        let v4 = |addr: SocketAddr| match addr.ip() {
-            IpAddr::V4(addr) => Some(addr),
-            IpAddr::V6(_) => None,
-        };
         let (members, suspects) = (peers.members(), peers.suspects().borrow().clone());
         let live = |id, addr| {
-            Some((id, NodeAddress { addr: v4(addr)?, alive: true, suspected: suspects.contains(&id) }))
+            Some((id, NodeAddress { addr: ipv4(addr)?, alive: true, suspected: suspects.contains(&id) }))
         };
         let others = members.iter().filter_map(|(id, peer)| live(*id, peer.addr));
         let mut nodes: BTreeMap<NodeId, NodeAddress> =
@@ -294,7 +282,7 @@ impl Discovery {
             services.list.iter().flat_map(|service| service.endpoints.values().map(|endpoint| endpoint.node));
         for id in listed.chain(services.losses.keys().copied()).collect::<BTreeSet<_>>() {
             if !nodes.contains_key(&id)
-                && let Some(addr) = peers.address(id).and_then(v4)
+                && let Some(addr) = peers.address(id).and_then(ipv4)
             {
                 nodes.insert(id, NodeAddress { addr, alive: false, suspected: false });
             }
@@ -338,7 +326,6 @@ fn apply(
 fn end_connections(
     networks: &Networks,
     changes: &mpsc::Receiver<(RouteChanges, Vec<PublicPort>)>,
-    ports: &RangeInclusive<u16>,
     journal: &Journal,
 ) {
     for (mut all, mut public) in changes {
@@ -350,7 +337,7 @@ fn end_connections(
         }
         let ended = networks.move_clients(&all.left).and_then(|_| networks.end_connections(&all.lost));
         let ended = ended.and_then(|_| networks.admit_clients(&public));
-        if let Err(error) = ended.and_then(|_| networks.end_clients(&all.lost_clients, ports)) {
+        if let Err(error) = ended.and_then(|_| networks.end_clients(&all.lost_clients, &TASK_PORTS)) {
             // Names work nevertheless.
             journal.warn(error.to_string());
         }
@@ -381,6 +368,13 @@ pub(crate) fn clear(networks: &Networks, dir: &Path) {
         tracing::debug!("the packet rules of services stay: {error}");
     }
     dns::stop(dir);
+}
+
+fn ipv4(addr: SocketAddr) -> Option<Ipv4Addr> {
+    match addr.ip() {
+        IpAddr::V4(addr) => Some(addr),
+        IpAddr::V6(_) => None,
+    }
 }
 
 fn service(range: Subnet, routes: &ServiceRoutes) -> Service {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use agent_core::node::NodeCore;
 use tokio::time::{sleep, timeout};
 
 use crate::{journal::Journal, node_handle::NodeHandle, store::Store};
@@ -16,20 +15,18 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn run(node: NodeHandle, store: Store, journal: Journal) {
     loop {
         sleep(STORE_INTERVAL).await;
-        let Some((jobs, exit_counts)) = node.read(|core: &NodeCore| core.history().to_records()).await else {
-            return;
-        };
-        let failure = store.save_history(jobs, exit_counts).await.err();
-        journal.warn_while("the usage history of jobs cannot be stored for now", failure);
+        let Some(stored) = write(&node, &store).await else { return };
+        journal.warn_while("the usage history of jobs cannot be stored for now", stored.err());
     }
 }
 
 /// Stores it once, when the agent ends.
 pub(crate) async fn store_now(node: &NodeHandle, store: &Store) {
-    let write = async {
-        if let Some((jobs, exit_counts)) = node.read(|core: &NodeCore| core.history().to_records()).await {
-            let _ = store.save_history(jobs, exit_counts).await;
-        }
-    };
-    let _ = timeout(STORE_TIMEOUT, write).await;
+    let _ = timeout(STORE_TIMEOUT, write(node, store)).await;
+}
+
+/// None: the node's loop has ended.
+async fn write(node: &NodeHandle, store: &Store) -> Option<Result<(), String>> {
+    let (jobs, exit_counts) = node.read(|core| core.history().to_records()).await?;
+    Some(store.save_history(jobs, exit_counts).await)
 }

@@ -13,7 +13,9 @@ use placement::{
 use serde::{Deserialize, Serialize};
 use wire::{AuthorityKey, join::NewNode};
 
-use crate::dir::{DataDir, DirError, IDENTITY, has_node, quarantine, read_json, remove, twice, write_json};
+use crate::dir::{
+    DataDir, DirError, IDENTITY, has_node, io_error, quarantine, read_json, remove, twice, write_json,
+};
 pub use handle::IdentityHandle;
 pub use rotation::OtherAuthority;
 
@@ -23,7 +25,7 @@ pub enum IdentityError {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error("a key or certificate of this node: {0}")]
-    Make(#[source] TlsError),
+    Make(#[from] TlsError),
     #[error("this is not the authority of this node's cell")]
     OtherAuthority,
     #[error(
@@ -113,8 +115,7 @@ impl Identity {
         // A node that leaves deletes its databases too.
         if !path.exists() && has_node(dir.path()) {
             tracing::warn!("{} is missing; its second copy replaces it", path.display());
-            let failed = |source| DirError::Io { what: "replace", path: path.clone(), source };
-            fs::rename(twice::copy_of(&path), &path).map_err(failed)?;
+            fs::rename(twice::copy_of(&path), &path).map_err(io_error("replace", &path))?;
         }
         Ok(twice::read(&path, "an identity", Identity::is_sound)?)
     }
@@ -161,16 +162,18 @@ impl Identity {
         }
         if is.certificate.is_some() {
             // First: a damaged identity must not cost the authority its file.
-            is.credentials_in(dir)?;
+            is.credentials().map_err(damaged(dir, IDENTITY))?;
         }
         match is.authority(dir)? {
-            Some(authority) if is.wants_renewal(dir, now)? => is.issue(&authority, now)?,
+            Some(authority) if is.wants_renewal(now).map_err(damaged(dir, IDENTITY))? => {
+                is.issue(&authority, now)?
+            }
             None if is.certificate.is_none() => {
                 return Err(IdentityError::NoCertificate { dir: shown(dir.path()) });
             }
             _ => {}
         }
-        is.credentials_in(dir)?;
+        is.credentials().map_err(damaged(dir, IDENTITY))?;
         if was.as_ref() != Some(&is) {
             is.write(dir.path())?;
         }
@@ -179,26 +182,20 @@ impl Identity {
 
     fn make(dir: &DataDir, name: Option<&str>, cell_name: &str) -> Result<Identity, IdentityError> {
         // Names are checked first, so that a refused start writes nothing.
-        let cell_name = match valid_name(cell_name) {
-            Ok(name) => name,
-            Err(_) => return Err(IdentityError::CellName(cell_name.to_string())),
-        };
-        let name = match name {
-            Some(name) => valid_name(name)?,
-            None => host_name(),
-        };
-        let key = Key::generate().map_err(IdentityError::Make)?;
+        let cell_name = valid_name(cell_name).map_err(|_| IdentityError::CellName(cell_name.to_string()))?;
+        let name = name.map_or_else(|| Ok(host_name()), valid_name)?;
+        let key = Key::generate()?;
         // An interrupted start may have left an authority that no identity uses yet. It is as good as a new
         // one.
         let held = match read_json::<AuthorityKey>(&dir.join(AUTHORITY), "an authority")? {
             Some(found) => found,
             None => {
-                let made = Authority::create(&cell_name).map_err(IdentityError::Make)?;
+                let made = Authority::create(&cell_name)?;
                 twice::write(&dir.join(AUTHORITY), &made)?;
                 made
             }
         };
-        let authority = open_authority(dir, &held, &cell_name)?;
+        let authority = Authority::open(&held, &cell_name).map_err(damaged(dir, AUTHORITY))?;
         Ok(Identity {
             version: 1,
             node: key.node(),
@@ -237,10 +234,7 @@ impl Identity {
             Ok(None) => return Ok(None),
             Ok(Some(Ok(authority))) if *authority.cell() == self.cell => return Ok(Some(authority)),
             // One of the two files is of another node, and nothing says which.
-            Ok(Some(Ok(_))) => {
-                let source = TlsError::OtherAuthority;
-                return Err(IdentityError::Damaged { dir: shown(dir.path()), file: AUTHORITY, source });
-            }
+            Ok(Some(Ok(_))) => return Err(damaged(dir, AUTHORITY)(TlsError::OtherAuthority)),
             Ok(Some(Err(why))) => why.to_string(),
             Err(DirError::Unreadable { why, .. }) => why,
             Err(error) => return Err(error.into()),
@@ -258,7 +252,7 @@ impl Identity {
             Some(Err(why)) => quarantine::put(dir.path(), &path, &why.to_string())?,
             None => {}
         }
-        let key = Key::generate().map_err(IdentityError::Make)?;
+        let key = Key::generate()?;
         write_json(&path, &Joining { version: 1, key: key.pem() }, 0o600)?;
         Ok(key)
     }
@@ -285,7 +279,7 @@ impl Identity {
             members: new.members,
             removed: None,
         };
-        let credentials = made.credentials().map_err(IdentityError::Make)?;
+        let credentials = made.credentials()?;
         if credentials.cell != *cell {
             return Err(IdentityError::OtherAuthority);
         }
@@ -297,31 +291,22 @@ impl Identity {
         Ok(made)
     }
 
-    fn wants_renewal(&self, dir: &DataDir, now: SystemTime) -> Result<bool, IdentityError> {
+    fn wants_renewal(&self, now: SystemTime) -> Result<bool, TlsError> {
         if self.certificate.is_none() {
             return Ok(true);
         }
-        let damaged = |source| IdentityError::Damaged { dir: shown(dir.path()), file: IDENTITY, source };
-        let credentials = self.credentials().map_err(damaged)?;
-        let (from, _) = credentials.validity().map_err(damaged)?;
+        let credentials = self.credentials()?;
+        let (from, _) = credentials.validity()?;
         // The certificate was issued while the clock was far ahead, so no node would accept it.
-        Ok(now < from || now >= credentials.renew_at().map_err(damaged)?)
+        Ok(now < from || now >= credentials.renew_at()?)
     }
 
     fn issue(&mut self, authority: &Authority, now: SystemTime) -> Result<(), IdentityError> {
-        let key = Key::from_pem(&self.key).map_err(IdentityError::Make)?;
-        let certificate = authority.issue(key.public(), &self.name, now).map_err(IdentityError::Make)?;
+        let key = Key::from_pem(&self.key)?;
+        let certificate = authority.issue(key.public(), &self.name, now)?;
         self.certificate = Some(certificate);
         self.authority = Some(authority.certificate().to_string());
         Ok(())
-    }
-
-    fn credentials_in(&self, dir: &DataDir) -> Result<Credentials, IdentityError> {
-        self.credentials().map_err(|source| IdentityError::Damaged {
-            dir: shown(dir.path()),
-            file: IDENTITY,
-            source,
-        })
     }
 
     fn write(&self, dir: &Path) -> Result<(), IdentityError> {
@@ -329,12 +314,8 @@ impl Identity {
     }
 }
 
-fn open_authority(dir: &DataDir, held: &AuthorityKey, cell_name: &str) -> Result<Authority, IdentityError> {
-    Authority::open(held, cell_name).map_err(|source| IdentityError::Damaged {
-        dir: shown(dir.path()),
-        file: AUTHORITY,
-        source,
-    })
+fn damaged(dir: &DataDir, file: &'static str) -> impl FnOnce(TlsError) -> IdentityError {
+    move |source| IdentityError::Damaged { dir: shown(dir.path()), file, source }
 }
 
 fn shown(dir: &Path) -> String {

@@ -12,7 +12,6 @@ mod prune;
 mod pull;
 mod pull_claims;
 pub mod registry;
-mod registry_blobs;
 mod replica_check;
 mod replicate;
 mod serve;
@@ -28,7 +27,11 @@ use std::{
 };
 
 use agent_core::event::Event;
-use oci::{content::Store, digest::Digest};
+use oci::{
+    content::{self, Store},
+    digest::Digest,
+    reference::Reference,
+};
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::{Semaphore, watch},
@@ -38,8 +41,7 @@ use tokio::{
 use self::registry::Registries;
 pub use self::{
     fetch::FetchError,
-    login::LoginChange,
-    names::{CellImage, CellImages, RemovedImage},
+    names::{CellImage, CellImages},
     prune::{GcPolicy, collect_garbage},
     pull::{FILE_SCHEME, PullProgress, PulledImage},
     replica_check::maintain_replicas,
@@ -123,16 +125,6 @@ impl Images {
         journal: Journal,
         cell: Cell,
         registries: Registries,
-    ) -> Images {
-        Images::with_timing(store, node, journal, cell, registries, Timing::default())
-    }
-
-    pub fn with_timing(
-        store: Arc<Store>,
-        node: NodeHandle,
-        journal: Journal,
-        cell: Cell,
-        registries: Registries,
         timing: Timing,
     ) -> Images {
         Images(Arc::new(Inner {
@@ -185,6 +177,15 @@ impl Images {
         self.0.store.missing_blobs(digest).is_ok_and(|missing| missing.is_empty())
     }
 
+    /// Works on the store in a thread that may block.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store) -> Result<T, content::Error> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let store = self.0.store.clone();
+        spawn_blocking(move || work(&store)).await.map_err(agent_ending)?.map_err(invalid)
+    }
+
     fn notify_changed(&self) {
         self.0.changed.send_modify(|times| *times += 1);
     }
@@ -192,6 +193,11 @@ impl Images {
     /// A node's name, for messages.
     pub(crate) fn node_name(&self, node: NodeId) -> String {
         self.0.cell.name(node)
+    }
+
+    /// The registry's name for messages, where nodes have theirs.
+    fn registry_name(&self, reference: &Reference) -> String {
+        format!("registry {}", self.0.registries.registry_host(reference))
     }
 
     fn node_names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
@@ -232,6 +238,10 @@ fn format_bytes(n: u64) -> String {
         unit if whole < 10 => format!("{whole}.{} {}", ((n * 10) >> (10 * unit)) % 10, UNITS[unit]),
         unit => format!("{whole} {}", UNITS[unit]),
     }
+}
+
+fn agent_ending<T>(_: T) -> Refusal {
+    invalid("the agent is ending")
 }
 
 fn invalid(error: impl std::fmt::Display) -> Refusal {

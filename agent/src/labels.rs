@@ -12,9 +12,7 @@ pub(crate) fn detect(capacity: &Resources) -> BTreeMap<String, String> {
         labels.insert("arch".into(), uname.machine().to_string_lossy().into_owned());
         labels.insert("kernel".into(), number(&uname.release().to_string_lossy()));
     }
-    if let Some(os) = os() {
-        labels.insert("os".into(), os);
-    }
+    labels.extend(os().map(|os| ("os".into(), os)));
     labels.insert("cgroup".into(), cgroup().into());
     if let Some(model) = fs::read_to_string("/proc/cpuinfo").ok().as_deref().and_then(model) {
         labels.insert("cpu".into(), model);

@@ -14,18 +14,9 @@ const MIN_INOTIFY_INSTANCES: u64 = 128;
 
 /// Raises the limits that can be raised. Returns a warning for each one that is still too low.
 pub fn prepare() -> Vec<String> {
-    let mut warnings = Vec::new();
-    if let Err(warning) = raise_open_files() {
-        warnings.push(warning);
-    }
-    warnings.extend(short("/proc/sys/kernel/pid_max", MIN_PID_MAX, "processes", "kernel.pid_max"));
-    warnings.extend(short(
-        "/proc/sys/fs/inotify/max_user_instances",
-        MIN_INOTIFY_INSTANCES,
-        "inotify instances",
-        "fs.inotify.max_user_instances",
-    ));
-    warnings
+    let processes = short("kernel.pid_max", MIN_PID_MAX, "processes");
+    let inotify = short("fs.inotify.max_user_instances", MIN_INOTIFY_INSTANCES, "inotify instances");
+    [raise_open_files().err(), processes, inotify].into_iter().flatten().collect()
 }
 
 fn raise_open_files() -> Result<(), String> {
@@ -52,7 +43,8 @@ fn raise_open_files() -> Result<(), String> {
     }
 }
 
-fn short(path: &str, wanted: u64, what: &str, sysctl: &str) -> Option<String> {
+fn short(sysctl: &str, wanted: u64, what: &str) -> Option<String> {
+    let path = format!("/proc/sys/{}", sysctl.replace('.', "/"));
     let has: u64 = fs::read_to_string(path).ok()?.trim().parse().ok()?;
     (has < wanted)
         .then(|| format!("the kernel allows {has} {what}; many tasks need more: sysctl -w {sysctl}={wanted}"))
@@ -64,9 +56,9 @@ mod tests {
 
     #[test]
     fn a_short_limit_says_which_and_how_to_raise_it() {
-        let warning = short("/proc/sys/kernel/pid_max", u64::MAX, "processes", "kernel.pid_max");
+        let warning = short("kernel.pid_max", u64::MAX, "processes");
         assert!(warning.is_some_and(|w| w.contains("sysctl -w kernel.pid_max=")));
-        assert_eq!(short("/proc/sys/kernel/pid_max", 1, "processes", "kernel.pid_max"), None);
-        assert_eq!(short("/proc/no/such/file", 1, "things", "a.b"), None);
+        assert_eq!(short("kernel.pid_max", 1, "processes"), None);
+        assert_eq!(short("a.b", 1, "things"), None);
     }
 }

@@ -6,7 +6,6 @@ pub(crate) mod time_index;
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -15,38 +14,29 @@ use agent_core::event::RunId;
 use host::private_files;
 use placement::ids::{JobKey, TaskKey};
 
+use crate::dir::{DirError, io_error};
+
 /// Most ended runs whose logs are kept.
 const MAX_RUNS: usize = 200;
 /// Most ended runs of one task whose logs are kept: the previous one, and one more while the current one is
 /// being replaced.
 const MAX_RUNS_PER_TASK: usize = 2;
 
-/// A log directory that could not be moved, listed or deleted.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {what} the logs in {path}: {source}")]
-pub(crate) struct LogsError {
-    what: &'static str,
-    path: PathBuf,
-    source: io::Error,
-}
-
 /// Moves a run's logs to the retained ones, and deletes those beyond the limits.
-pub(crate) fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), LogsError> {
-    let failed = |what, path: &Path| {
-        let path = path.to_path_buf();
-        move |source| LogsError { what, path, source }
-    };
-    private_files::create_directory(kept).map_err(failed("create a directory for", kept))?;
+pub(crate) fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), DirError> {
+    private_files::create_directory(kept).map_err(io_error("create a directory for the logs in", kept))?;
     let aside = kept.join(run.to_string());
     match fs::rename(log, &aside) {
         // The age is counted from the end of the run.
         Ok(()) => fs::File::open(&aside)
             .and_then(|dir| dir.set_modified(SystemTime::now()))
-            .map_err(failed("set the time of", &aside))?,
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("move", log)(error)),
+            .map_err(io_error("set the time of the logs in", &aside))?,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(io_error("move the logs in", log)(error));
+        }
         Err(_) => {}
     }
-    let mut runs = list_runs(kept).map_err(failed("list", kept))?;
+    let mut runs = list_runs(kept).map_err(io_error("list the logs in", kept))?;
     runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
     let mut same_task = 0;
     for (place, (old, _)) in runs.into_iter().enumerate() {
@@ -60,26 +50,22 @@ pub(crate) fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), LogsErro
 }
 
 /// Deletes the logs of runs that ended longer ago than `after`.
-pub(crate) fn delete_older_than(kept: &Path, after: Duration) -> Result<(), LogsError> {
-    let failed = |what, path: &Path| {
-        let path = path.to_path_buf();
-        move |source| LogsError { what, path, source }
-    };
-    let now = SystemTime::now();
-    for (old, ended) in list_runs(kept).map_err(failed("list", kept))? {
-        if now.duration_since(ended).is_ok_and(|age| age > after) {
-            delete(kept, old)?;
-        }
-    }
-    Ok(())
+pub(crate) fn delete_older_than(kept: &Path, after: Duration) -> Result<(), DirError> {
+    let runs = list_runs(kept).map_err(io_error("list the logs in", kept))?;
+    older_than(runs, after).try_for_each(|old| delete(kept, old))
+}
+
+/// The runs that ended longer ago than `after`.
+pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> impl Iterator<Item = RunId> {
+    runs.into_iter().filter_map(move |(run, ended)| (ended.elapsed().ok()? > after).then_some(run))
 }
 
 /// Deletes retained logs. They may be gone already: other runs may end at the same time.
-fn delete(kept: &Path, run: RunId) -> Result<(), LogsError> {
+fn delete(kept: &Path, run: RunId) -> Result<(), DirError> {
     let path = kept.join(run.to_string());
     match fs::remove_dir_all(&path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(LogsError { what: "delete", path, source })
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(io_error("delete the logs in", &path)(error))
         }
         _ => Ok(()),
     }
@@ -89,13 +75,13 @@ fn delete(kept: &Path, run: RunId) -> Result<(), LogsError> {
 const JOB: &str = "job";
 
 /// Records the job that the log belongs to.
-pub(crate) fn record_job(log: &Path, job: &JobKey) -> Result<(), LogsError> {
+pub(crate) fn record_job(log: &Path, job: &JobKey) -> Result<(), DirError> {
     let path = log.join(JOB);
     let made = serde_json::to_vec(job).map_err(io::Error::from).and_then(|text| {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(log)?;
+        private_files::create_directory(log)?;
         fs::write(&path, text)
     });
-    made.map_err(|source| LogsError { what: "record the job of", path, source })
+    made.map_err(io_error("record the job of the logs in", &path))
 }
 
 /// Runs of earlier jobs with this name and of the same index that have logs on this node. Sorted as in
@@ -105,7 +91,7 @@ pub(crate) fn runs_of_earlier_jobs(
     kept: &Path,
     key: TaskKey,
     job: &JobKey,
-) -> Result<Vec<(RunId, PathBuf)>, LogsError> {
+) -> Result<Vec<(RunId, PathBuf)>, DirError> {
     let mut runs = runs_where(bundles, kept, |old| old.index == key.index && old.uid < key.uid)?;
     let whose = |log: &Path| serde_json::from_slice::<JobKey>(&fs::read(log.join(JOB)).ok()?).ok();
     runs.retain(|(_, log)| whose(log).as_ref() == Some(job));
@@ -117,7 +103,7 @@ pub(crate) fn runs_of_task(
     bundles: &Path,
     kept: &Path,
     key: TaskKey,
-) -> Result<Vec<(RunId, PathBuf)>, LogsError> {
+) -> Result<Vec<(RunId, PathBuf)>, DirError> {
     runs_where(bundles, kept, |other| other == key)
 }
 
@@ -125,13 +111,12 @@ fn runs_where(
     bundles: &Path,
     kept: &Path,
     wanted: impl Fn(TaskKey) -> bool,
-) -> Result<Vec<(RunId, PathBuf)>, LogsError> {
+) -> Result<Vec<(RunId, PathBuf)>, DirError> {
     let mut runs = BTreeMap::new();
     // Logs move from the first to the second directory. In this order none is missed. A bundle may still exist
     // when its log has moved.
     for (dir, below) in [(bundles, "log"), (kept, "")] {
-        let found =
-            list_runs(dir).map_err(|source| LogsError { what: "list", path: dir.to_path_buf(), source })?;
+        let found = list_runs(dir).map_err(io_error("list the logs in", dir))?;
         let found = found.into_iter().filter(|(run, _)| wanted(run.key));
         let logs = found.map(|(run, _)| (run, dir.join(run.to_string()).join(below)));
         runs.extend(logs.filter(|(_, log)| log.is_dir()));

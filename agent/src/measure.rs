@@ -80,18 +80,7 @@ struct Known {
     machine: Machine,
     /// Problems that were reported already.
     told: BTreeSet<Trouble>,
-}
-
-/// The results of one round of measurements.
-#[derive(Default)]
-struct Round {
-    usage: BTreeMap<RunId, Resources>,
-    strain: BTreeMap<RunId, ResourcePressure>,
-    /// The pressure of the bands, if they were due.
-    bands: Option<BTreeMap<Band, ResourcePressure>>,
-    /// Runs in which the kernel has killed more processes since the last round.
-    killed: Vec<(RunId, RunEvent)>,
-    troubles: Vec<Trouble>,
+    journal: Journal,
 }
 
 /// A warning if this node cannot measure pressure.
@@ -103,8 +92,8 @@ pub(crate) fn warnings() -> Option<String> {
 pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: Journal) {
     let disks = Disks::new(&containers.bundles, containers.storage.anonymous.clone());
     let (machine, told) = (Machine::this(), BTreeSet::new());
-    let bands = BTreeMap::new();
-    let mut known = Known { runs: BTreeMap::new(), bands, disks, marks: TimeIndex::default(), machine, told };
+    let (runs, bands) = (BTreeMap::new(), BTreeMap::new());
+    let mut known = Known { runs, bands, disks, marks: TimeIndex::default(), machine, told, journal };
     let mut pause = MEASURE_INTERVAL;
     loop {
         tick(pause).await;
@@ -114,33 +103,20 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: 
         pause = (if limited { DISK_LIMIT_INTERVAL } else { MEASURE_INTERVAL })
             .max(MIN_INTERVAL_PER_TASK * running.len() as u32);
         let containers = containers.clone();
-        let measured = spawn_blocking(move || {
-            let round = known.measure(&containers, &running);
-            (round, known)
-        });
-        let Ok((round, now)) = measured.await else { return };
+        let measured = spawn_blocking(move || (known.measure(&containers, &running, has_allocs), known));
+        let Ok((events, now)) = measured.await else { return };
         known = now;
-        for trouble in round.troubles {
-            journal.warn(trouble.to_string());
-        }
-        for (run, what) in round.killed {
-            node.tell(Event::Run { run, event: what });
-        }
-        if !round.strain.is_empty() {
-            node.tell(Event::PressureMeasured(round.strain));
-        }
-        if let Some(bands) = round.bands {
-            node.tell(Event::BandPressureMeasured(bands));
-        }
-        if has_allocs || !round.usage.is_empty() {
-            node.tell(Event::UsageMeasured(round.usage));
-        }
+        events.into_iter().for_each(|event| node.tell(event));
     }
 }
 
+/// A run, its band and its disk limit.
+type Running = (RunId, Band, Option<u64>);
+
 impl Known {
-    fn measure(&mut self, containers: &Containers, running: &[(RunId, Band, Option<u64>)]) -> Round {
-        let mut round = Round::default();
+    /// One round of measurements. Returns the events for the node's core.
+    fn measure(&mut self, containers: &Containers, running: &[Running], has_allocs: bool) -> Vec<Event> {
+        let (mut events, mut usage, mut strain) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let mut before = std::mem::take(&mut self.runs);
         let log = KernelLog::default();
         self.disks.begin(running.iter().map(|(run, ..)| *run));
@@ -158,24 +134,27 @@ impl Known {
             for (name, figure) in [CPU, MEMORY].into_iter().zip(figures) {
                 match figure {
                     Ok(amount) => used.set(name, amount),
-                    Err(trouble) if self.told.insert(trouble) => round.troubles.push(trouble),
+                    Err(trouble) if self.told.insert(trouble) => self.journal.warn(trouble.to_string()),
                     Err(_) => {}
                 }
             }
             used.set(DISK, self.disks.used((run, &cgroup), disk, now.cpu_us, now.at_ms));
-            round.usage.insert(run, used);
-            round.strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
+            usage.insert(run, used);
+            strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
             if now.oom_kills > last.map_or(0, |last| last.oom_kills) {
                 let cause = oom_cause(cgroup.out_of_memory_with(&log));
-                round.killed.push((run, RunEvent::OomKills { count: now.oom_kills, cause }));
+                events.push(Event::Run { run, event: RunEvent::OomKills { count: now.oom_kills, cause } });
             }
             let bundle = containers.bundle(run);
             self.marks.update(run, &bundle.log(), now.cpu_us, clock::now());
             self.runs.insert(run, now);
         }
         let on: BTreeSet<Band> = running.iter().map(|(_, on, _)| *on).collect();
-        round.bands = self.look_at_bands(&containers.tree, &on, clock::now().mono_ms);
-        round
+        let bands = self.look_at_bands(&containers.tree, &on, clock::now().mono_ms);
+        events.extend((!strain.is_empty()).then_some(Event::PressureMeasured(strain)));
+        events.extend(bands.map(Event::BandPressureMeasured));
+        events.extend((has_allocs || !usage.is_empty()).then_some(Event::UsageMeasured(usage)));
+        events
     }
 
     /// Measures the pressure of all bands that have tasks. None if it is not due: it is when [`PRESSURE_INTERVAL_MS`]

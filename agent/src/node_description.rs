@@ -19,27 +19,20 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(86_400);
 const MAX_DETAIL_BYTES: usize = 1_000;
 
 /// Writes the event.
+#[derive(Default)]
 pub(crate) struct Describer {
-    journal: Journal,
-    cell: Cell,
     last: Option<(BTreeMap<String, Value>, Instant)>,
 }
 
 impl Describer {
-    pub(crate) fn new(journal: Journal, cell: Cell) -> Describer {
-        Describer { journal, cell, last: None }
-    }
-
     /// Writes it if the node has changed, or the last one is old.
-    pub(crate) async fn check(&mut self, node: &NodeHandle) {
+    pub(crate) async fn check(&mut self, node: &NodeHandle, journal: &Journal, cell: &Cell) {
         let read = |core: &NodeCore| {
             let info = core.node_info();
             (info.name.clone(), info.capacity.clone(), info.labels.clone())
         };
         let Some((name, capacity, mut labels)) = node.read(read).await else { return };
-        labels.extend(
-            self.cell.state().roster.get(&self.cell.me()).into_iter().flat_map(|me| me.labels.clone()),
-        );
+        labels.extend(cell.state().roster.get(&cell.me()).into_iter().flat_map(|me| me.labels.clone()));
         let detail = loop {
             let detail = BTreeMap::from([
                 ("capacity".to_owned(), json!(capacity)),
@@ -52,7 +45,7 @@ impl Describer {
         if self.last.as_ref().is_none_or(|(last, at)| *last != detail || at.elapsed() >= REPEAT_INTERVAL) {
             self.last = Some((detail.clone(), Instant::now()));
             let text = "its capacity and labels are recorded".to_owned();
-            self.journal.add(EventRecord { detail, ..of_node("node_described", &name, text) });
+            journal.add(EventRecord { detail, ..of_node("node_described", &name, text) });
         }
     }
 }

@@ -243,10 +243,7 @@ impl Peers {
         question: &PeerRequest,
         after: Duration,
     ) -> Result<PeerResponse, AskError> {
-        let asked = async {
-            let mut answers = self.begin(node, question).await?;
-            answers.next().await
-        };
+        let asked = async { self.begin(node, question).await?.next().await };
         let mut answer = timeout(after, asked).await.map_err(|_| AskError::Silent { node, after })??;
         if let Some(view) = self.ledger.get().filter(|_| self.is_worker(node)) {
             Belief::new(&view.ledger(), node).answer(&mut answer, host::clock::now().wall_ms);

@@ -44,13 +44,13 @@ pub(crate) fn spare_bytes(dir: &Path) -> SpareBytes {
 /// Records usage until the node's loop ends.
 pub(crate) async fn sample(node: NodeHandle, journal: Journal, cell: Cell) {
     let (history, mut sampler) = (journal.history().clone(), Sampler::default());
-    let mut describer = Describer::new(journal, cell);
+    let mut describer = Describer::default();
     loop {
         tick(SAMPLE_INTERVAL).await;
         let Some(tasks) = node.read(NodeCore::measured_tasks).await else { return };
         if let Some(slot) = sampler.add(clock::now().wall_ms, tasks) {
             history.add_slot(slot);
-            describer.check(&node).await;
+            describer.check(&node, &journal, &cell).await;
         }
     }
 }

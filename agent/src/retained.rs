@@ -7,8 +7,8 @@
 //! ```
 
 use std::{
-    fs, io,
-    path::{Path, PathBuf},
+    fs,
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
@@ -18,19 +18,14 @@ use host::private_files;
 use oci::{bundle::Bundle, container};
 use placement::ids::TaskKey;
 
-use crate::{logs, sync::locked};
+use crate::{
+    dir::{DirError, io_error},
+    logs,
+    sync::locked,
+};
 
 /// Most runs whose files are kept on a node.
 const MAX_RUNS: usize = 20;
-
-/// Files that could not be moved, listed or deleted.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {what} the files in {path}: {source}")]
-pub struct RetainedFilesError {
-    what: &'static str,
-    path: PathBuf,
-    source: io::Error,
-}
 
 /// Access to the directory with the retained files.
 #[derive(Debug, Clone)]
@@ -47,7 +42,7 @@ impl RetainedFiles {
     }
 
     /// Retains the files that a run has written, if any, and deletes those beyond the limits.
-    pub fn retain(&self, run: RunId, bundle: &Bundle) -> Result<(), RetainedFilesError> {
+    pub fn retain(&self, run: RunId, bundle: &Bundle) -> Result<(), DirError> {
         let upper = bundle.upper();
         // The run never started, or wrote nothing.
         if !fs::read_dir(&upper).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -61,7 +56,7 @@ impl RetainedFiles {
             // Last, since its presence makes the entry complete.
             fs::rename(&upper, Bundle::at(&dir).upper())
         };
-        aside().map_err(failed("move", &upper))?;
+        aside().map_err(io_error("move the files in", &upper))?;
         let mut runs = self.runs()?;
         runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
         for (place, (old, _)) in runs.into_iter().enumerate() {
@@ -73,14 +68,8 @@ impl RetainedFiles {
     }
 
     /// Deletes the files of runs that ended longer ago than `after`.
-    pub fn delete_older_than(&self, after: Duration) -> Result<(), RetainedFilesError> {
-        let now = SystemTime::now();
-        for (old, ended) in self.runs()? {
-            if now.duration_since(ended).is_ok_and(|age| age > after) {
-                self.delete(old)?;
-            }
-        }
-        Ok(())
+    pub fn delete_older_than(&self, after: Duration) -> Result<(), DirError> {
+        logs::older_than(self.runs()?, after).try_for_each(|old| self.delete(old))
     }
 
     /// The newest run of a task with retained files.
@@ -95,19 +84,15 @@ impl RetainedFiles {
         bundle.upper().is_dir().then_some(bundle)
     }
 
-    fn runs(&self) -> Result<Vec<(RunId, SystemTime)>, RetainedFilesError> {
-        logs::list_runs(&self.root).map_err(failed("list", &self.root))
+    fn runs(&self) -> Result<Vec<(RunId, SystemTime)>, DirError> {
+        logs::list_runs(&self.root).map_err(io_error("list the files in", &self.root))
     }
 
-    fn delete(&self, run: RunId) -> Result<(), RetainedFilesError> {
+    fn delete(&self, run: RunId) -> Result<(), DirError> {
         let dir = self.root.join(run.to_string());
         let _alone = locked(&self.deleting);
-        container::delete_tree(&dir).map_err(failed("delete", &dir))
+        container::delete_tree(&dir).map_err(io_error("delete the files in", &dir))
     }
-}
-
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RetainedFilesError {
-    move |source| RetainedFilesError { what, path: path.to_path_buf(), source }
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ use std::{
     collections::BTreeMap,
     fs, io,
     net::SocketAddr,
-    os::fd::OwnedFd,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
@@ -75,9 +74,9 @@ pub struct Runner {
     inits: Arc<Mutex<BTreeMap<RunId, Process>>>,
 }
 
-/// The first and the longest interval between checks whether an init process accepts a signal. The interval
+/// The first and the longest interval between checks of a process. The interval
 /// doubles after each check.
-const SIGNAL_CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+const CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// How long a signal is delayed at most.
 const MAX_SIGNAL_DELAY: Duration = Duration::from_secs(1);
 
@@ -87,16 +86,22 @@ fn tell(run: RunId, init: &Process, signal: i32) {
     }
 }
 
+/// Waits until `check` has a result.
+async fn poll_until<T>(check: impl Fn() -> Option<T>) -> T {
+    let mut pause = CHECK_INTERVALS[0];
+    loop {
+        match check() {
+            Some(result) => return result,
+            None => sleep(pause).await,
+        }
+        pause = (pause * 2).min(CHECK_INTERVALS[1]);
+    }
+}
+
 /// Delays a signal until the program accepts it: a program that has just started may not have installed its
 /// handler yet, and the signal would be lost. After [`MAX_SIGNAL_DELAY`] the signal is sent in any case.
 async fn tell_when_heard(run: RunId, init: Process, signal: i32) {
-    let heard = async {
-        let mut pause = SIGNAL_CHECK_INTERVALS[0];
-        while !container::accepts_signal(&init, signal) {
-            sleep(pause).await;
-            pause = (pause * 2).min(SIGNAL_CHECK_INTERVALS[1]);
-        }
-    };
+    let heard = poll_until(|| container::accepts_signal(&init, signal).then_some(()));
     let _ = timeout(MAX_SIGNAL_DELAY, heard).await;
     tell(run, &init, signal);
 }
@@ -155,9 +160,10 @@ impl Runner {
             Ok(Some(live)) => {
                 let state = live.state.clone();
                 self.containers.resume_identity(run);
-                self.watch(run, bundle.clone(), live.shim_pidfd, state.is_some());
+                // An earlier agent has received the start announcement; the pidfd reports the end.
+                tokio::spawn(self.watched(run).adopted(bundle.clone(), live.shim_pidfd, state.is_some()));
                 let Some(state) = state else { return Ok(FoundRun::Starting) };
-                self.remember(run, state.init);
+                locked(&self.inits).insert(run, state.init);
                 self.containers.follow_files(run, state.init);
                 let pid = state.init.pid.unsigned_abs();
                 let mut ran_ms = clock::process_age_ms(state.init.start_time);
@@ -182,13 +188,6 @@ impl Runner {
         }
     }
 
-    /// Monitors a shim that an earlier agent started. That agent received the start announcement; the pidfd
-    /// reports the end.
-    fn watch(&self, run: RunId, bundle: Bundle, shim: OwnedFd, started: bool) {
-        let watched = self.watched(run);
-        tokio::spawn(async move { watched.adopted(bundle, shim, started).await });
-    }
-
     fn watched(&self, run: RunId) -> Watched {
         Watched {
             containers: self.containers.clone(),
@@ -202,12 +201,11 @@ impl Runner {
         if let Some(kill_at_ms) = start.kill_at_ms {
             self.containers.deadlines.set(start.run, kill_at_ms);
         }
-        let watched = self.watched(start.run);
         let (call_off, called_off) = oneshot::channel();
         // Forget the starts that can no longer be cancelled: they have dropped their receivers.
         self.starts.retain(|_, start| !start.is_closed());
         self.starts.insert(start.run, call_off);
-        tokio::spawn(async move { watched.start(start, called_off).await });
+        tokio::spawn(self.watched(start.run).start(start, called_off));
     }
 
     /// Tells the shim of a strict singleton when to kill it.
@@ -314,17 +312,7 @@ impl Runner {
     }
 
     pub fn unprobe(&mut self, run: RunId) {
-        if let Some(task) = self.awaited.remove(&run) {
-            task.abort();
-        }
-        for check in Check::ALL {
-            if let Some(task) = self.probes.remove(&(run, check)) {
-                task.abort();
-            }
-        }
-    }
-
-    fn remember(&self, run: RunId, init: Process) {
-        locked(&self.inits).insert(run, init);
+        let probes = Check::ALL.into_iter().filter_map(|check| self.probes.remove(&(run, check)));
+        self.awaited.remove(&run).into_iter().chain(probes).for_each(|task| task.abort());
     }
 }

@@ -113,7 +113,7 @@ pub async fn agent_end<S: AsyncRead + AsyncWrite>(
 /// An event from the placer's end of a session to the placer's loop.
 #[derive(Debug)]
 pub enum PlacerEnd {
-    Opened { node: NodeId, session: SessionId, epoch: u64, orders: UnboundedSender<ToAgent> },
+    Opened { node: NodeId, session: SessionId, orders: UnboundedSender<ToAgent> },
     Report { node: NodeId, report: Box<FromAgent> },
     Closed { node: NodeId, session: SessionId },
 }
@@ -136,12 +136,12 @@ pub async fn placer_end<S: AsyncRead + AsyncWrite>(
 ) -> Result<(), SessionError> {
     let (mut read, mut write) = split(stream);
     frame::write(&mut write, &Greeting { hello, standby: standby.as_deref().map(Base::digest) }).await?;
-    let (session, epoch) = match frame::read(&mut read).await?.ok_or(SessionError::Closed)? {
-        Welcome::Open { session, epoch } => (session, epoch),
+    let session = match frame::read(&mut read).await?.ok_or(SessionError::Closed)? {
+        Welcome::Open { session, .. } => session,
         Welcome::Promised(newer) => return Err(SessionError::Promised(newer.index)),
     };
     let (orders, mut outbox): (_, UnboundedReceiver<ToAgent>) = unbounded_channel();
-    tell(PlacerEnd::Opened { node, session, epoch, orders });
+    tell(PlacerEnd::Opened { node, session, orders });
     let has_reported = AtomicBool::new(false);
     let result = tokio::select! {
         result = async {

@@ -21,7 +21,7 @@ use agent_core::{
 use estimate::SavedState;
 use host::compact::compact;
 use placement::{ids::Activation, node::FailureRecord};
-use redb::TableDefinition;
+use redb::{DatabaseError, StorageError, TableDefinition};
 use tokio::sync::oneshot;
 use wire::EventRecord;
 
@@ -51,7 +51,7 @@ pub enum StoreError {
     #[error(
         "cannot open {path}: {source}. If it is damaged, move it away: the cell then places the node's tasks again"
     )]
-    Open { path: PathBuf, source: redb::DatabaseError },
+    Open { path: PathBuf, source: DatabaseError },
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: redb::Error },
     #[error("cannot write to {path}: {source}")]
@@ -63,9 +63,22 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// `Full`, if that is the cause.
+    fn or_full(self) -> StoreError {
+        match self {
+            StoreError::Open { path, source: DatabaseError::Storage(StorageError::Io(error)) }
+            | StoreError::Read { path, source: redb::Error::Io(error) }
+            | StoreError::Write { path, source: redb::Error::Io(error) }
+                if error.kind() == std::io::ErrorKind::StorageFull =>
+            {
+                StoreError::Full { path }
+            }
+            other => other,
+        }
+    }
+
     /// Whether the file's content is wrong, and not only its disk full or busy.
     pub fn is_damage(&self) -> bool {
-        use redb::{DatabaseError, StorageError};
         match self {
             StoreError::Open { source: DatabaseError::Storage(StorageError::Io(error)), .. } => {
                 dir::is_damage(error)
@@ -83,7 +96,7 @@ impl StoreError {
 }
 
 /// The content of the store when it was opened.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct StoredState {
     pub records: Vec<TaskRecord>,
     pub promise: Activation,
@@ -114,10 +127,6 @@ pub struct Store {
     owners: KnownOwners,
 }
 
-fn is_full(error: &std::io::Error) -> bool {
-    error.kind() == std::io::ErrorKind::StorageFull
-}
-
 /// Called with each ticket when its changes are on disk, or could not be written.
 pub type OnStored = Box<dyn Fn(Ticket, Result<(), String>) + Send>;
 
@@ -130,21 +139,9 @@ impl Store {
         known: u64,
         stored: OnStored,
     ) -> Result<(Store, StoredState), StoreError> {
-        let mut db = open(path).map_err(|source| match source {
-            redb::DatabaseError::Storage(redb::StorageError::Io(error)) if is_full(&error) => {
-                StoreError::Full { path: path.to_path_buf() }
-            }
-            source => StoreError::Open { path: path.to_path_buf(), source },
-        })?;
-        let state =
-            load(&db, known).and_then(|state| compact(path, &mut db).map(|()| state)).map_err(|source| {
-                match source {
-                    redb::Error::Io(error) if is_full(&error) => {
-                        StoreError::Full { path: path.to_path_buf() }
-                    }
-                    source => StoreError::Read { path: path.to_path_buf(), source },
-                }
-            })?;
+        let mut db = open(path).map_err(|source| StoreError::Open { path: path.into(), source }.or_full())?;
+        let state = load(&db, known).and_then(|state| compact(path, &mut db).map(|()| state));
+        let state = state.map_err(|source| StoreError::Read { path: path.into(), source }.or_full())?;
         let (jobs, inbox) = mpsc::channel();
         let path = path.to_path_buf();
         let mut writer = Writer::new(db, path.clone(), durable, stored);

@@ -10,8 +10,12 @@ use placement::time::Now;
 pub fn now() -> Now {
     // CLOCK_BOOTTIME cannot fail on a kernel that runs covey. 0 would only delay deadlines.
     let mono = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from).unwrap_or_default();
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Now { mono_ms: millis(mono), wall_ms: millis(wall) }
+    Now { mono_ms: millis(mono), wall_ms: wall_ms(SystemTime::now()) }
+}
+
+/// The milliseconds since 1970 of a time; 0 for an earlier one.
+pub fn wall_ms(time: SystemTime) -> u64 {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// The age of a process in milliseconds. `start_ticks`: its start, in clock ticks since the boot

@@ -16,6 +16,12 @@ pub async fn tick(interval: Duration) {
     sleep_until(next_tick(interval)).await;
 }
 
+/// The moment at which the monotonic clock shows this time; now if that has passed.
+pub fn instant_at(mono_ms: u64) -> Instant {
+    let wait = Duration::from_millis(mono_ms.saturating_sub(crate::clock::now().mono_ms));
+    Instant::now() + wait
+}
+
 fn next_multiple(now: Duration, interval: Duration) -> Duration {
     let earliest = now + interval / 2;
     let past_ns = earliest.as_nanos().checked_rem(interval.as_nanos()).unwrap_or(0);

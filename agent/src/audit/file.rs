@@ -17,8 +17,6 @@ const POSITIONS: TableDefinition<u64, u64> = TableDefinition::new("positions");
 /// Minutes that were seen to pass. The wall clock deletes nothing: it may jump.
 const AGE: TableDefinition<(), u64> = TableDefinition::new("age");
 const CACHE_BYTES: usize = 256 << 10;
-/// The last time that RFC 3339 can express.
-const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
 pub(super) struct AuditFile(Database);
 
@@ -110,8 +108,7 @@ impl AuditFile {
     /// The newest entries after these positions that pass the filter.
     pub(super) fn search(&self, filter: &AuditFilter, after: &Positions) -> Result<Vec<AuditEntry>, Error> {
         let table = self.0.begin_read()?.open_table(ENTRIES)?;
-        let time = |ms: Option<u64>, or: u64| rfc3339(ms.unwrap_or(or).min(MAX_TIME_MS));
-        let times = time(filter.since_ms, 0)..=time(filter.until_ms, MAX_TIME_MS);
+        let times = rfc3339(filter.since_ms.unwrap_or(0))..=rfc3339(filter.until_ms.unwrap_or(u64::MAX));
         let mut found = Vec::new();
         for node in self.positions()?.into_keys() {
             // Later counts of earlier entries do not count for the limit: they are written out of order.

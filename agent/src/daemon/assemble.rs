@@ -1,6 +1,6 @@
 //! The second phase of an agent's start: it creates all parts and connects them. No part runs yet.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, mem::take, net::SocketAddr, sync::Arc};
 
 use agent_core::{
     event::{Action, FoundRun, RunId},
@@ -8,7 +8,6 @@ use agent_core::{
     node::NodeCore,
 };
 use host::{clock, private_files};
-use ledger::LedgerCopy;
 use oci::{
     cgroup::Tree,
     container::{BundlePool, ForkServer},
@@ -16,93 +15,79 @@ use oci::{
     quota::Quotas,
 };
 use placement::{ids::NodeId, node::NodeInfo, resources::Resources};
-use tokio::{
-    net::UnixListener,
-    sync::{
-        Notify,
-        mpsc::{UnboundedReceiver, unbounded_channel},
-        watch,
-    },
+use tokio::sync::{
+    Notify,
+    mpsc::{UnboundedReceiver, unbounded_channel},
+    watch,
 };
 
 use super::{AgentError, Ready, node::NodeLoop, open::Opened, placer::PlacerLoop};
 use crate::{
     audit::Audit,
-    cell::Cell,
-    config::Config,
+    config::{Config, TASK_PORTS},
     devices::Sources,
-    dir::{DataDir, quarantine},
+    dir::{io_error, quarantine},
     discovery::{self, Withdrawal},
     firewall::Firewall,
     https,
     identity::{Identity, IdentityHandle},
-    images::{Images, registry::Registries},
-    labels, machine, measure,
-    node_handle::NodeMsg,
-    removed,
+    images::{Images, Timing, registry::Registries},
+    labels, machine, measure, removed,
     retained::RetainedFiles,
-    runner::{Containers, Runner, Storage},
+    runner::{Containers, Runner, Storage, TaskFiles},
     server::{Intake, Services},
-    store::{Store, StoredState},
     task_dns::TaskDns,
     upgrade::{self, Upgrades},
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 
-/// Host ports that a node allocates to tasks.
-pub(super) const PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
-
-/// All parts of an agent, ready to start.
+/// The parts of an agent that were made of an [`Opened`], ready to start.
 pub(super) struct Agent {
-    pub(super) dir: DataDir,
-    pub(super) listener: UnixListener,
     pub(super) https_port: Option<https::Port>,
-    pub(super) driver: gossip::driver::Driver,
     pub(super) node: NodeLoop,
     /// Runs that are about to be stopped.
     pub(super) withdrawals: UnboundedReceiver<Withdrawal>,
-    pub(super) inbox: UnboundedReceiver<NodeMsg>,
     /// The first actions of the node's core.
     pub(super) first: Vec<Action>,
     pub(super) placer: PlacerLoop,
-    pub(super) copy: LedgerCopy,
     pub(super) services: Arc<Services>,
     pub(super) report: Ready,
 }
 
-pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentError> {
-    let Opened { dir, identity, listener, tree, content, store, mut state, .. } = opened;
-    let Opened { node, inbox, driver, addr, cell, copy, journal, mut warnings, .. } = opened;
-    let (https, https_port) = https::open(&config.http, &dir, (&identity.name, addr.ip()))?.unzip();
-    let mut info = info(config, &identity, &tree, addr);
+pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, AgentError> {
+    let Opened { dir, identity, tree, content, node, addr, cell, journal, warnings, .. } = opened;
+    let (https, https_port) = https::open(&config.http, dir, (&identity.name, addr.ip()))?.unzip();
+    let mut info = info(config, identity, tree, *addr);
     info.labels.extend(https.as_ref().map(|site| (placement::node::HTTPS.to_owned(), site.address.clone())));
     warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
-    let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries);
-    let who = IdentityHandle::new(&dir, identity.clone())?;
-    let files = crate::runner::TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
+    let (content, timing) = (content.clone(), Timing::default());
+    let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries, timing);
+    let who = IdentityHandle::new(dir, identity.clone())?;
+    let files = TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
     let (publish, published) = watch::channel(Default::default());
     let parts = (images, files, Firewall::new(cell.clone(), published.clone()));
-    let containers = containers(config, &dir, (&identity, &cell), parts, tree, store.clone(), &mut warnings)?;
+    let containers = containers(config, opened, parts)?;
     info.volumes = containers.storage.volumes.list();
-    info.failures = std::mem::take(&mut state.failures);
+    info.failures = take(&mut opened.state.failures);
 
-    let runner = Runner::new(containers.clone(), node.clone());
-    let (epoch, found) = (state.epoch, runner.scan()?);
-    let (core, first) = restore_core(config, &dir, &identity, info.clone(), (state, found), &mut warnings);
-    let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
+    let runner = Runner::new(containers.clone(), opened.node.clone());
+    let (epoch, found) = (opened.state.epoch, runner.scan()?);
+    let (core, first) = restore_core(config, opened, info.clone(), found);
+    let Opened { dir, identity, store, node, addr, cell, journal, warnings, .. } = opened;
     let recorder = crate::decisions::Recorder::start(dir.path(), &identity.name, journal.clone());
+    let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
     let placer = placer.with_recorder(recorder.clone());
     publish.send_replace(core.local_services());
     let exe = (!config.dev).then(|| config.exe.clone());
     let upgrades = Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch);
     warnings.extend(quarantine::warnings(dir.path()));
     let services = Arc::new(Services {
-        node,
+        node: node.clone(),
         placer: placer_handle,
         local_services: published,
-        cell,
-        addr,
+        cell: cell.clone(),
+        addr: *addr,
         audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
         recorder,
         identity: who,
@@ -125,33 +110,20 @@ pub(super) fn assemble(config: &Config, opened: Opened) -> Result<Agent, AgentEr
         left: Arc::new(Notify::new()),
     });
     let (withdraw, withdrawals) = unbounded_channel();
-    let node = NodeLoop::new(core, store, runner, journal, publish, withdraw);
-    let report = Ready { node: info, cell: identity.cell_name, socket: config.socket.clone(), warnings };
-    Ok(Agent {
-        dir,
-        listener,
-        https_port,
-        driver,
-        node,
-        withdrawals,
-        inbox,
-        first,
-        placer,
-        copy,
-        services,
-        report,
-    })
+    let node = NodeLoop::new(core, store.clone(), runner, journal.clone(), publish, withdraw);
+    let (cell, warnings) = (identity.cell_name.clone(), take(warnings));
+    let report = Ready { node: info, cell, socket: config.socket.clone(), warnings };
+    Ok(Agent { https_port, node, withdrawals, first, placer, services, report })
 }
 
 /// The node's core and its first actions, from what an earlier agent has stored and the runs that were found.
 fn restore_core(
     config: &Config,
-    dir: &DataDir,
-    identity: &Identity,
+    Opened { dir, identity, state, warnings, .. }: &mut Opened,
     node: NodeInfo,
-    (mut state, found): (StoredState, BTreeMap<RunId, FoundRun>),
-    warnings: &mut Vec<String>,
+    found: BTreeMap<RunId, FoundRun>,
 ) -> (NodeCore, Vec<Action>) {
+    let mut state = take(state);
     if identity.removed.is_some() {
         removed::stop_all(&mut state.records);
     }
@@ -160,7 +132,7 @@ fn restore_core(
         cell: identity.cell_name.clone(),
         epoch: state.epoch,
         promise: state.promise.max(identity.admitted.unwrap_or_default()),
-        ports: PORTS,
+        ports: TASK_PORTS,
         first_port: first_port(identity.node),
         restored_from_backup: state.restored,
         after_boot: state.after_boot,
@@ -175,8 +147,8 @@ fn restore_core(
 
 /// The first port that this node allocates. Nodes that share a machine's network start at different ports.
 fn first_port(node: NodeId) -> u16 {
-    let span = u64::from(PORTS.end() - PORTS.start()) + 1;
-    PORTS.start() + u16::try_from(node.0 % span).unwrap_or(0)
+    let span = u64::from(TASK_PORTS.end() - TASK_PORTS.start()) + 1;
+    TASK_PORTS.start() + u16::try_from(node.0 % span).unwrap_or(0)
 }
 
 fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> NodeInfo {
@@ -204,7 +176,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
 fn node_access(config: &Config) -> NodeAccess {
     let allowed = &config.private_network.allow_ports;
     NodeAccess {
-        ports: allowed.iter().map(|port| *port..=*port).chain([PORTS]).collect(),
+        ports: allowed.iter().map(|port| *port..=*port).chain([TASK_PORTS]).collect(),
         // A port that the kernel chooses is closed like any other of the node.
         agent_port: Some(config.listen.port()).filter(|port| *port != 0 && !allowed.contains(port)),
         metadata: config.private_network.allow_metadata,
@@ -213,26 +185,20 @@ fn node_access(config: &Config) -> NodeAccess {
 
 fn containers(
     config: &Config,
-    dir: &DataDir,
-    (identity, cell): (&Identity, &Cell),
-    (images, files, firewall): (Images, crate::runner::TaskFiles, Firewall),
-    tree: Tree,
-    store: Store,
-    warnings: &mut Vec<String>,
+    Opened { dir, identity, cell, tree, store, warnings, .. }: &mut Opened,
+    (images, files, firewall): (Images, TaskFiles, Firewall),
 ) -> Result<Arc<Containers>, AgentError> {
     let (bundles, logs, pool) = (dir.join("bundles"), dir.join("logs"), dir.join("stock"));
     for path in [&bundles, &logs] {
-        let failed = |source| AgentError::Io { what: "create", path: path.clone(), source };
-        private_files::create_directory(path).map_err(failed)?;
+        private_files::create_directory(path).map_err(io_error("create", path))?;
     }
-    let failed = |source| AgentError::Io { what: "empty", path: pool.clone(), source };
-    let pool = BundlePool::open(pool.clone()).map_err(failed)?;
+    let pool = BundlePool::open(pool.clone()).map_err(io_error("empty", &pool))?;
     let idmaps = oci::rootfs::can_map_ids(images.store().root());
     if let Err(error) = &idmaps {
         let text = "containers have no user namespace here, so only tasks with `host_users` start";
         warnings.push(format!("{text}: {error}"));
     }
-    let server = ForkServer::start(&config.exe, &tree).map_err(|e| AgentError::ForkServer(Box::new(e)))?;
+    let server = ForkServer::start(&config.exe, tree).map_err(|e| AgentError::ForkServer(Box::new(e)))?;
     let storage = Storage {
         images,
         volumes: Volumes::new(dir.join("volumes")),
@@ -247,7 +213,7 @@ fn containers(
         quotas: Quotas::detect(&bundles),
         bundles,
         pool,
-        tree,
+        tree: tree.clone(),
         host: oci::spec::HostFeatures::detect(),
         networks: Networks::new(identity.node.0, config.subnet)
             .with_access(node_access(config))
@@ -261,7 +227,7 @@ fn containers(
         files,
         identities: Default::default(),
         idmaps: idmaps.map_err(|error| error.to_string()),
-        store,
+        store: store.clone(),
         storage,
     }))
 }

@@ -1,6 +1,7 @@
 //! The causes of an agent's end, and its last steps.
 
 use std::{
+    fs::File,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
@@ -15,12 +16,7 @@ use tokio::{
 
 use super::{AgentError, duplicate_node};
 use crate::{
-    dir::DataDir,
-    discovery, history_file,
-    journal::Journal,
-    measure,
-    orphans::record::{self, Record},
-    server::Services,
+    dir::DataDir, discovery, history_file, journal::Journal, measure, orphans::record, server::Services,
 };
 
 /// Time from SIGTERM to SIGKILL for the containers of a throw-away cell.
@@ -33,10 +29,10 @@ pub(super) enum End {
     Told,
     /// The binary at this path continues in this process.
     Upgrade(PathBuf),
-    /// The node was promoted or demoted. The same binary, at this path, starts again in this process.
-    NewRole(PathBuf),
+    /// The node was promoted or demoted. The same binary starts again in this process.
+    NewRole,
     /// The machine has this new address. The same binary starts again, as for a new role.
-    NewAddress(PathBuf, IpAddr),
+    NewAddress(IpAddr),
     /// The node has left its cell.
     Left,
     /// Another agent with this node's key started earlier, at this address.
@@ -49,9 +45,11 @@ pub(super) enum End {
 pub(super) struct Running {
     pub(super) dir: DataDir,
     /// Says that this agent runs.
-    pub(super) record: Option<Record>,
+    pub(super) record: Option<File>,
     /// Service discovery, which would install again what the end removes.
     pub(super) discovery: AbortHandle,
+    /// The task that serves the local socket.
+    pub(super) requests: AbortHandle,
     pub(super) driver: Driver,
     pub(super) services: Arc<Services>,
     /// A throw-away cell: no later agent manages its containers.
@@ -63,8 +61,8 @@ impl End {
         let text = match self {
             End::Told => "stopped on request; containers keep running",
             End::Upgrade(_) => "stopped for an upgrade; containers keep running",
-            End::NewRole(_) => "restarts with its new role; containers keep running",
-            End::NewAddress(_, address) => {
+            End::NewRole => "restarts with its new role; containers keep running",
+            End::NewAddress(address) => {
                 &format!("restarts with the machine's new address {address}; containers keep running")
             }
             End::Left => "this node has left the cell",
@@ -82,7 +80,7 @@ impl End {
 
 impl Running {
     pub(super) async fn end(self, end: End) -> Result<(), AgentError> {
-        let Running { dir, record: _locked, discovery: service_discovery, driver, services, dev } = self;
+        let Running { dir, record: _locked, discovery: service_discovery, driver, services, dev, .. } = self;
         let Services { node, cell, journal, containers, .. } = &*services;
         let (me, store, ledger) = (cell.me(), &containers.store, &cell.ledger);
         end.record(journal);
@@ -127,7 +125,8 @@ impl Running {
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, true), path })
             }
-            End::NewRole(path) | End::NewAddress(path, _) => {
+            End::NewRole | End::NewAddress(_) => {
+                let path = containers.exe.clone();
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, false), path })
             }

@@ -1,6 +1,10 @@
 //! Keeps this node's copy of the ledger up to date by pulling from other nodes, and answers their pulls.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use agent_core::{
     cell::copy_source,
@@ -16,6 +20,7 @@ use placement::{
 use serde::Deserialize;
 use tokio::{
     sync::watch,
+    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 use wire::{
@@ -23,7 +28,7 @@ use wire::{
     worker::{IS_WORKER, WorkerRequest},
 };
 
-use crate::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large};
+use crate::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large, sync::locked};
 
 /// Longest time that an answer may wait for new entries.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -62,8 +67,8 @@ pub(super) async fn keep(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
     }
 }
 
-async fn pull_all(cell: &Cell, mut copy: LedgerCopy, sources: &watch::Sender<CopySources>) {
-    let mut failed = false;
+async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySources>) {
+    let (copy, mut failed) = (Arc::new(Mutex::new(copy)), false);
     let mut role = cell.ledger.role();
     while role.wait_for(|role| !role.is_leader()).await.is_ok() {
         let Some((from, wait)) = whom(cell, sources) else {
@@ -71,22 +76,19 @@ async fn pull_all(cell: &Cell, mut copy: LedgerCopy, sources: &watch::Sender<Cop
             continue;
         };
         let had = cell.state().applied;
-        match pull(cell, from, wait, copy, sources).await {
-            (kept, Ok(())) => (copy, failed) = (kept, false),
-            (kept, Err(error)) => {
-                copy = kept;
-                if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == IS_WORKER)
-                {
-                    cell.called_worker.notify_one();
-                }
-                sources.send_modify(|sources| sources.pulled(from, BTreeSet::new(), false));
-                if !std::mem::replace(&mut failed, true) {
-                    tracing::debug!("the copy of the ledger lags: {error}");
-                }
-                sleep(VOTER_PULL_INTERVAL / 10).await;
-                continue;
+        if let Err(error) = pull(cell, from, wait, copy.clone(), sources).await {
+            if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == IS_WORKER)
+            {
+                cell.called_worker.notify_one();
             }
+            sources.send_modify(|sources| sources.pulled(from, BTreeSet::new(), false));
+            if !std::mem::replace(&mut failed, true) {
+                tracing::debug!("the copy of the ledger lags: {error}");
+            }
+            sleep(VOTER_PULL_INTERVAL / 10).await;
+            continue;
         }
+        failed = false;
         let (has, members) = (cell.state().applied, cell.state().roster.len());
         if wait.is_zero() {
             while_raft_delivers(cell).await;
@@ -132,55 +134,39 @@ async fn pull(
     cell: &Cell,
     from: NodeId,
     wait: Duration,
-    mut copy: LedgerCopy,
+    copy: Arc<Mutex<LedgerCopy>>,
     sources: &watch::Sender<CopySources>,
-) -> (LedgerCopy, Result<(), PullError>) {
-    let generation = copy.begin_pull();
-    let pulled = async {
-        let Ledger { applied: after, clock_ms, .. } = *cell.state();
-        let wait_ms = wait.as_millis() as u64;
-        let question = match cell.peers.is_worker_here() {
-            true => PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }),
-            false => PeerRequest::PullLedger {
-                after,
-                wait_ms,
-                level: known_level(),
-                generation,
-                changed_ms: Some(clock_ms),
-            },
-        };
-        let mut answers = cell.peers.begin(from, &question).await?.after_whole_request();
-        match answers.next_joined(wait + MAX_WAIT / 2).await? {
-            PeerResponse::Entries { first, entries, voters } => {
-                sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
-                Ok(Pulled::Entries(first, entries))
+) -> Result<(), PullError> {
+    let generation = locked(&copy).begin_pull();
+    let Ledger { applied: after, clock_ms, .. } = *cell.state();
+    let wait_ms = wait.as_millis() as u64;
+    let question = match cell.peers.is_worker_here() {
+        true => PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }),
+        false => PeerRequest::PullLedger {
+            after,
+            wait_ms,
+            level: known_level(),
+            generation,
+            changed_ms: Some(clock_ms),
+        },
+    };
+    let mut answers = cell.peers.begin(from, &question).await?.after_whole_request();
+    let taken = match answers.next_joined(wait + MAX_WAIT / 2).await? {
+        PeerResponse::Entries { first, entries, voters } => {
+            sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
+            if entries.is_empty() {
+                return Ok(());
             }
-            PeerResponse::LedgerPart { text, .. } => Ok(Pulled::Whole(text)),
-            _ => Err(PullError::Unfitting(from)),
+            spawn_blocking(move || locked(&copy).append(first, &entries))
         }
+        PeerResponse::LedgerPart { text, .. } => spawn_blocking(move || locked(&copy).replace(&text)),
+        _ => return Err(PullError::Unfitting(from)),
     };
-    let pulled = match pulled.await {
-        Ok(Pulled::Entries(_, entries)) if entries.is_empty() => return (copy, Ok(())),
-        Ok(pulled) => pulled,
-        Err(error) => return (copy, Err(error)),
-    };
-    let taken = tokio::task::spawn_blocking(move || {
-        let taken = match pulled {
-            Pulled::Entries(first, entries) => copy.append(first, &entries),
-            Pulled::Whole(text) => copy.replace(&text),
-        };
-        (copy, taken.map_err(PullError::from))
-    });
     match taken.await {
-        Ok(done) => done,
+        Ok(done) => Ok(done?),
         // The task that held the copy has failed, and the process is ending.
         Err(_) => std::future::pending().await,
     }
-}
-
-enum Pulled {
-    Entries(u64, Vec<serde_json::Value>),
-    Whole(String),
 }
 
 /// Waits until the ledger has an entry after `after`, at most `wait_ms`. It does not wait for another generation.

@@ -11,11 +11,12 @@ use std::{
 use gossip::driver::MembershipEvent;
 use placement::{ids::NodeId, ledger::Ledger, shared_map::SharedMap};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 
+use super::end::End;
 use crate::{
     cell::Cell,
     dir::{self, DataDir},
@@ -47,12 +48,12 @@ pub(super) fn kept(dir: &DataDir) -> Vec<SocketAddr> {
 }
 
 /// Records membership events.
-/// `duplicate` receives the address of an agent that has this node's key and started earlier: this agent must end.
+/// `ends` receives the address of an agent that has this node's key and started earlier: this agent must end.
 pub(super) async fn note(
     mut events: mpsc::Receiver<MembershipEvent>,
     cell: Cell,
     journal: Journal,
-    duplicate: watch::Sender<Option<SocketAddr>>,
+    ends: mpsc::UnboundedSender<End>,
 ) {
     while let Some(event) = events.recv().await {
         match event {
@@ -72,7 +73,7 @@ pub(super) async fn note(
             MembershipEvent::DuplicateNode { addr, first } => {
                 record_duplicate_node(&cell, &journal, addr);
                 if first {
-                    duplicate.send_replace(Some(addr));
+                    let _ = ends.send(End::DuplicateNode(addr));
                 }
             }
             MembershipEvent::InvalidMessage(why) => tracing::debug!("membership: {why}"),

@@ -9,7 +9,7 @@ use agent_core::{
     node::NodeCore,
     services::LocalServices,
 };
-use host::clock;
+use host::{clock, ticks::instant_at};
 use tokio::{
     sync::{
         mpsc::{UnboundedReceiver, UnboundedSender},
@@ -152,10 +152,7 @@ impl NodeLoop {
                         let _ = out.send(ToPlacer::Report(report));
                     }
                 }
-                Action::SetTimer { mono_ms } => {
-                    let wait = mono_ms.saturating_sub(clock::now().mono_ms);
-                    self.wake = Some(Instant::now() + Duration::from_millis(wait));
-                }
+                Action::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
                 Action::RecordEvent(note) => self.journal.note(note),
                 Action::Start(start) => self.runner.start(*start),
                 Action::Signal { run, signal } => self.runner.signal(run, signal),

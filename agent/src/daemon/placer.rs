@@ -16,11 +16,14 @@ use agent_core::place::{
     lease::{LeaderObservation, LeaseStep, PlacerLease},
     node_liveness::NodeLiveness,
 };
-use host::{clock, ticks::next_tick};
+use host::{
+    clock,
+    ticks::{instant_at, next_tick},
+};
 use ledger::Role;
 use placement::{
     ids::{Activation, NodeId},
-    ledger::{Answer, Command, Entry, Member},
+    ledger::{Answer, Command, Member},
     shared_map::SharedMap,
 };
 use tokio::{
@@ -154,19 +157,16 @@ impl PlacerLoop {
                 None => self.patience.unwrap_or(now + IDLE_TIMEOUT),
             };
             let mut messages = Vec::new();
-            let pause = (self.next_ledger > now).then(|| sleep_until(self.next_ledger));
             let entries = async {
-                if let Some(pause) = pause {
-                    pause.await;
+                if self.next_ledger > now {
+                    sleep_until(self.next_ledger).await;
                 }
                 applied.changed().await
             };
-            let pause =
-                (self.next_messages > now + MIN_REPORT_PAUSE).then(|| sleep_until(self.next_messages));
             let is_opening_many = self.opening.available_permits() == 0 && is_large(&self.cell.state());
             let received = async {
-                if let Some(pause) = pause {
-                    pause.await;
+                if self.next_messages > now + MIN_REPORT_PAUSE {
+                    sleep_until(self.next_messages).await;
                 }
                 if is_opening_many {
                     // Its turn comes when no other session waits.
@@ -252,18 +252,13 @@ impl PlacerLoop {
     /// This node's present view of the ledger's leadership (PROTOCOL 3, 5, 6).
     fn observe_leader(&self) -> LeaderObservation {
         let ledger = &self.cell.ledger;
-        let leads = match *ledger.role().borrow() {
+        let leading_term = match *ledger.role().borrow() {
             Role::Leader { term, start } => ledger.newer_copy().is_none().then_some((term, start)),
             Role::Follower { .. } | Role::Broken => None,
         };
         let state = ledger.state();
-        let (activation, placer) = (state.activation, state.placer);
-        LeaderObservation {
-            leading_term: leads,
-            quorum_age_ms: ledger.millis_since_quorum_ack(),
-            activation,
-            placer,
-        }
+        let quorum_age_ms = ledger.millis_since_quorum_ack();
+        LeaderObservation { leading_term, quorum_age_ms, activation: state.activation, placer: state.placer }
     }
 
     async fn update_lease(&mut self) {
@@ -303,11 +298,9 @@ impl PlacerLoop {
     /// Commits this node's activation. When `propose` returns, the index of the activation is in the ledger's
     /// state.
     fn activate(&self) {
-        let me = self.cell.me();
-        let entry = Entry::new(None, clock::now().wall_ms, Command::Activate { node: me });
-        let (ledger, journal, tell) = (self.cell.ledger.clone(), self.journal.clone(), self.tell.clone());
+        let (cell, journal, tell) = (self.cell.clone(), self.journal.clone(), self.tell.clone());
         tokio::spawn(async move {
-            let done = match ledger.propose(&entry).await {
+            let done = match cell.propose(Command::Activate { node: cell.me() }).await {
                 Ok(Answer::Done { .. }) => true,
                 Ok(Answer::Refused(refusal)) => {
                     journal.node("placer_failed", format!("cannot act as placer: {refusal}"));
@@ -381,7 +374,7 @@ impl PlacerLoop {
 
     fn session(&mut self, end: PlacerEnd) -> Option<PlacerEvent> {
         match end {
-            PlacerEnd::Opened { node, session, orders, .. } => {
+            PlacerEnd::Opened { node, session, orders } => {
                 self.sessions.get_mut(&node)?.open = Some((session, orders));
                 Some(PlacerEvent::SessionOpened { node, session })
             }
@@ -417,10 +410,7 @@ impl PlacerLoop {
                 }
                 PlacerAction::Propose(command) => self.propose(command),
                 PlacerAction::ViewChanged => self.changed.send_modify(|n| *n += 1),
-                PlacerAction::SetTimer { mono_ms } => {
-                    let wait = mono_ms.saturating_sub(clock::now().mono_ms);
-                    self.wake = Some(Instant::now() + Duration::from_millis(wait));
-                }
+                PlacerAction::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
             }
         }
         self.recorder.iter().for_each(|recorder| recorder.collect(&mut self.core));

@@ -1,11 +1,11 @@
 //! A node that is promoted or demoted (PROTOCOL 277). It gets a certificate with its new role, and its agent restarts in the same
 //! process, so that nothing stays in its memory. At that start it deletes what belongs to its earlier role.
 
-use std::{fs, future::pending, io, sync::Arc, time::Duration};
+use std::{fs, future::pending, io, time::Duration};
 
-use tokio::{sync::Notify, time::sleep};
+use tokio::{sync::mpsc::UnboundedSender, time::sleep};
 
-use super::AgentError;
+use super::{AgentError, end::End};
 use crate::{
     cell::Cell,
     certificates::{self, CertificateError},
@@ -53,8 +53,8 @@ pub(super) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentErro
     Ok(is_worker)
 }
 
-/// Notifies `restart` when the node has the certificate of another role. Never returns.
-pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, restart: Arc<Notify>) {
+/// Ends the agent when the node has the certificate of another role. Never returns.
+pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, ends: UnboundedSender<End>) {
     let was_worker = cell.peers.is_worker_here();
     loop {
         let differs =
@@ -71,7 +71,7 @@ pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, r
         sleep(RETRY_INTERVAL).await;
     }
     recording::copy_now(journal.history(), &cell).await;
-    restart.notify_one();
+    let _ = ends.send(End::NewRole);
     pending().await
 }
 

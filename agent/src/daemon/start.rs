@@ -1,19 +1,18 @@
 //! The third phase of an agent's start: it runs all parts. Each is a component of the supervisor: if one
 //! ends, the agent ends.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use host::supervision::Supervisor;
-use tokio::{
-    sync::{Notify, watch},
-    task::JoinHandle,
-};
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
     Ready,
-    assemble::{Agent, PORTS},
-    end::Running,
-    ledger_copy, member_events, streams, voters,
+    assemble::Agent,
+    end::{End, Running},
+    ledger_copy, member_events,
+    open::Opened,
+    role, streams, voters,
 };
 use crate::{
     audit, certificates,
@@ -21,33 +20,24 @@ use crate::{
     devices,
     dir::{SURPLUS, reserve},
     discovery::{self, Discovery},
-    eviction::{self, Snapshots, memory::Bounds, signals::Signals},
+    eviction::{self, Snapshots, memory::Parts, signals::Signals},
     gates, history_file, images, measure, memory, orphans, recording, removed, rotation,
     server::{self, Services},
     upgrade::{self, level},
     volumes::{self, anonymous},
 };
 
-/// A running agent.
-pub(super) struct Started {
-    pub(super) running: Running,
-    pub(super) report: Ready,
-    /// The task that serves the local socket.
-    pub(super) requests: JoinHandle<()>,
-    /// Notified when this node has left its cell.
-    pub(super) left: Arc<Notify>,
-    /// Notified when it has the certificate of another role.
-    pub(super) new_role: Arc<Notify>,
-    /// The address of an agent that has this node's key and started earlier.
-    pub(super) duplicate: watch::Receiver<Option<SocketAddr>>,
-    /// The binary that an upgrade has brought, when it is to run.
-    pub(super) next_binary: watch::Receiver<Option<PathBuf>>,
-}
-
 impl Agent {
-    pub(super) fn start(self, config: &Config, supervisor: &Supervisor) -> Started {
-        let Agent { dir, listener, mut driver, services, report, .. } = self;
-        let Agent { node: node_loop, withdrawals, inbox, first, placer, copy, .. } = self;
+    /// With `ends` a part asks for the agent's end.
+    pub(super) fn start(
+        self,
+        opened: Opened,
+        config: &Config,
+        supervisor: &Supervisor,
+        ends: UnboundedSender<End>,
+    ) -> (Running, Ready) {
+        let Opened { dir, listener, mut driver, inbox, copy, .. } = opened;
+        let Agent { https_port, node: node_loop, withdrawals, first, placer, services, report } = self;
         let Services { node, cell, journal, identity, containers, .. } = &*services;
         let is_removed = identity.identity().removed.is_some();
         let record = orphans::record::write(cell.me(), dir.path());
@@ -55,31 +45,24 @@ impl Agent {
             journal.warn(format!("cannot record in /run where this node's data is: {error}; if the directory is deleted while the agent is down, its packet rules stay"));
         });
         let tasks = node_loop.snapshots();
-        let settings = discovery::Settings {
-            dir: dir.path().to_path_buf(),
-            addr: services.addr,
-            range: config.service_range,
-            ports: PORTS,
-        };
-        let discovery =
-            Discovery::new(containers.clone(), cell.clone(), node.clone(), journal.clone(), settings);
+        let (addr, range) = (services.addr, config.service_range);
+        let settings = discovery::Settings { dir: dir.path().to_path_buf(), addr, range };
+        let discovery = Discovery::new(containers.clone(), node.clone(), journal.clone(), settings);
         let discovery = supervisor
             .spawn("service discovery", discovery.run(services.local_services.clone(), withdrawals));
         supervisor.spawn("node", node_loop.run(first, inbox));
         supervisor.spawn("placer", placer.run());
 
         let (news, arrived) = driver.take_receivers();
-        let (met, duplicate) = watch::channel(None);
-        supervisor.spawn("membership", member_events::note(news, cell.clone(), journal.clone(), met));
+        supervisor
+            .spawn("membership", member_events::note(news, cell.clone(), journal.clone(), ends.clone()));
         supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
         supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy, node.clone()));
-        let new_role = start_cell(supervisor, &services);
-        let next_binary = start_upgrades(supervisor, &services, dir.path());
-        start_recovery(supervisor, &services, dir.path());
+        start_cell(supervisor, &services, ends);
+        start_upgrades_and_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
         start_storage(supervisor, &services, config);
-        start_copies(supervisor, &services);
-        start_monitoring(supervisor, &services, tasks.clone());
+        start_recording(supervisor, &services, tasks.clone());
         start_evictors(supervisor, &services, tasks, config);
 
         let store = &containers.store;
@@ -96,7 +79,10 @@ impl Agent {
             supervisor.spawn("orphans", orphans::keep(containers.tree.clone(), own, journal.clone()));
         }
         supervisor.spawn("streams", streams::serve(arrived, services.clone()));
-        start_servers(supervisor, &services, self.https_port);
+        if let Some(port) = https_port {
+            supervisor.spawn("https", server::serve_https(port, services.clone()));
+        }
+        supervisor.spawn("sockets of tasks", server::serve_tasks(services.clone()));
         let requests = supervisor.spawn("requests", server::serve(listener, services.clone()));
 
         journal.node("agent_started", format!("covey {} started", upgrade::version()));
@@ -104,18 +90,9 @@ impl Agent {
             removed::begin(identity, node, journal);
         }
         report.warnings.iter().for_each(|warning| journal.warn(warning.clone()));
-        let (left, record, discovery) = (services.left.clone(), record.ok(), discovery.abort_handle());
-        let running = Running { dir, record, discovery, driver, services, dev: config.dev };
-        Started { running, report, requests, left, new_role, duplicate, next_binary }
+        let (discovery, requests) = (discovery.abort_handle(), requests.abort_handle());
+        (Running { dir, record: record.ok(), discovery, requests, driver, services, dev: config.dev }, report)
     }
-}
-
-/// Starts the parts that answer on the HTTPS port and on the sockets of tasks.
-fn start_servers(supervisor: &Supervisor, services: &Arc<Services>, https: Option<crate::https::Port>) {
-    if let Some(port) = https {
-        supervisor.spawn("https", server::serve_https(port, services.clone()));
-    }
-    supervisor.spawn("sockets of tasks", server::serve_tasks(services.clone()));
 }
 
 /// Starts the parts that keep the proxy and the certificates of domains, while this node is the placer.
@@ -131,22 +108,21 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
     supervisor.spawn("domain certificates", keeper.keep_certificates());
 }
 
-/// Starts the parts that record usage, and that copy the history and the volumes.
-fn start_copies(supervisor: &Supervisor, services: &Arc<Services>) {
+/// Starts the parts that record usage and metrics, copy the history and the volumes, and evaluate the rules of alerts.
+fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
     let Services { node, cell, journal, .. } = &**services;
     supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
     supervisor.spawn("daily sums", crate::daily_sums::keep(journal.history().clone(), cell.clone()));
     supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
     supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
+    let address_of = services.containers.addresses();
+    supervisor.spawn("task metrics", services.scraper.clone().run(tasks, address_of, cell.clone()));
+    supervisor.spawn("alerts", server::alerts::run(services.clone()));
 }
 
-/// Starts the parts of upgrades. `dir`: the data directory.
-fn start_upgrades(
-    supervisor: &Supervisor,
-    services: &Services,
-    dir: &std::path::Path,
-) -> watch::Receiver<Option<PathBuf>> {
-    let Services { upgrades, cell, placer, journal, .. } = services;
+/// Starts the parts of upgrades and recoveries. `dir`: the data directory.
+fn start_upgrades_and_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &Path) {
+    let Services { upgrades, cell, placer, journal, .. } = &**services;
     supervisor.spawn(
         "upgrades",
         upgrade::roll::run(upgrades.clone(), cell.clone(), placer.clone(), journal.clone()),
@@ -154,25 +130,12 @@ fn start_upgrades(
     // These two end when their work is done.
     tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since().clone()));
     tokio::spawn(upgrades.clone().end_trial());
-    upgrades.next_binary()
-}
-
-/// Starts the parts that read the metrics of tasks, and that evaluate the rules of alerts.
-fn start_monitoring(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
-    let address_of = services.containers.addresses();
-    supervisor.spawn("task metrics", services.scraper.clone().run(tasks, address_of, services.cell.clone()));
-    supervisor.spawn("alerts", server::alerts::run(services.clone()));
-}
-
-/// Starts the parts that follow a recovery, or make one. `dir`: the data directory.
-fn start_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &std::path::Path) {
     supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
     supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
 }
 
-/// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log. The result is
-/// notified when this node has another role.
-fn start_cell(supervisor: &Supervisor, services: &Services) -> Arc<Notify> {
+/// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.
+fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSender<End>) {
     let Services { node, placer, cell, journal, identity, .. } = services;
     let (cell, identity) = (|| cell.clone(), || identity.clone());
     let survey = level::Survey::new(services.upgrades.known_since().clone());
@@ -190,11 +153,8 @@ fn start_cell(supervisor: &Supervisor, services: &Services) -> Arc<Notify> {
     supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));
     let (held, node, log) = (identity(), node.clone(), journal.clone());
     let learn = move |proof: &str| removed::learn(&held, &node, &log, proof);
-    let warn = |why: &str| tracing::warn!("{why}");
-    supervisor.spawn("certificates", certificates::keep(cell(), identity(), warn, learn));
-    let new_role = Arc::new(Notify::new());
-    supervisor.spawn("role", super::role::follow(cell(), identity(), journal.clone(), new_role.clone()));
-    new_role
+    supervisor.spawn("certificates", certificates::keep(cell(), identity(), learn));
+    supervisor.spawn("role", role::follow(cell(), identity(), journal.clone(), ends));
 }
 
 /// Starts the parts that copy, report and delete images and volumes.
@@ -220,8 +180,9 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
 fn start_evictors(supervisor: &Supervisor, services: &Services, tasks: Snapshots, config: &Config) {
     let Services { node, journal, containers, .. } = services;
     let (node, journal, tree) = (|| node.clone(), || journal.clone(), || containers.tree.clone());
-    let bounds = Bounds { data: config.data.clone(), limit: config.capacity.clone() };
-    eviction::memory::start(tree(), tasks.clone(), node(), journal(), bounds);
+    let (data, limit) = (config.data.clone(), config.capacity.clone());
+    let parts = Parts { tree: tree(), tasks: tasks.clone(), node: node(), journal: journal(), data, limit };
+    eviction::memory::start(parts);
     let (history, examined) = (services.journal.history().clone(), services.examined.clone());
     let examine = move || drop(examined.send_replace(None));
     supervisor.spawn(

@@ -20,7 +20,7 @@ use wire::PublicKey;
 use crate::placer_handle::{AboutNode, PlacerHandle};
 use crate::{
     cell::Cell,
-    certificates::{CertificateError, hand_authority},
+    certificates::hand_authority,
     identity::IdentityHandle,
     journal::{Journal, of_node},
     upgrade::level::Survey,
@@ -79,10 +79,7 @@ pub(super) async fn run(
             entrusted = Some((node, Instant::now() + ENTRUST_INTERVAL));
         }
         match change {
-            Some(VoterChange::Step(step)) => match entrust(&cell, &who, step).await {
-                Ok(()) => take(&cell, &journal, step).await,
-                Err(error) => tracing::debug!("the authority was not handed over: {error}"),
-            },
+            Some(VoterChange::Step(step)) => take(&cell, &who, &journal, step).await,
             Some(VoterChange::RaiseLevel(level)) if survey.all_settled(&cell, level).await => {
                 raise_level(&cell, &journal, level).await
             }
@@ -145,15 +142,6 @@ pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
     }
 }
 
-/// Sends the certificate authority's key to a node before it becomes a voter: any voter may become the
-/// leader, which admits nodes.
-async fn entrust(cell: &Cell, who: &IdentityHandle, step: VoterStep) -> Result<(), CertificateError> {
-    match step {
-        VoterStep::AddLearner(node) => hand_authority(cell, who, node).await,
-        _ => Ok(()),
-    }
-}
-
 /// Stores the key and the last address of each node in the ledger, for when the node is not alive.
 async fn note_members(cell: &Cell, own_key: Option<&PublicKey>) {
     let state = cell.state();
@@ -186,20 +174,18 @@ async fn raise_level(cell: &Cell, journal: &Journal, level: u32) {
     }
 }
 
-async fn take(cell: &Cell, journal: &Journal, step: VoterStep) {
-    match cell.ledger.change_voters(step).await {
-        Ok(()) => {
-            let who = |node: NodeId| cell.name(node);
-            match step {
-                VoterStep::Promote(node) => {
-                    journal.add(of_node("voter_added", &who(node), format!("{} votes now", who(node))))
-                }
-                VoterStep::Demote(node) => {
-                    journal.add(of_node("voter_removed", &who(node), format!("{} votes no more", who(node))))
-                }
-                VoterStep::Finish | VoterStep::AddLearner(_) | VoterStep::RemoveLearner(_) => {}
-            }
-        }
+async fn take(cell: &Cell, who: &IdentityHandle, journal: &Journal, step: VoterStep) {
+    // A node gets the authority's key before it becomes a voter: any voter may become the leader, which admits nodes.
+    if let VoterStep::AddLearner(node) = step
+        && let Err(error) = hand_authority(cell, who, node).await
+    {
+        return tracing::debug!("the authority was not handed over: {error}");
+    }
+    let record = |kind, name: String, what| journal.add(of_node(kind, &name, format!("{name} {what}")));
+    match cell.ledger.change_voters(step).await.map(|()| step) {
+        Ok(VoterStep::Promote(node)) => record("voter_added", cell.name(node), "votes now"),
+        Ok(VoterStep::Demote(node)) => record("voter_removed", cell.name(node), "votes no more"),
+        Ok(VoterStep::Finish | VoterStep::AddLearner(_) | VoterStep::RemoveLearner(_)) => {}
         // Chosen again at the next check.
         Err(error) => tracing::debug!("a step of the voters: {error}"),
     }

@@ -6,12 +6,11 @@ use std::{
     io::{self, ErrorKind, Write},
     mem::take,
     path::{Path, PathBuf},
-    time::UNIX_EPOCH,
 };
 
 use agent_core::decision::Decision;
 use history::SpareBytes;
-use host::private_files;
+use host::{clock, private_files};
 
 use super::file;
 
@@ -82,8 +81,7 @@ pub(crate) fn segments_between(
     let read = |entry: fs::DirEntry| {
         let (name, about) = (entry.file_name(), entry.metadata().ok()?);
         let (number, began_ms) = name.to_str()?.strip_suffix(".zst")?.split_once('-')?;
-        let modified_ms =
-            about.modified().ok()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let modified_ms = clock::wall_ms(about.modified().ok()?);
         let (number, began_ms) = (number.parse().ok()?, began_ms.parse().ok()?);
         Some(Segment { path: entry.path(), number, began_ms, modified_ms, bytes: about.len() })
     };

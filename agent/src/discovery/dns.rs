@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -20,7 +20,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Settings, stored};
+use super::{Settings, ipv4, stored};
 use crate::{
     cell::Cell,
     runner::Containers,
@@ -176,10 +176,7 @@ impl Dns {
     }
 
     fn node_address(&self, cell: &Cell, id: NodeId) -> Option<Ipv4Addr> {
-        match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
-            IpAddr::V4(addr) => Some(addr),
-            IpAddr::V6(_) => None,
-        }
+        ipv4(cell.peers.address(id).or((id == cell.me()).then_some(self.own))?)
     }
 
     fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
@@ -198,9 +195,8 @@ impl Dns {
         Zone {
             cell: self.tasks.cell_name.clone(),
             suffix: SUFFIX.to_string(),
-            clients: BTreeMap::new(),
-            stacks: Vec::new(),
             jobs: jobs.collect(),
+            ..Zone::default()
         }
     }
 }

@@ -58,13 +58,10 @@ fn firewalld() -> Option<BlockingFirewall> {
     let open = output("firewall-cmd", &["--list-ports"])?;
     let commands = ["tcp", "udp"].map(|protocol| format!("{}/{protocol}", PORTS[1]));
     let missing = commands.into_iter().filter(|port| !open.split_whitespace().any(|open| open == port));
-    let commands: Vec<String> =
+    let mut commands: Vec<String> =
         missing.map(|port| format!("firewall-cmd --permanent --add-port={port}")).collect();
-    let reload = (!commands.is_empty()).then(|| "firewall-cmd --reload".to_string());
-    reload.map(|reload| BlockingFirewall {
-        name: "firewalld".into(),
-        commands: [commands, vec![reload]].concat(),
-    })
+    commands.extend((!commands.is_empty()).then(|| "firewall-cmd --reload".to_string()));
+    (!commands.is_empty()).then(|| BlockingFirewall { name: "firewalld".into(), commands })
 }
 
 fn nftables() -> Option<BlockingFirewall> {

@@ -24,7 +24,7 @@ use super::Snapshots;
 use crate::{
     machine::{cgroup_band, disk, is_disk_short},
     node_handle::NodeHandle,
-    runner::Containers,
+    runner::{Containers, Storage},
     volumes::anonymous::AnonymousVolumes,
 };
 
@@ -107,13 +107,8 @@ impl DiskEvictor {
             // A task of its own: it goes on after the timeout.
             let collecting = tokio::spawn(async move {
                 let _ = tokio::time::timeout(limit / 2, history.give_way()).await;
-                containers
-                    .storage
-                    .images
-                    .free_disk_space(&containers.storage.logs, &containers.storage.retained, move || {
-                        !is_disk_short(&until)
-                    })
-                    .await;
+                let Storage { images, logs, retained, .. } = &containers.storage;
+                images.free_disk_space(logs, retained, move || !is_disk_short(&until)).await;
             });
             let _ = tokio::time::timeout(limit, collecting).await;
             let is_short = is_disk_short(&bundles);

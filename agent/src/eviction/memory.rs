@@ -36,8 +36,12 @@ const NICE: i32 = -10;
 /// The core is told of the free memory when it has changed by this fraction of the capacity.
 const REPORT_FRACTION: u64 = 20;
 
-/// How much of the machine the node may use.
-pub(crate) struct Bounds {
+/// What the evictor works with.
+pub(crate) struct Parts {
+    pub(crate) tree: Tree,
+    pub(crate) tasks: Snapshots,
+    pub(crate) node: NodeHandle,
+    pub(crate) journal: Journal,
     /// The data directory: its file system is the node's disk.
     pub(crate) data: PathBuf,
     /// The operator's limit.
@@ -45,17 +49,14 @@ pub(crate) struct Bounds {
 }
 
 /// Starts the evictor's thread. It ends with the node's loop.
-pub(crate) fn start(tree: Tree, tasks: Snapshots, node: NodeHandle, journal: Journal, bounds: Bounds) {
-    let mut changes = tasks.clone();
-    let spawned = thread::Builder::new().name("memory evictor".into()).spawn({
-        let journal = journal.clone();
-        move || {
-            raise_priority(0);
-            threads("members").for_each(raise_priority);
-            let Some(mut evictor) = MemoryEvictor::new(tree, tasks, node, journal, bounds) else { return };
-            while let Some(pause) = evictor.check() {
-                evictor.wait(pause);
-            }
+pub(crate) fn start(parts: Parts) {
+    let (mut changes, journal) = (parts.tasks.clone(), parts.journal.clone());
+    let spawned = thread::Builder::new().name("memory evictor".into()).spawn(move || {
+        raise_priority(0);
+        threads("members").for_each(raise_priority);
+        let Some(mut evictor) = MemoryEvictor::new(parts) else { return };
+        while let Some(pause) = evictor.check() {
+            evictor.wait(pause);
         }
     });
     let evictor = match spawned {
@@ -88,11 +89,7 @@ fn threads(name: &'static str) -> impl Iterator<Item = u32> {
 }
 
 struct MemoryEvictor {
-    tree: Tree,
-    tasks: Snapshots,
-    node: NodeHandle,
-    journal: Journal,
-    bounds: Bounds,
+    parts: Parts,
     monitor: MemoryMonitor,
     limit: Option<PreemptibleLimit>,
     protection: Option<MemoryProtection>,
@@ -108,13 +105,8 @@ struct MemoryEvictor {
 }
 
 impl MemoryEvictor {
-    fn new(
-        tree: Tree,
-        tasks: Snapshots,
-        node: NodeHandle,
-        journal: Journal,
-        bounds: Bounds,
-    ) -> Option<MemoryEvictor> {
+    fn new(parts: Parts) -> Option<MemoryEvictor> {
+        let Parts { tree, journal, .. } = &parts;
         let Some(monitor) = tree.memory_monitor() else {
             let text = "memory eviction is off: this machine has no memory controller for cgroups";
             journal.node("warning", text.to_string());
@@ -126,11 +118,7 @@ impl MemoryEvictor {
         });
         let (protection, trigger) = (tree.memory_protection(), tree.pressure_trigger());
         Some(MemoryEvictor {
-            tree,
-            tasks,
-            node,
-            journal,
-            bounds,
+            parts,
             monitor,
             limit,
             protection,
@@ -147,7 +135,7 @@ impl MemoryEvictor {
 
     /// Reads the memory once and evicts what the policy says. Returns how long to wait; `None` once the node's loop has ended.
     fn check(&mut self) -> Option<Duration> {
-        self.tasks.has_changed().ok()?;
+        self.parts.tasks.has_changed().ok()?;
         if self.updated.is_none_or(|at| at.elapsed() >= UPDATE_INTERVAL) {
             self.update();
         }
@@ -174,16 +162,16 @@ impl MemoryEvictor {
             self.warn(&format!("the common memory limit of batch and free cannot be changed: {error}"));
         }
         if let Some(shortage) = &step.shortage {
-            let tasks = self.tasks.borrow().clone();
-            let candidates = by_memory(&self.tree, tasks.preemptible.iter());
+            let tasks = self.parts.tasks.borrow().clone();
+            let candidates = by_memory(&self.parts.tree, tasks.preemptible.iter());
             for eviction in self.victims.select(now, shortage, &candidates) {
-                self.node.tell(eviction.into_event());
+                self.parts.node.tell(eviction.into_event());
             }
         }
         let change = self.about.capacity / REPORT_FRACTION;
         if self.reported_free.is_none_or(|free| free.abs_diff(sample.available) > change) {
             self.reported_free = Some(sample.available);
-            self.node.tell(Event::FreeMemory { bytes: sample.available });
+            self.parts.node.tell(Event::FreeMemory { bytes: sample.available });
         }
         Some(Duration::from_millis(step.next_check_ms))
     }
@@ -191,7 +179,7 @@ impl MemoryEvictor {
     /// Waits, but not longer than until a task stalls on memory, if the kernel can report that. A node without tasks has nothing to
     /// evict or protect, and waits for the first one or the next update.
     fn wait(&mut self, pause: Duration) {
-        if **self.tasks.borrow() == Snapshot::default() {
+        if **self.parts.tasks.borrow() == Snapshot::default() {
             return thread::park_timeout(UPDATE_INTERVAL);
         }
         match self.trigger.as_ref().map(|trigger| trigger.wait(pause)) {
@@ -205,18 +193,18 @@ impl MemoryEvictor {
     /// Reads the node's capacity again, and protects the memory that production needs.
     fn update(&mut self) {
         let first = self.updated.replace(Instant::now()).is_none();
-        self.monitor.reload_limits(&self.tree);
-        let capacity = capacity(&self.tree, &self.bounds.data, &self.bounds.limit);
+        self.monitor.reload_limits(&self.parts.tree);
+        let capacity = capacity(&self.parts.tree, &self.parts.data, &self.parts.limit);
         let changed = std::mem::replace(&mut self.capacity, capacity.clone()) != capacity;
         self.about.capacity = capacity.get(MEMORY);
         if changed && !first {
-            self.node.tell(Event::CapacityChanged(capacity));
+            self.parts.node.tell(Event::CapacityChanged(capacity));
         }
-        let tasks = self.tasks.borrow().clone();
+        let tasks = self.parts.tasks.borrow().clone();
         self.about.prod_limits = tasks.prod_limits;
         let Some(protection) = &mut self.protection else { return };
         let of = |task: &Protected| {
-            (cgroup_band(task.band), self.tree.path_of(&task.run.to_string()), task.memory)
+            (cgroup_band(task.band), self.parts.tree.path_of(&task.run.to_string()), task.memory)
         };
         let runs: Vec<(Band, String, u64)> = tasks.protected.iter().map(of).collect();
         if let Err(error) = protection.set(&runs, self.about.capacity) {
@@ -227,8 +215,7 @@ impl MemoryEvictor {
     fn warn(&mut self, text: &str) {
         if self.warning.as_deref() != Some(text) {
             self.warning = Some(text.to_string());
-            tracing::warn!("{text}");
-            self.journal.node("warning", text.to_string());
+            self.parts.journal.warn(text.to_string());
         }
     }
 }

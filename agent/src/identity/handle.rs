@@ -102,7 +102,7 @@ impl IdentityHandle {
     /// is refused, so any node may send it.
     pub fn keep_authority(&self, key: &AuthorityKey) -> Result<(), IdentityError> {
         let mut state = self.state();
-        let authority = Authority::open(key, &state.identity.cell_name).map_err(IdentityError::Make)?;
+        let authority = Authority::open(key, &state.identity.cell_name)?;
         if *authority.cell() != state.identity.cell {
             return Err(IdentityError::OtherAuthority);
         }
@@ -123,12 +123,10 @@ impl IdentityHandle {
     /// Makes a new certificate authority, and trusts only it from now on. Returns the node's new credentials.
     pub fn create_authority(&self) -> Result<Credentials, IdentityError> {
         let Identity { key, name, cell_name, .. } = self.identity();
-        let held = Authority::create(&cell_name).map_err(IdentityError::Make)?;
-        let authority = Authority::open(&held, &cell_name).map_err(IdentityError::Make)?;
-        let issued =
-            Key::from_pem(&key).and_then(|key| authority.issue(key.public(), &name, SystemTime::now()));
-        let credentials =
-            self.trust(authority.cell(), issued.map_err(IdentityError::Make)?, held.certificate.clone())?;
+        let held = Authority::create(&cell_name)?;
+        let authority = Authority::open(&held, &cell_name)?;
+        let issued = authority.issue(Key::from_pem(&key)?.public(), &name, SystemTime::now())?;
+        let credentials = self.trust(authority.cell(), issued, held.certificate.clone())?;
         self.keep_authority(&held)?;
         Ok(credentials)
     }
@@ -143,17 +141,14 @@ impl IdentityHandle {
         let mut state = self.state();
         let (cell, certificate, authority) = (fingerprint.clone(), Some(certificate), Some(authority));
         let new = Identity { cell, certificate, authority, other: None, ..state.identity.clone() };
-        let credentials = new.credentials().map_err(IdentityError::Make)?;
-        if credentials.cell != new.cell {
+        if new.credentials()?.cell != new.cell {
             return Err(IdentityError::OtherAuthority);
         }
         // First: an agent does not start with the key of another authority.
         twice::remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         state.rotation_keys.change(&self.dir, |_| false, None)?;
-        new.write(&self.dir)?;
-        state.identity = new;
-        Ok(credentials)
+        self.replace(&mut state, new)
     }
 
     /// While this node leaves, a proof of its removal is expected and ignored.
@@ -164,13 +159,12 @@ impl IdentityHandle {
     /// Stores a proof that this node was removed from its cell. Returns false if it is invalid or not needed.
     pub fn keep_removal(&self, proof: &str) -> Result<bool, IdentityError> {
         let mut state = self.state();
-        let credentials = state.identity.credentials().map_err(IdentityError::Make)?;
+        let credentials = state.identity.credentials()?;
         if state.leaving || state.identity.removed.is_some() || !credentials.is_removal(proof) {
             return Ok(false);
         }
         let new = Identity { removed: Some(proof.to_string()), ..state.identity.clone() };
-        new.write(&self.dir)?;
-        state.identity = new;
+        self.replace(&mut state, new)?;
         Ok(true)
     }
 
@@ -178,10 +172,7 @@ impl IdentityHandle {
     pub fn renewed(&self, certificate: String) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
         let new = Identity { certificate: Some(certificate), ..state.identity.clone() };
-        let credentials = new.credentials().map_err(IdentityError::Make)?;
-        credentials.validity().map_err(IdentityError::Make)?;
-        new.write(&self.dir)?;
-        state.identity = new;
-        Ok(credentials)
+        new.credentials()?.validity()?;
+        self.replace(&mut state, new)
     }
 }

@@ -83,7 +83,7 @@ impl IdentityHandle {
         is_own: bool,
     ) -> Result<CellId, IdentityError> {
         let mut state = self.state();
-        let authority = Authority::open(key, &state.identity.cell_name).map_err(IdentityError::Make)?;
+        let authority = Authority::open(key, &state.identity.cell_name)?;
         let fingerprint = authority.cell().clone();
         if !is_own && !rotation.accepts(&fingerprint) {
             return Err(IdentityError::OtherAuthority);
@@ -96,8 +96,8 @@ impl IdentityHandle {
     /// Makes `new`, which has issued `certificate`, the other authority. Returns the node's credentials.
     pub fn prepare(&self, new: &NewAuthority, certificate: String) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
-        let checked = Credentials::new(&state.identity.key, &certificate, &new.certificate);
-        let checked = checked.and_then(|it| it.check().map(|()| it)).map_err(IdentityError::Make)?;
+        let checked = Credentials::new(&state.identity.key, &certificate, &new.certificate)?;
+        checked.check()?;
         let other =
             OtherAuthority { fingerprint: checked.cell, certificate, authority: new.certificate.clone() };
         let identity = Identity { other: Some(other), ..state.identity.clone() };
@@ -137,8 +137,12 @@ impl IdentityHandle {
         self.replace(&mut state, identity)
     }
 
-    fn replace(&self, state: &mut State, identity: Identity) -> Result<Credentials, IdentityError> {
-        let credentials = identity.credentials().map_err(IdentityError::Make)?;
+    pub(super) fn replace(
+        &self,
+        state: &mut State,
+        identity: Identity,
+    ) -> Result<Credentials, IdentityError> {
+        let credentials = identity.credentials()?;
         identity.write(&self.dir)?;
         state.identity = identity;
         Ok(credentials)

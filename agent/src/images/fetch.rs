@@ -1,7 +1,5 @@
 //! Fetches all blobs of an image.
 
-use std::time::Duration;
-
 use oci::{
     content::{ImageBlob, Lease},
     digest::Digest,
@@ -100,7 +98,7 @@ impl Images {
             tokio::select! {
                 () = sleep(self.0.timing.retry_interval * pause) => {}
                 _ = changed.changed() => {}
-                () = members_changed(&mut members) => {}
+                Ok(()) = members.changed() => {}
             }
         }
     }
@@ -215,17 +213,5 @@ impl Images {
             answered: self.node_names(locations.answered.iter().copied()),
             unanswered: self.node_names(locations.unanswered.iter().copied()),
         }
-    }
-
-    pub(super) fn retry_interval(&self) -> Duration {
-        self.0.timing.retry_interval
-    }
-}
-
-/// Waits until a node joins or leaves.
-async fn members_changed<T>(members: &mut watch::Receiver<T>) {
-    if members.changed().await.is_err() {
-        // The agent is ending: nothing updates the members any more.
-        std::future::pending().await
     }
 }

@@ -2,24 +2,16 @@
 
 use host::clock;
 use placement::{ids::NodeId, ledger::Refusal};
-use wire::image::{Credential, ImageRequest, ImageResponse, Login};
+use wire::{
+    documents::image::RegistryLogin,
+    image::{Credential, ImageRequest, ImageResponse, Login},
+};
 
-use super::{Images, registry};
-
-/// The result of a login or logout.
-pub struct LoginChange {
-    pub registry: String,
-    pub user: Option<String>,
-    pub changed: bool,
-    /// Names of the nodes that have the change, and of those that did not answer. These get it when they are
-    /// back.
-    pub nodes: Vec<String>,
-    pub unanswered: Vec<String>,
-}
+use super::{Images, invalid, registry};
 
 impl Images {
     /// Checks the credentials at the registry, and sends them to all nodes.
-    pub async fn login(&self, registry: &str, login: Login) -> Result<LoginChange, Refusal> {
+    pub async fn login(&self, registry: &str, login: Login) -> Result<RegistryLogin, Refusal> {
         let registry = host(registry)?;
         let refused = |error: registry::RegistryError| Refusal::new(error.code(), error, None);
         self.0.registries.try_login(&registry, &login).await.map_err(refused)?;
@@ -28,7 +20,7 @@ impl Images {
     }
 
     /// Removes the credentials for a registry from all nodes.
-    pub async fn logout(&self, registry: &str) -> Result<LoginChange, Refusal> {
+    pub async fn logout(&self, registry: &str) -> Result<RegistryLogin, Refusal> {
         let registry = host(registry)?;
         let Some(user) = self.0.registries.user_of(&registry) else {
             let message = format!("the cell has no credentials for {registry}");
@@ -42,7 +34,7 @@ impl Images {
         registry: String,
         login: Option<Login>,
         user: Option<String>,
-    ) -> Result<LoginChange, Refusal> {
+    ) -> Result<RegistryLogin, Refusal> {
         let done = if login.is_some() { "logged in to" } else { "logged out of" };
         let known =
             self.0.registries.credentials().into_iter().find(|credential| credential.registry == registry);
@@ -54,10 +46,10 @@ impl Images {
             "registry_login",
             format!("{done} registry {registry} as {}", user.as_deref().unwrap_or("unknown")),
         );
-        let (mut nodes, unanswered) = self.send_credentials(self.other_nodes()).await;
+        let (mut nodes, missing) = self.send_credentials(self.other_nodes()).await;
         nodes.push(self.node_name(self.0.cell.me()));
         nodes.sort();
-        Ok(LoginChange { registry, user, changed, nodes, unanswered })
+        Ok(RegistryLogin { registry, user, changed, nodes, missing })
     }
 
     /// Sends all credentials of this node. For each registry the newest ones are kept. Returns the nodes that
@@ -69,15 +61,13 @@ impl Images {
         }
         let (mut answered, mut unanswered) = (Vec::new(), Vec::new());
         for (node, answer) in self.request_each(nodes, ImageRequest::Credentials { registries }).await {
+            let name = self.node_name(node);
             match answer {
-                Ok(ImageResponse::Changed { .. }) => answered.push(self.node_name(node)),
-                Ok(_) => unanswered.push(self.node_name(node)),
+                Ok(ImageResponse::Changed { .. }) => answered.push(name),
+                Ok(_) => unanswered.push(name),
                 Err(error) => {
-                    tracing::info!(
-                        "cannot send the registries' credentials to {}: {error}",
-                        self.node_name(node)
-                    );
-                    unanswered.push(self.node_name(node));
+                    tracing::info!("cannot send the registries' credentials to {name}: {error}");
+                    unanswered.push(name);
                 }
             }
         }
@@ -86,7 +76,7 @@ impl Images {
     }
 
     pub(super) fn merge_credentials(&self, credentials: Vec<Credential>) -> Result<bool, Refusal> {
-        self.0.registries.merge(credentials).map_err(|error| Refusal::new("invalid", error, None))
+        self.0.registries.merge(credentials).map_err(invalid)
     }
 }
 
@@ -97,11 +87,8 @@ fn host(registry: &str) -> Result<String, Refusal> {
         Ok(reference) if reference.registry() == Some(host) || host == registry::DOCKER_HUB => {
             Ok(host.to_string())
         }
-        _ => {
-            let message = format!(
-                "{registry:?} is not a registry's host[:port], for instance registry.example.org:5000"
-            );
-            Err(Refusal::new("invalid", message, None))
-        }
+        _ => Err(invalid(format!(
+            "{registry:?} is not a registry's host[:port], for instance registry.example.org:5000"
+        ))),
     }
 }

@@ -10,12 +10,13 @@ use placement::{
     ledger::{JobRecord, Refusal},
     text::nearest,
 };
-use tokio::task::spawn_blocking;
-use wire::image::{ImageName, ImageRequest, ImageResponse};
+use wire::{
+    documents::image::ImageRemoved,
+    image::{ImageName, ImageRequest, ImageResponse},
+};
 
 use super::{
-    Images, invalid, join_names,
-    peer_requests::RequestError,
+    Images, agent_ending, invalid, join_names,
     pull::FILE_SCHEME,
     registry::Resolved,
     variants::{checked, pin_index, pin_named, pin_own},
@@ -45,19 +46,8 @@ pub struct CellImages {
     pub unanswered: Vec<String>,
 }
 
-pub struct RemovedImage {
-    pub digest: String,
-    /// Names of the nodes that removed it, and of those that did not answer.
-    pub nodes: Vec<String>,
-    pub unanswered: Vec<String>,
-}
-
 fn not_found(message: impl std::fmt::Display, hint: &str) -> Refusal {
     Refusal::new("not_found", message, Some(hint))
-}
-
-fn agent_ending<T>(_: T) -> Refusal {
-    invalid("the agent is ending")
 }
 
 impl Images {
@@ -182,10 +172,7 @@ impl Images {
                 return Ok(digest.to_string());
             }
             let locations = self.locate_blobs(&[digest]).await;
-            let asked = QueriedNodes {
-                answered: self.node_names(locations.answered),
-                unanswered: self.node_names(locations.unanswered),
-            };
+            let asked = self.queried(locations.answered, locations.unanswered);
             if locations.nodes.contains_key(&digest) {
                 return Ok(digest.to_string());
             }
@@ -210,9 +197,7 @@ impl Images {
         if let Some(named) = here.as_ref().filter(|(set_ms, _)| *set_ms > RUN_NAME_MS) {
             return Ok(named.clone());
         }
-        let request = ImageRequest::Names { reference: Some(reference.to_string()) };
-        let answers = self.request_each(self.other_nodes(), request).await;
-        let (names, asked) = self.collect_names(&answers);
+        let (names, asked) = self.remote_names(Some(reference.to_string())).await;
         let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, checked(name.pinned())?)));
         let order = |(set_ms, image): &(u64, String)| (*set_ms, Pinned(image).is_index(), image.clone());
         theirs.chain(here).max_by_key(order).ok_or_else(|| {
@@ -223,12 +208,11 @@ impl Images {
     /// The names on all nodes that answer.
     pub async fn list(&self) -> Result<CellImages, Refusal> {
         let here = self.local_names(None).await?;
-        let answers = self.request_each(self.other_nodes(), ImageRequest::Names { reference: None }).await;
-        let (names, asked) = self.collect_names(&answers);
+        let (names, asked) = self.remote_names(None).await;
         let me = self.0.cell.me();
         let mut merged = BTreeMap::<(String, String), CellImage>::new();
         let mine = here.into_iter().map(|name| (me, name));
-        for (node, name) in mine.chain(names.into_iter().map(|(node, name)| (node, name.clone()))) {
+        for (node, name) in mine.chain(names) {
             let key = (name.reference.clone(), name.pinned().digest().to_owned());
             let row =
                 merged.entry(key).or_insert_with(|| CellImage { name: name.clone(), nodes: Vec::new() });
@@ -239,17 +223,15 @@ impl Images {
     }
 
     /// Removes the name from all nodes that answer, and its content unless something else needs it.
-    pub async fn remove(&self, text: &str) -> Result<RemovedImage, Refusal> {
+    pub async fn remove(&self, text: &str) -> Result<ImageRemoved, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         if self.refuse_if_used(&reference).is_err() {
             // The job may have been stopped through another node just now.
             self.0.cell.catch_up().await;
             self.refuse_if_used(&reference)?;
         }
-        let (asked_for, others) = (reference.to_string(), self.other_nodes());
-        let known = ImageRequest::Names { reference: Some(asked_for.clone()) };
-        let answers = self.request_each(others, known).await;
-        let (names, mut asked) = self.collect_names(&answers);
+        let asked_for = reference.to_string();
+        let (names, mut asked) = self.remote_names(Some(asked_for.clone())).await;
         let theirs = names
             .iter()
             .max_by_key(|(_, name)| name.set_ms)
@@ -273,7 +255,8 @@ impl Images {
         nodes.sort();
         match mine.or(theirs) {
             Some(digest) if !nodes.is_empty() => {
-                Ok(RemovedImage { digest, nodes, unanswered: asked.unanswered })
+                let (reference, missing) = (text.to_owned(), asked.unanswered);
+                Ok(ImageRemoved { reference, digest, changed: true, nodes, missing })
             }
             _ => {
                 let message = format!("no node has an image named {reference}{asked}");
@@ -309,12 +292,7 @@ impl Images {
         let named = self.0.store.lookup(&reference).map_err(invalid)?;
         let Some(named) = named.filter(|named| named.is_meant_by(&reference)) else { return Ok(None) };
         let in_use = self.in_use().await?;
-        let store = self.0.store.clone();
-        let removed = spawn_blocking(move || {
-            store.remove(&reference)?;
-            store.collect(&in_use)
-        });
-        removed.await.map_err(agent_ending)?.map_err(invalid)?;
+        self.blocking(move |store| store.remove(&reference).and_then(|_| store.collect(&in_use))).await?;
         let digest = Pinned(&pin_named(&named)).digest().to_owned();
         self.0.journal.node("image_removed", format!("removed {} ({digest})", named.reference));
         self.notify_changed();
@@ -335,8 +313,7 @@ impl Images {
     /// All names on this node, or only the given one.
     pub(super) async fn local_names(&self, reference: Option<String>) -> Result<Vec<ImageName>, Refusal> {
         let only = reference.map(|text| Reference::from_str(&text).map_err(invalid)).transpose()?;
-        let store = self.0.store.clone();
-        let listing = spawn_blocking(move || {
+        let listing = self.blocking(move |store| {
             let named = match only {
                 Some(only) => store.lookup(&only)?.into_iter().collect(),
                 None => {
@@ -349,35 +326,32 @@ impl Images {
             };
             let whole =
                 named.into_iter().filter(|n| store.missing_blobs(&n.digest).is_ok_and(|m| m.is_empty()));
-            Ok::<_, oci::content::Error>(whole.map(|named| image_name(&store, named)).collect())
+            Ok(whole.map(|named| image_name(store, named)).collect())
         });
-        listing.await.map_err(agent_ending)?.map_err(invalid)
+        listing.await
     }
 
-    pub(super) async fn names_response(&self, reference: Option<String>) -> Result<ImageResponse, Refusal> {
-        Ok(ImageResponse::Names { names: self.local_names(reference).await? })
-    }
-
-    /// The names in the answers with their nodes, and which nodes answered.
-    fn collect_names<'a>(
-        &self,
-        answers: &'a BTreeMap<NodeId, Result<ImageResponse, RequestError>>,
-    ) -> (Vec<(NodeId, &'a ImageName)>, QueriedNodes) {
+    /// The same of the other nodes, and which of them answered.
+    async fn remote_names(&self, reference: Option<String>) -> (Vec<(NodeId, ImageName)>, QueriedNodes) {
         let (mut all, mut answered, mut unanswered) = (Vec::new(), Vec::new(), Vec::new());
-        for (node, answer) in answers {
+        for (node, answer) in self.request_each(self.other_nodes(), ImageRequest::Names { reference }).await {
             match answer {
                 Ok(ImageResponse::Names { names }) => {
-                    answered.push(*node);
-                    all.extend(names.iter().map(|name| (*node, name)));
+                    answered.push(node);
+                    all.extend(names.into_iter().map(|name| (node, name)));
                 }
-                Ok(_) => unanswered.push(*node),
+                Ok(_) => unanswered.push(node),
                 Err(error) => {
                     tracing::debug!("names of images: {error}");
-                    unanswered.push(*node);
+                    unanswered.push(node);
                 }
             }
         }
-        (all, QueriedNodes { answered: self.node_names(answered), unanswered: self.node_names(unanswered) })
+        (all, self.queried(answered, unanswered))
+    }
+
+    fn queried(&self, answered: Vec<NodeId>, unanswered: Vec<NodeId>) -> QueriedNodes {
+        QueriedNodes { answered: self.node_names(answered), unanswered: self.node_names(unanswered) }
     }
 }
 

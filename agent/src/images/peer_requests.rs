@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::{StreamExt, stream};
 use oci::digest::Digest;
 use placement::ids::NodeId;
 use tokio::{
@@ -14,7 +15,7 @@ use wire::{
 };
 
 use super::Images;
-use crate::{cell::Cell, peers::AskError};
+use crate::peers::AskError;
 
 /// Nodes that are asked at the same time.
 const MAX_PARALLEL_REQUESTS: usize = 16;
@@ -38,26 +39,19 @@ pub(super) struct BlobLocations {
     pub(super) unanswered: Vec<NodeId>,
 }
 
-impl BlobLocations {
-    fn has_all(&self, digests: &[Digest]) -> bool {
-        digests.iter().all(|digest| self.nodes.contains_key(digest))
-    }
-}
-
-pub(super) async fn send_request(
-    cell: &Cell,
-    node: NodeId,
-    request: &ImageRequest,
-    response_timeout: Duration,
-) -> Result<ImageResponse, RequestError> {
-    let request = PeerRequest::Image(request.clone());
-    match cell.peers.ask_within(node, &request, response_timeout).await? {
-        PeerResponse::Image(response) => Ok(response),
-        _ => Err(RequestError::UnexpectedResponse(node)),
-    }
-}
+/// A node and its answer.
+type Answered = (NodeId, Result<ImageResponse, RequestError>);
 
 impl Images {
+    async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
+        let (request, within) = (PeerRequest::Image(request), self.0.timing.request_timeout);
+        match self.0.cell.peers.ask_within(node, &request, within).await {
+            Ok(PeerResponse::Image(response)) => (node, Ok(response)),
+            Ok(_) => (node, Err(RequestError::UnexpectedResponse(node))),
+            Err(error) => (node, Err(error.into())),
+        }
+    }
+
     /// All other full nodes that are alive. Workers keep no names and no replicas, and are no source.
     pub(super) fn other_nodes(&self) -> Vec<NodeId> {
         let mut nodes = self.other_members();
@@ -84,26 +78,8 @@ impl Images {
         nodes: Vec<NodeId>,
         request: ImageRequest,
     ) -> BTreeMap<NodeId, Result<ImageResponse, RequestError>> {
-        let mut answers = BTreeMap::new();
-        let mut nodes = nodes.into_iter();
-        let mut asking = JoinSet::new();
-        loop {
-            while asking.len() < MAX_PARALLEL_REQUESTS
-                && let Some(node) = nodes.next()
-            {
-                let (cell, request, response_timeout) =
-                    (self.0.cell.clone(), request.clone(), self.0.timing.request_timeout);
-                asking.spawn(
-                    async move { (node, send_request(&cell, node, &request, response_timeout).await) },
-                );
-            }
-            match asking.join_next().await {
-                Some(Ok((node, answer))) => drop(answers.insert(node, answer)),
-                // The task was aborted with the runtime. It counts as unanswered.
-                Some(Err(_)) => {}
-                None => return answers,
-            }
-        }
+        let asking = stream::iter(nodes).map(|node| self.clone().ask(node, request.clone()));
+        asking.buffer_unordered(MAX_PARALLEL_REQUESTS).collect().await
     }
 
     /// Finds the nodes that have these blobs. In a large cell not all nodes are asked, only until every blob is
@@ -123,11 +99,7 @@ impl Images {
                 && asking.len() < MAX_PARALLEL_REQUESTS
                 && let Some(node) = nodes.next()
             {
-                let (cell, request, response_timeout) =
-                    (self.0.cell.clone(), request.clone(), self.0.timing.request_timeout);
-                asking.spawn(
-                    async move { (node, send_request(&cell, node, &request, response_timeout).await) },
-                );
+                asking.spawn(self.clone().ask(node, request.clone()));
             }
             let until = enough.unwrap_or_else(|| Instant::now() + self.0.timing.request_timeout * 2);
             let answered = tokio::select! {
@@ -149,7 +121,7 @@ impl Images {
                 }
                 Some(Err(_)) => {}
             }
-            if enough.is_none() && locations.has_all(digests) {
+            if enough.is_none() && digests.iter().all(|digest| locations.nodes.contains_key(digest)) {
                 enough = Some(Instant::now() + EXTRA_ANSWERS_TIMEOUT);
             }
         }

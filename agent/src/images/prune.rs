@@ -105,14 +105,9 @@ impl Images {
         (all, unanswered)
     }
 
-    pub(super) async fn prune_response(&self, unused_ms: u64) -> ImageResponse {
-        let NodePruned { images, freed_bytes, trouble, .. } = self.prune_local(unused_ms).await;
-        ImageResponse::Collected { images, freed_bytes, trouble }
-    }
-
-    async fn prune_local(&self, unused_ms: u64) -> NodePruned {
+    pub(super) async fn prune_local(&self, unused_ms: u64) -> NodePruned {
         let until = clock::now().wall_ms.saturating_sub(unused_ms);
-        let pruned = self.collect(move |held| held.used_ms <= until, unused_ms == 0).await;
+        let pruned = self.collect(move |all| all.retain(|held| held.used_ms <= until), unused_ms == 0).await;
         let node = self.node_name(self.0.cell.me());
         let pruned = match pruned {
             Ok(pruned) => NodePruned { node, ..pruned },
@@ -127,7 +122,7 @@ impl Images {
         self.mark_images_in_use().await;
         let unused = u64::try_from(policy.max_unused_age.as_millis()).unwrap_or(u64::MAX);
         let until = clock::now().wall_ms.saturating_sub(unused);
-        match self.collect(move |held| held.used_ms <= until, false).await {
+        match self.collect(move |all| all.retain(|held| held.used_ms <= until), false).await {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
             Err(refusal) => tracing::warn!("cannot remove unused images: {refusal}"),
         }
@@ -149,21 +144,16 @@ impl Images {
         kept_logs: &Path,
         retained_files: &RetainedFiles,
     ) -> bool {
-        let root = self.0.store.root().to_path_buf();
-        let used = |root: PathBuf| async move {
-            spawn_blocking(move || disk_usage_percent(&root)).await.ok().flatten()
-        };
-        let Some(before) = used(root.clone()).await.filter(|used| *used > policy.high_threshold_percent)
-        else {
+        let used = async || self.blocking(|store| Ok(disk_usage_percent(store.root()))).await.ok().flatten();
+        let Some(before) = used().await.filter(|used| *used > policy.high_threshold_percent) else {
             return false;
         };
-        self.mark_images_in_use().await;
         let below = policy.low_threshold_percent;
-        let enough = move |root: &Path| disk_usage_percent(root).is_none_or(|used| used <= below);
+        let enough = || disk_usage_percent(self.0.store.root()).is_none_or(|used| used <= below);
         let removed = self
             .free_until(enough, kept_logs, retained_files, Duration::from_millis(MIN_UNUSED_AGE_MS))
             .await;
-        let now = used(root).await.unwrap_or(before);
+        let now = used().await.unwrap_or(before);
         self.log_pruned(&removed, &format!("because the disk was {before} % full; now it is {now} % full"));
         if now > policy.high_threshold_percent && !was_full {
             let text = format!(
@@ -184,36 +174,35 @@ impl Images {
         retained_files: &RetainedFiles,
         enough: impl Fn() -> bool + Send + Sync,
     ) {
-        self.mark_images_in_use().await;
-        let removed = self.free_until(|_| enough(), kept_logs, retained_files, Duration::ZERO).await;
+        let removed = self.free_until(enough, kept_logs, retained_files, Duration::ZERO).await;
         self.log_pruned(&removed, "because of disk pressure");
     }
 
     /// Removes unused images, the oldest first, then retained files and logs older than `age`, until `enough`.
     async fn free_until(
         &self,
-        enough: impl Fn(&Path) -> bool + Send + Sync,
+        enough: impl Fn() -> bool + Send + Sync,
         kept_logs: &Path,
         retained_files: &RetainedFiles,
         age: Duration,
     ) -> NodePruned {
-        let root = self.0.store.root().to_path_buf();
+        self.mark_images_in_use().await;
         let mut removed = NodePruned::default();
         // At first it is not known which images the cell's jobs use.
-        while self.0.cell.state().cell.is_some() && !enough(&root) {
+        while self.0.cell.state().cell.is_some() && !enough() {
             match self.collect_oldest().await {
-                Ok(Some(one)) => {
+                Ok(one) if one.images.is_empty() && one.freed_bytes == 0 => break,
+                Ok(one) => {
                     removed.images.extend(one.images);
                     removed.freed_bytes += one.freed_bytes;
                 }
-                Ok(None) => break,
                 Err(refusal) => {
                     tracing::warn!("disk pressure: cannot remove unused images: {refusal}");
                     break;
                 }
             }
         }
-        if !enough(&root) {
+        if !enough() {
             let (kept, retained_files) = (kept_logs.to_path_buf(), retained_files.clone());
             let _ = spawn_blocking(move || {
                 (retained_files.delete_older_than(age).is_ok(), logs::delete_older_than(&kept, age).is_ok())
@@ -224,30 +213,26 @@ impl Images {
     }
 
     /// Removes the image that was unused for the longest time, if there is one.
-    async fn collect_oldest(&self) -> Result<Option<NodePruned>, Refusal> {
-        let in_use = self.in_use().await?;
+    async fn collect_oldest(&self) -> Result<NodePruned, Refusal> {
         let fresh = clock::now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
-        self.blocking(move |store| {
-            let mut held = candidates(store, &in_use)?;
-            held.retain(|held| held.used_ms < fresh);
-            held.sort_by_key(|held| held.used_ms);
-            held.truncate(1);
-            let (went, collected) = store.collect_images(&held, &in_use)?;
-            let bytes = collected.bytes() + store.collect_partial(false)?;
-            Ok((!went.is_empty() || bytes > 0).then(|| pruned(&went, bytes)))
-        })
-        .await
+        let oldest = move |all: &mut Vec<StoredImage>| {
+            all.retain(|held| held.used_ms < fresh);
+            all.sort_by_key(|held| held.used_ms);
+            all.truncate(1);
+        };
+        self.collect(oldest, false).await
     }
 
+    /// Removes the unused images that `select` leaves in their list.
     async fn collect(
         &self,
-        may_go: impl Fn(&StoredImage) -> bool + Send + 'static,
+        select: impl FnOnce(&mut Vec<StoredImage>) + Send + 'static,
         all_partial: bool,
     ) -> Result<NodePruned, Refusal> {
         let in_use = self.in_use().await?;
         self.blocking(move |store| {
             let mut held = candidates(store, &in_use)?;
-            held.retain(may_go);
+            select(&mut held);
             let (went, collected) = store.collect_images(&held, &in_use)?;
             Ok(pruned(&went, collected.bytes() + store.collect_partial(all_partial)?))
         })
@@ -262,17 +247,6 @@ impl Images {
             Ok(())
         });
         drop(noted.await);
-    }
-
-    async fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Store) -> Result<T, content::Error> + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let store = self.0.store.clone();
-        match spawn_blocking(move || work(&store)).await {
-            Ok(done) => done.map_err(|error| Refusal::new("invalid", error, None)),
-            Err(_) => Err(Refusal::new("invalid", "the agent is ending", None)),
-        }
     }
 
     fn log_pruned(&self, pruned: &NodePruned, why: &str) {

@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use host::clock;
-use oci::{
-    binary, content, digest::Digest, manifest::Variants, processor::ARCHITECTURE, reference::Reference,
-};
+use oci::{binary, digest::Digest, manifest::Variants, processor::ARCHITECTURE, reference::Reference};
 use placement::{image::Pinned, ledger::Refusal};
 use tokio::{
     sync::mpsc,
@@ -15,7 +13,7 @@ use tokio::{
 use wire::image::ImageName;
 
 use super::{
-    FetchPhase, Fetched, Images, invalid,
+    FetchPhase, Fetched, Images, agent_ending, invalid,
     names::{RUN_NAME_MS, name_of_user},
     registry::Resolved,
     variants::{own_manifest, pin_index},
@@ -76,22 +74,22 @@ impl Images {
                 }
             }
             tokio::select! {
-                changed = phase.changed() => changed.map_err(|_| invalid("the agent is ending"))?,
+                changed = phase.changed() => changed.map_err(agent_ending)?,
                 // Clients close the connection if they receive nothing for too long.
                 () = sleep(self.0.timing.request_timeout) => {}
             }
         };
         let _ = progress_sender.try_send((format!("unpacking {wanted}"), fetched.bytes, fetched.bytes));
-        let (store, name) = (self.0.store.clone(), stored.clone());
-        let kept = spawn_blocking(move || {
+        let name = stored.clone();
+        let kept = self.blocking(move |store| {
             store.ensure_unpacked(&digest)?;
             store.mark_used(&digest);
             if name.digest().is_none() {
                 store.set_name_at(&name, &digest, variants, clock::now().wall_ms)?;
             }
-            Ok::<_, content::Error>(())
+            Ok(())
         });
-        kept.await.map_err(|_| invalid("the agent is ending"))?.map_err(invalid)?;
+        kept.await?;
         // Until here the fetch has protected the content.
         drop(phase);
         let ms = begun.elapsed().as_millis();
@@ -151,7 +149,7 @@ impl Images {
         }
         let store = self.0.store.clone();
         let made = spawn_blocking(move || binary::image_from_file(&store, &path));
-        let made = made.await.map_err(|_| invalid("the agent is ending"))?.map_err(invalid)?;
+        let made = made.await.map_err(agent_ending)?.map_err(invalid)?;
         self.0.store.mark_used(&made.digest);
         if let Some(name) = self.named_image(&made.reference).map_err(invalid)? {
             let images = self.clone();

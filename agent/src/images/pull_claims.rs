@@ -143,7 +143,7 @@ impl Images {
             match answers.origin(self.0.cell.me()) {
                 Some(origin) => return origin,
                 None if Instant::now() >= until => return Origin::Registry,
-                None => sleep(self.retry_interval() / 10).await,
+                None => sleep(self.0.timing.retry_interval / 10).await,
             }
             // All other nodes see this node's claim when they ask.
             answers = self.ask_about(&wanted.digest, answers.claimed).await;

@@ -141,7 +141,7 @@ impl Registries {
         let digest = &digest.to_string();
         self.try_endpoints(reference, order, |endpoint, client| async move {
             let (repository, _) = endpoint.image(reference);
-            let context = endpoint.context(reference, client.login());
+            let context = endpoint.context(reference.to_string(), client.login());
             let answer = client.blob(&repository, digest, from).await?;
             let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
             let size = answer.content_length().map(|rest| rest + from - skip);
@@ -169,13 +169,9 @@ impl Registries {
     /// Checks whether the registry accepts this user.
     pub(super) async fn try_login(&self, registry: &str, login: &Login) -> Result<(), RegistryError> {
         let endpoint = self.0.settings.endpoint(registry);
-        let context = RequestContext { user: Some(login.user.clone()), ..endpoint.login_context() };
-        let client = self.client(&endpoint, Some(login.clone())).map_err(|why| why.with_context(&context))?;
-        let tried = timeout(self.0.settings.response_timeout, client.try_login()).await;
-        match tried
-            .unwrap_or(Err(RequestFailure::Timeout(self.0.settings.response_timeout)))
-            .map_err(|why| why.with_context(&context))
-        {
+        let context = endpoint.context(String::new(), Some(login));
+        let tried = async { self.in_time(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
+        match tried.await.map_err(|why| why.with_context(&context)) {
             // The login is accepted; there is only no content at this address.
             Err(RegistryError::NotFound { .. }) => Ok(()),
             tried => tried,
@@ -235,15 +231,12 @@ impl Registries {
         for endpoint in self.ordered_endpoints(reference, order) {
             let is_mirror = endpoint.is_mirror();
             let login = self.0.credentials.login_for(&endpoint.host);
-            let context = endpoint.context(reference, login.as_ref().ok().and_then(Option::as_ref));
+            let context =
+                endpoint.context(reference.to_string(), login.as_ref().ok().and_then(Option::as_ref));
             let client =
                 login.map_err(RequestFailure::Credentials).and_then(|login| self.client(&endpoint, login));
-            let response_timeout = self.0.settings.response_timeout;
             let answer = match client {
-                Ok(client) => match timeout(response_timeout, ask(endpoint, client)).await {
-                    Ok(answer) => answer,
-                    Err(_) => Err(RequestFailure::Timeout(response_timeout)),
-                },
+                Ok(client) => self.in_time(ask(endpoint, client)).await,
                 Err(why) => Err(why),
             };
             match answer {
@@ -255,6 +248,11 @@ impl Registries {
             }
         }
         Err(last)
+    }
+
+    async fn in_time<T, F: Future<Output = Result<T, RequestFailure>>>(&self, request: F) -> F::Output {
+        let limit = self.0.settings.response_timeout;
+        timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
     }
 
     /// Users only see the registry's errors, so those of a mirror go to the log.

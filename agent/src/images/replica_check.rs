@@ -11,7 +11,7 @@ use placement::{ids::NodeId, image::Pinned, ledger::Refusal};
 use tokio::{sync::mpsc, time::sleep};
 use wire::image::{ImageName, ImageRequest, ImageResponse};
 
-use super::{Images, replicate::DESIRED_REPLICAS, variants::pin_named};
+use super::{Images, invalid, replicate::DESIRED_REPLICAS, variants::pin_named};
 
 /// The names on other nodes, as of the last request.
 type NamesByNode = BTreeMap<NodeId, Vec<ImageName>>;
@@ -128,14 +128,7 @@ impl Images {
                     let text = format!("{} got another copy, on {}", name.reference, self.node_name(node));
                     self.0.journal.node("image_kept", text);
                 }
-                Err(why) => {
-                    tracing::warn!(
-                        "{} cannot store a copy of {}: {why}",
-                        self.node_name(node),
-                        name.reference
-                    );
-                    failed.insert(node, why);
-                }
+                Err(why) => drop(failed.insert(node, why)),
             }
         }
     }
@@ -143,9 +136,8 @@ impl Images {
     /// Removes the name from this node if `name` is a newer image with it. The old content stays until garbage
     /// collection.
     pub(super) fn remove_superseded(&self, name: &ImageName) -> Result<bool, Refusal> {
-        let invalid = |error: &dyn std::fmt::Display| Refusal::new("invalid", error, None);
-        let reference: Reference = name.reference.parse().map_err(|e| invalid(&e))?;
-        let here = self.0.store.lookup(&reference).map_err(|e| invalid(&e))?;
+        let reference: Reference = name.reference.parse().map_err(invalid)?;
+        let here = self.0.store.lookup(&reference).map_err(invalid)?;
         let older = here.filter(|here| {
             let digest = here.digest.to_string();
             !here.built_here
@@ -153,7 +145,7 @@ impl Images {
                 && (here.set_ms, &digest) < (name.set_ms, &name.digest)
         });
         let Some(older) = older else { return Ok(false) };
-        self.0.store.remove(&reference).map_err(|e| invalid(&e))?;
+        self.0.store.remove(&reference).map_err(invalid)?;
         let text = format!("{reference} is {} now, no longer {}", name.digest, older.digest);
         self.0.journal.node("image_superseded", text);
         Ok(true)

@@ -7,18 +7,14 @@ use std::{
 
 use oci::{digest::Digest, reference::Reference};
 use placement::{ids::NodeId, ledger::Refusal};
-use tokio::{
-    sync::mpsc,
-    task::{JoinSet, spawn_blocking},
-    time::timeout,
-};
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use wire::{
     image::{ImageName, ImageRequest, ImageResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{
-    FetchPhase, Images, locked,
+    FetchPhase, Images, agent_ending, invalid, locked,
     variants::{own_manifest, variants_of},
 };
 
@@ -76,11 +72,6 @@ impl Images {
                 Some(Ok((_, Ok(())))) | Some(Err(_)) => {}
                 Some(Ok((node, Err(why)))) => {
                     replicas.remove(&node);
-                    tracing::warn!(
-                        "{} cannot store a copy of {}: {why}",
-                        self.node_name(node),
-                        name.reference
-                    );
                     failed.insert(node, why);
                 }
                 None => break,
@@ -122,27 +113,32 @@ impl Images {
     ) -> Result<(), String> {
         let request = PeerRequest::Image(ImageRequest::Copy { name: name.clone() });
         let no_progress = |_| format!("sent no progress for {} s", PROGRESS_TIMEOUT.as_secs());
-        let begun =
-            timeout(PROGRESS_TIMEOUT, self.0.cell.peers.begin(node, &request)).await.map_err(no_progress)?;
-        let mut answers = begun.map_err(|error| error.to_string())?;
-        loop {
-            let answer = timeout(PROGRESS_TIMEOUT, answers.next()).await.map_err(no_progress)?;
-            match answer.map_err(|error| error.to_string())? {
-                PeerResponse::Image(ImageResponse::Copying { done, total }) => {
-                    let _ = progress_sender.try_send((node, done, total));
+        let copied = async {
+            let begun = timeout(PROGRESS_TIMEOUT, self.0.cell.peers.begin(node, &request))
+                .await
+                .map_err(no_progress)?;
+            let mut answers = begun.map_err(|error| error.to_string())?;
+            loop {
+                let answer = timeout(PROGRESS_TIMEOUT, answers.next()).await.map_err(no_progress)?;
+                match answer.map_err(|error| error.to_string())? {
+                    PeerResponse::Image(ImageResponse::Copying { done, total }) => {
+                        let _ = progress_sender.try_send((node, done, total));
+                    }
+                    PeerResponse::Image(ImageResponse::Changed { .. }) => return Ok(()),
+                    _ => return Err("sent an answer to another request".into()),
                 }
-                PeerResponse::Image(ImageResponse::Changed { .. }) => return Ok(()),
-                _ => return Err("sent an answer to another request".into()),
             }
-        }
+        };
+        copied.await.inspect_err(|why| {
+            tracing::warn!("{} cannot store a copy of {}: {why}", self.node_name(node), name.reference)
+        })
     }
 
     /// Stores a replica on this node: fetches, unpacks and names the image. Returns whether the name is new
     /// here.
     pub(super) async fn store_replica(&self, name: &ImageName) -> Result<bool, Refusal> {
-        let invalid = |error: &dyn std::fmt::Display| Refusal::new("invalid", error, None);
         let digest = own_manifest(&name.reference, name.pinned())?;
-        let reference: Reference = name.reference.parse().map_err(|e| invalid(&e))?;
+        let reference: Reference = name.reference.parse().map_err(invalid)?;
         let mut phase = self.fetch(&name.reference, digest);
         let fetched = loop {
             match &*phase.borrow_and_update() {
@@ -151,34 +147,26 @@ impl Images {
                 FetchPhase::Waiting(error) | FetchPhase::Failed(error) => return Err(invalid(error)),
                 FetchPhase::Locating | FetchPhase::Fetching(_) => {}
             }
-            if phase.changed().await.is_err() {
-                return Err(invalid(&"the agent is ending"));
-            }
+            phase.changed().await.map_err(agent_ending)?;
         };
-        let (store, variants, set_ms) = (self.0.store.clone(), variants_of(name.pinned()), name.set_ms);
-        let kept = spawn_blocking(move || {
+        let (variants, set_ms) = (variants_of(name.pinned()), name.set_ms);
+        let kept = self.blocking(move |store| {
             store.ensure_unpacked(&digest)?;
             let known = store.lookup(&reference)?.is_some_and(|named| named.digest == digest);
-            Ok::<_, oci::content::Error>(store.set_name_at(&reference, &digest, variants, set_ms)? && !known)
+            Ok(store.set_name_at(&reference, &digest, variants, set_ms)? && !known)
         });
-        let new = kept.await.map_err(|_| invalid(&"the agent is ending"))?.map_err(|e| invalid(&e))?;
+        let new = kept.await?;
         // Until here the fetch has protected the content.
         drop(phase);
         if new {
             let from = super::join_names(&fetched.sources);
-            let text = match fetched.bytes {
-                0 => {
-                    format!("stored a copy of {} ({digest}), whose content was here already", name.reference)
-                }
-                n => {
-                    format!(
-                        "stored a copy of {} ({digest}): {} from {from}",
-                        name.reference,
-                        super::format_bytes(n)
-                    )
-                }
+            let how = match fetched.bytes {
+                0 => ", whose content was here already".to_owned(),
+                n => format!(": {} from {from}", super::format_bytes(n)),
             };
-            self.0.journal.node("image_copied", text);
+            self.0
+                .journal
+                .node("image_copied", format!("stored a copy of {} ({digest}){how}", name.reference));
             self.notify_changed();
         }
         Ok(new)

@@ -12,6 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::{
+    documents::image::NodePruned,
     image::{ImageRequest, ImageResponse, StoredBlob},
     peer_request::PeerResponse,
 };
@@ -35,48 +36,46 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Answers one request. If the sender is gone, the answer is dropped.
 pub async fn handle_request(request: ImageRequest, mut stream: Stream, images: &Images) {
-    let answered = match request {
-        ImageRequest::Have { digests } => respond(&mut stream, images.held_blobs(&digests)).await,
-        ImageRequest::Blob { digest, from } => images.send_blob(&digest, from, &mut stream).await,
-        ImageRequest::Names { reference } => {
-            respond(&mut stream, images.names_response(reference).await).await
-        }
-        ImageRequest::Copy { name } => {
-            let mut copying = std::pin::pin!(images.store_replica(&name));
-            let done = loop {
-                tokio::select! {
-                    done = &mut copying => break done,
-                    () = sleep(PROGRESS_INTERVAL) => {}
-                }
-                let (done, total) = images.fetch_progress(&name.digest);
-                let response = PeerResponse::Image(ImageResponse::Copying { done, total });
-                if stream.write(&response).await.is_err() {
-                    return;
-                }
-            };
-            respond(&mut stream, done.map(|changed| ImageResponse::Changed { changed })).await
-        }
-        ImageRequest::Remove { reference } => {
-            let removed = images.remove_local(&reference).await;
-            respond(&mut stream, removed.map(|gone| ImageResponse::Changed { changed: gone.is_some() })).await
-        }
-        ImageRequest::Prune { unused_ms } => {
-            respond(&mut stream, Ok(images.prune_response(unused_ms).await)).await
-        }
-        ImageRequest::Credentials { registries } => {
-            let changed = images.merge_credentials(registries);
-            respond(&mut stream, changed.map(|changed| ImageResponse::Changed { changed })).await
-        }
-        ImageRequest::Loaded { name } => {
-            let changed = images.remove_superseded(&name);
-            images.notify_changed();
-            respond(&mut stream, changed.map(|changed| ImageResponse::Changed { changed })).await
-        }
-    };
-    match answered {
+    match answer(request, &mut stream, images).await {
         Ok(()) => stream.finish().await,
         Err(error) => tracing::debug!("an answer about images was interrupted: {error}"),
     }
+}
+
+async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> Result<(), FrameError> {
+    let changed = |changed| ImageResponse::Changed { changed };
+    let response = match request {
+        ImageRequest::Have { digests } => images.held_blobs(&digests),
+        ImageRequest::Blob { digest, from } => return images.send_blob(&digest, from, stream).await,
+        ImageRequest::Names { reference } => {
+            images.local_names(reference).await.map(|names| ImageResponse::Names { names })
+        }
+        ImageRequest::Copy { name } => {
+            let mut copying = std::pin::pin!(images.store_replica(&name));
+            loop {
+                tokio::select! {
+                    done = &mut copying => break done.map(changed),
+                    () = sleep(PROGRESS_INTERVAL) => {}
+                }
+                let (done, total) = images.fetch_progress(&name.digest);
+                respond(stream, Ok(ImageResponse::Copying { done, total })).await?;
+            }
+        }
+        ImageRequest::Remove { reference } => {
+            images.remove_local(&reference).await.map(|gone| changed(gone.is_some()))
+        }
+        ImageRequest::Prune { unused_ms } => {
+            let NodePruned { images, freed_bytes, trouble, .. } = images.prune_local(unused_ms).await;
+            Ok(ImageResponse::Collected { images, freed_bytes, trouble })
+        }
+        ImageRequest::Credentials { registries } => images.merge_credentials(registries).map(changed),
+        ImageRequest::Loaded { name } => {
+            let removed = images.remove_superseded(&name);
+            images.notify_changed();
+            removed.map(changed)
+        }
+    };
+    respond(stream, response).await
 }
 
 async fn respond(stream: &mut Stream, response: Result<ImageResponse, Refusal>) -> Result<(), FrameError> {

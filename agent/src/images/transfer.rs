@@ -3,6 +3,7 @@
 
 mod download;
 mod pace;
+mod registry;
 mod sources;
 
 use std::{
@@ -15,15 +16,18 @@ use oci::{
     reference::Reference,
 };
 use placement::ids::NodeId;
-use tokio::{sync::watch, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
-pub(super) use self::download::{received, update_progress, write_chunk};
+pub(super) use self::download::update_progress;
 use self::{
     download::{CHUNK_BYTES, MinRate},
+    registry::RegistryPull,
     sources::ActiveSource,
 };
 use super::{
-    FetchError, Images, join_names, pull_claims::Origin, registry::Order, registry_blobs::RegistryPull,
+    FetchError, Images, join_names,
+    pull_claims::Origin,
+    registry::{Order, RegistryError},
     shared_fetch::FetchPhase,
 };
 
@@ -38,9 +42,11 @@ const MAX_FAILURES: u32 = 3;
 const REGISTRY_MISMATCH_WEIGHT: u32 = 2;
 /// After this many `busy` answers all nodes are asked again for the blob: more may have it by now.
 const MAX_BUSY_ANSWERS: u32 = 4;
+/// After a failure, the registry is asked for the same blob again after `Timing::retry_interval` times this.
+const FAILURE_RETRY_FACTOR: u32 = 60;
 
 /// How the download from one source ended.
-pub(super) enum TransferEnd {
+enum TransferEnd {
     Complete,
     /// The bytes received so far can be used.
     Interrupted(String),
@@ -52,8 +58,8 @@ pub(super) enum TransferEnd {
     MirrorFailed(String),
     /// The node sends to as many others as it can.
     Busy,
-    /// This node cannot store the blob.
-    LocalError(String),
+    /// The registry has failed. The bytes received so far can be used.
+    RegistryFailed(RegistryError),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,19 +118,16 @@ impl Images {
         let _slot = self.0.incoming.acquire().await;
         let mut lease = self.0.store.lease();
         lease.pin(&blob.digest);
+        let already_here =
+            |bytes| update_progress(phase, |it| it.bytes_total = it.bytes_total.saturating_sub(bytes));
         if self.has_blob(&blob) {
             // The fetch of another image has stored it meanwhile.
-            let size = blob.size.unwrap_or_default();
-            update_progress(phase, |progress| {
-                progress.bytes_total = progress.bytes_total.saturating_sub(size);
-            });
+            already_here(blob.size.unwrap_or_default());
             return Ok(lease);
         }
         let incoming = self.resume(image, &blob).await?;
-        let present = received(&incoming);
-        update_progress(phase, |progress| {
-            progress.bytes_total = progress.bytes_total.saturating_sub(present);
-        });
+        let present = incoming.as_ref().map_or(0, IncomingBlob::received);
+        already_here(present);
         let transfer = Transfer {
             images: self,
             image,
@@ -147,17 +150,18 @@ impl Transfer<'_> {
     async fn run(mut self, mut lease: Lease) -> Result<Lease, FetchError> {
         loop {
             let Some(chosen) = self.choose().await? else { continue };
-            let source = match &chosen {
-                Chosen::Node(active, _) => Source::Node(active.node()),
-                Chosen::Registry(_) => Source::Registry,
+            let before = self.received();
+            let (source, end) = match &chosen {
+                Chosen::Node(ActiveSource { node, .. }, min_rate) => {
+                    (Source::Node(*node), self.download(*node, min_rate).await)
+                }
+                Chosen::Registry(pull) => (Source::Registry, self.pull(pull).await),
             };
-            let before = received(&self.incoming);
-            let end = self.download(&chosen).await;
-            let gained = received(&self.incoming) > before;
+            let gained = self.received() > before;
             if gained {
                 self.contributors.insert(source);
             }
-            match end {
+            match end.map_err(|error| store_failed(self.image, error))? {
                 TransferEnd::Complete => {
                     let is_stored;
                     (lease, is_stored) = self.store(lease, source).await?;
@@ -178,7 +182,12 @@ impl Transfer<'_> {
                     drop(chosen);
                     self.wait_while_busy().await;
                 }
-                TransferEnd::LocalError(why) => return Err(store_failed(self.image, why)),
+                TransferEnd::RegistryFailed(error) if gained => self.fail(source, 1, error.to_string()),
+                TransferEnd::RegistryFailed(error) => {
+                    let quiet = self.images.0.timing.retry_interval * FAILURE_RETRY_FACTOR;
+                    self.images.0.registries.note_failure(&self.blob.digest, &error, quiet);
+                    self.fail(source, MAX_FAILURES, error.to_string());
+                }
             }
         }
     }
@@ -231,21 +240,21 @@ impl Transfer<'_> {
         }
     }
 
-    async fn download(&mut self, chosen: &Chosen) -> TransferEnd {
-        let (images, blob, incoming) = (self.images, &self.blob, &mut self.incoming);
-        match chosen {
-            Chosen::Node(active, min_rate) => {
-                images.download_from_node(active.node(), blob, incoming, min_rate, self.phase).await
-            }
-            Chosen::Registry(pull) => images.pull_from_registry(pull, blob, incoming, self.phase).await,
-        }
+    fn received(&self) -> u64 {
+        self.incoming.as_ref().map_or(0, IncomingBlob::received)
+    }
+
+    /// What has arrived so far, or an empty blob of this size.
+    fn take_incoming(&mut self, size: u64) -> Result<IncomingBlob, content::Error> {
+        self.incoming.take().map_or_else(|| self.images.0.store.receive_blob(&self.blob, size), Ok)
     }
 
     /// Verifies and stores the complete blob, whose last bytes are from `source`. False if its content is wrong.
-    async fn store(&mut self, lease: Lease, source: Source) -> Result<(Lease, bool), FetchError> {
+    async fn store(&mut self, mut lease: Lease, source: Source) -> Result<(Lease, bool), FetchError> {
         let Some(blob) = self.incoming.take() else { return Ok((lease, false)) };
-        let size = blob.size();
-        let (lease, stored) = self.images.store_blob(blob, lease).await;
+        let (size, store) = (blob.size(), self.images.0.store.clone());
+        let done = spawn_blocking(move || (store.store_blob(blob, &mut lease), lease)).await;
+        let (stored, lease) = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match stored {
             Ok(()) => return Ok((lease, true)),
             Err(content::Error::Mismatch { .. }) => {}
@@ -294,13 +303,24 @@ impl Transfer<'_> {
 
     async fn wait_while_busy(&mut self) {
         self.busy_answers += 1;
-        sleep(self.images.retry_interval()).await;
+        sleep(self.images.0.timing.retry_interval).await;
         if self.busy_answers.is_multiple_of(MAX_BUSY_ANSWERS) {
             let mut locations = self.images.locate_blobs(&[self.blob.digest]).await;
             if let Some(nodes) = locations.nodes.remove(&self.blob.digest) {
                 self.nodes = nodes;
             }
         }
+    }
+
+    fn add_progress(&self, source: Source, bytes: usize) {
+        let name = self.source_name(source);
+        update_progress(self.phase, |progress| {
+            progress.bytes_done += bytes as u64;
+            // A manifest's size is not known in advance.
+            progress.bytes_total = progress.bytes_total.max(progress.bytes_done);
+            progress.sources.insert(name);
+            progress.from_registry |= source == Source::Registry;
+        });
     }
 
     fn subtract_progress(&self, bytes: u64) {

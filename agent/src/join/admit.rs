@@ -77,8 +77,9 @@ async fn admitted(
     // Checked before the token is used: otherwise, the token would lose a use without a result.
     let authority = authority.ok_or_else(|| later("its placer does not hold the authority yet"))?;
     let Some(cell) = ledger.state().cell.clone() else { return Err(later("it is not founded yet")) };
-    let issued = |made: Result<String, _>| {
-        made.map_err(|e| Refusal::new("internal", format_args!("no certificate can be made: {e}"), None))
+    let new_node = |certificate, promise| {
+        let (authority, cell, members) = (authority.certificate().into(), cell.name.clone(), members.clone());
+        JoinResponse::Node(Box::new(NewNode { certificate, authority, cell, promise, members }))
     };
     match &wanted.credentials {
         JoinCredentials::Returning => {
@@ -101,14 +102,7 @@ async fn admitted(
             let command =
                 Command::Join { node: key.node(), name, token_hash: Token::hash(secret), addr: None };
             let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
-            let authority = authority.certificate().to_string();
-            Ok(JoinResponse::Node(Box::new(NewNode {
-                certificate,
-                authority,
-                cell: cell.name,
-                promise,
-                members,
-            })))
+            Ok(new_node(certificate, promise))
         }
         JoinCredentials::Node { secret, name, cell: insists } => {
             if let Some(other) = insists.as_ref().filter(|name| **name != cell.name) {
@@ -121,14 +115,8 @@ async fn admitted(
             let token_hash = Token::hash(secret);
             let command = Command::Join { node: key.node(), name: name.clone(), token_hash, addr: None };
             let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
-            Ok(JoinResponse::Node(Box::new(NewNode {
-                // With the role that the roster has for it.
-                certificate: renew(&ledger.state(), authority, key, now)?,
-                authority: authority.certificate().to_string(),
-                cell: cell.name,
-                promise,
-                members,
-            })))
+            // With the role that the roster has for it.
+            Ok(new_node(renew(&ledger.state(), authority, key, now)?, promise))
         }
         JoinCredentials::Principal { secret } => {
             let command = Command::Login { key_hash: key.hash(), token_hash: Token::hash(secret) };
@@ -136,7 +124,7 @@ async fn admitted(
                 return Err(unlike());
             };
             Ok(JoinResponse::Principal(Box::new(NewPrincipal {
-                certificate: issued(authority.issue_principal(key, &principal, now))?,
+                certificate: authority.issue_principal(key, &principal, now).map_err(not_issued)?,
                 principal,
                 role,
                 authority: authority.certificate().to_string(),
@@ -164,22 +152,21 @@ pub fn renew(
 ) -> Result<String, Refusal> {
     let node = key.node();
     let again = "join it again, with an empty data directory and a new token (`covey token` on a member)";
+    let denied = |why: String| Refusal::new("denied", why, Some(again));
     if ledger.removed.contains(&node) {
-        return Err(Refusal::new(
-            "denied",
-            format_args!("the node {node} was removed from this cell"),
-            Some(again),
-        ));
+        return Err(denied(format!("the node {node} was removed from this cell")));
     }
-    let Some(member) = ledger.roster.get(&node) else {
-        return Err(Refusal::new("denied", format_args!("this cell has no node {node}"), Some(again)));
-    };
+    let member = ledger.roster.get(&node).ok_or_else(|| denied(format!("this cell has no node {node}")))?;
     check_key(ledger, key)?;
     let made = match member.worker {
         Some(_) => authority.issue_worker(key, &member.name, now),
         None => authority.issue(key, &member.name, now),
     };
-    made.map_err(|e| Refusal::new("internal", format_args!("no certificate can be made: {e}"), None))
+    made.map_err(not_issued)
+}
+
+fn not_issued(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new("internal", format_args!("no certificate can be made: {why}"), None)
 }
 
 /// Refuses a key that has the id of a member, and is not that member's key.

@@ -46,40 +46,38 @@ pub async fn asked(
 ) -> Option<PeerResponse> {
     let now = SystemTime::now();
     let authority = held.authority();
-    Some(match question {
+    let renewed = |certificate| PeerResponse::Renewed { certificate };
+    let answer = match question {
         // Forwarded once already, so it is not forwarded again: a node that does not lead refuses it.
         PeerRequest::Join(wanted) => {
             let joined = admit(&cell.ledger, authority.as_deref(), wanted, members(cell), now).await;
-            PeerResponse::Joined(Box::new(joined))
+            Ok(PeerResponse::Joined(Box::new(joined)))
         }
         PeerRequest::Renew { public_key, .. } if public_key.node() != from => {
             let message = format_args!("the node {from} asks for a certificate of {}", public_key.node());
-            PeerResponse::Refused(Refusal::new("denied", message, None))
+            Err(Refusal::new("denied", message, None))
         }
         PeerRequest::Renew { public_key, authority: wanted } => {
             match wanted.as_ref().map_or(authority, |it| held.authority_of(it)) {
-                None => PeerResponse::Refused(later(format_args!("{} does not vote", cell.name(cell.me())))),
-                Some(authority) => match renew(&cell.state(), &authority, public_key, now) {
-                    Ok(certificate) => PeerResponse::Renewed { certificate },
-                    Err(refusal) => PeerResponse::Refused(refusal),
-                },
+                None => Err(later(format_args!("{} does not vote", cell.name(cell.me())))),
+                Some(authority) => renew(&cell.state(), &authority, public_key, now).map(renewed),
             }
         }
         PeerRequest::RenewLogin { principal, public_key } => {
-            let issued = logins::issue(&cell.state(), held, principal, public_key);
-            issued.map_or_else(PeerResponse::Refused, |certificate| PeerResponse::Renewed { certificate })
+            logins::issue(&cell.state(), held, principal, public_key).map(renewed)
         }
-        PeerRequest::Authorities => PeerResponse::Authorities(held.authorities()),
+        PeerRequest::Authorities => Ok(PeerResponse::Authorities(held.authorities())),
         PeerRequest::StoreAuthority(key) => match keep_key(cell, held, key) {
             // The placer sends it to a node that it is about to make a learner.
             Ok(()) => {
                 cell.ledger.admit();
-                PeerResponse::Done
+                Ok(PeerResponse::Done)
             }
-            Err(error) => PeerResponse::Refused(Refusal::new("invalid", error, None)),
+            Err(error) => Err(Refusal::new("invalid", error, None)),
         },
         _ => return None,
-    })
+    };
+    Some(answer.unwrap_or_else(PeerResponse::Refused))
 }
 
 /// Stores the key of this node's authority, or of one that its ledger names for a rotation.

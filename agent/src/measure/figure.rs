@@ -72,13 +72,8 @@ impl Machine {
             // There is no earlier counter.
             Some((None, _)) | None => Ok(0),
         });
-        let memory = memory.ok_or(Trouble::NoMemory);
-        [
-            cpu,
-            memory.and_then(
-                |bytes| if bytes <= self.memory_bytes { Ok(bytes) } else { Err(Trouble::OddMemory) },
-            ),
-        ]
+        let possible = |bytes| if bytes <= self.memory_bytes { Ok(bytes) } else { Err(Trouble::OddMemory) };
+        [cpu, memory.ok_or(Trouble::NoMemory).and_then(possible)]
     }
 }
 

@@ -93,9 +93,7 @@ fn look(
             .bandwidth
             .unwrap_or(u64::MAX)
             .min(io.iops.unwrap_or(u64::MAX).saturating_mul(BYTES_PER_OPERATION));
-        if let Some(text) = account.look(rate, seconds) {
-            held.push((run, text));
-        }
+        held.extend(account.look(rate, seconds).map(|text| (run, text)));
         there.insert(run, account);
     }
     // The remaining tasks are stopping, have ended, or have no limit any more.

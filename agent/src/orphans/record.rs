@@ -22,12 +22,6 @@ const EXTENSION: &str = "dir";
 /// The kernel's limit for paths.
 const MAX_BYTES: u64 = 4096;
 
-/// The record of a running agent.
-#[derive(Debug)]
-pub(crate) struct Record {
-    _locked: File,
-}
-
 /// The record of any agent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Recorded {
@@ -45,13 +39,13 @@ fn path(run: &Path, node: NodeId) -> PathBuf {
     run.join(format!("{node}.{EXTENSION}"))
 }
 
-/// Records where this agent's data is.
-pub(crate) fn write(node: NodeId, data: &Path) -> io::Result<Record> {
+/// Records where this agent's data is. The agent counts as running while the file is open.
+pub(crate) fn write(node: NodeId, data: &Path) -> io::Result<File> {
     fs::create_dir_all(directory())?;
     write_in(directory(), node, data)
 }
 
-fn write_in(run: &Path, node: NodeId, data: &Path) -> io::Result<Record> {
+fn write_in(run: &Path, node: NodeId, data: &Path) -> io::Result<File> {
     loop {
         let mut file = private_files::open_file(&path(run, node))?;
         // Not exclusive: two agents with the same data are detected elsewhere.
@@ -60,7 +54,7 @@ fn write_in(run: &Path, node: NodeId, data: &Path) -> io::Result<Record> {
         if file.metadata()?.nlink() > 0 {
             file.set_len(0)?;
             file.write_all(data.as_os_str().as_bytes())?;
-            return Ok(Record { _locked: file });
+            return Ok(file);
         }
     }
 }

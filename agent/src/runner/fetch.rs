@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use agent_core::event::{Fault, RunEvent, StartRun};
+use agent_core::event::{RunEvent, StartRun};
 use oci::{content::Lease, digest::Digest};
 use placement::image::Pinned;
 use tokio::{
@@ -65,9 +65,7 @@ impl Watched {
         let begun = Instant::now();
         let fetched = tokio::select! {
             fetched = self.fetched(name, &mut phase) => fetched?,
-            _ = called_off => {
-                return Err(Failure { why: "its start was called off".into(), fault: Fault::External });
-            }
+            _ = called_off => return Err(transient("its start was called off")),
         };
         if fetched.bytes > 0 {
             let text = format!("fetched {name}: {fetched}");

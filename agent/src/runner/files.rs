@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{Fault, RunEvent, RunId, StartRun};
+use agent_core::event::{RunEvent, RunId, StartRun};
 use host::ticks::tick;
 use oci::bundle::{Bind, BindKind, Bundle, BundleConfig};
 use placement::{
@@ -51,7 +51,7 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(4);
 pub struct TaskFiles {
     root: Root,
     cell: Cell,
-    journal: Journal,
+    pub(super) journal: Journal,
     secrets: SecretCache,
     /// The labels that the node has without the ledger.
     labels: BTreeMap<String, String>,
@@ -132,11 +132,6 @@ impl TaskFiles {
             self.root.create(start.run)?;
         }
         self.directory(start.run)
-    }
-
-    /// Writes a warning that `covey doctor` shows.
-    pub(super) fn warn(&self, text: String) {
-        self.journal.warn(text);
     }
 
     /// Deletes the files of a run, if it has any. Blocking.
@@ -245,7 +240,7 @@ impl Watched {
         tokio::select! {
             biased;
             rendered = wait => Ok(rendered),
-            _ = called_off => Err(Failure { why: "its start was called off".into(), fault: Fault::External }),
+            _ = called_off => Err(transient("its start was called off")),
         }
     }
 }

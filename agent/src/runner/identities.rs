@@ -153,7 +153,7 @@ impl Containers {
             && let Err(error) = self.identities.open(run, principal.clone(), &directory)
         {
             let task = principal.name();
-            self.files.warn(format!(
+            self.files.journal.warn(format!(
                 "cannot open the socket of {task} again: {error}; `covey restart {task}` gives it a new one"
             ));
         }

@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use agent_core::event::{Fault, RunId, StartRun};
+use agent_core::event::{RunId, StartRun};
 use oci::{
     bundle::Bundle,
     network::{Attachment, Error, Namespace, Published, files::NetworkMode},
@@ -10,7 +10,10 @@ use oci::{
 use placement::job::container::Network;
 use tokio::task::spawn_blocking;
 
-use super::{Containers, prepare::Failure};
+use super::{
+    Containers,
+    prepare::{Failure, impossible, lasting, transient},
+};
 use crate::scrape::AddressOf;
 
 /// The network of a container that does not use the node's network.
@@ -48,8 +51,7 @@ impl Containers {
         if ports.is_empty() {
             return Ok(());
         }
-        let failed =
-            |why| Failure { why: format!("its ports cannot be closed: {why}"), fault: Fault::External };
+        let failed = |why| transient(format!("its ports cannot be closed: {why}"));
         self.firewall.await_decision(&ports).await.map_err(failed)?;
         let containers = self.clone();
         let closed = spawn_blocking(move || containers.firewall.close(&containers.networks, &ports)).await;
@@ -61,15 +63,11 @@ impl Containers {
         if start.container.network.is_host() {
             return Ok(Wired::default());
         }
-        let failed = |error: Error| Failure {
-            fault: if error.is_transient() { Fault::External } else { Fault::Task },
-            why: error.to_string(),
-        };
+        let failed = |error: Error| if error.is_transient() { transient(error) } else { lasting(error) };
         let mut namespace = self.spares.take().map_err(failed)?;
         for (name, value) in &start.container.sysctls {
-            namespace.set(name, value).map_err(|error| Failure {
-                why: format!("cannot set {name} to {value} in the task's network: {error}"),
-                fault: Fault::Job,
+            namespace.set(name, value).map_err(|error| {
+                impossible(format!("cannot set {name} to {value} in the task's network: {error}"))
             })?;
         }
         let attachment = match start.container.network {

@@ -73,10 +73,9 @@ pub(super) async fn spawn(
         (true, _) => None,
         (false, Ok(())) => Some(idmap(containers, &start.owner).await?),
         (false, Err(why)) => {
-            let why = format!(
+            return Err(transient(format!(
                 "this node cannot give the container a user namespace, and root in it would be root on the node: {why}"
-            );
-            return Err(Failure { why, fault: Fault::External });
+            )));
         }
     };
     let containers = containers.clone();
@@ -84,7 +83,6 @@ pub(super) async fn spawn(
         true => None,
         false => containers.dns.server(&start.owner, start.container.stack.as_deref()).await,
     };
-    let (owner, name) = (start.owner.clone(), start.job_name.clone());
     let made = spawn_blocking(move || {
         let wired = containers.wire(&start)?;
         let resolv_conf = dns.map(|server| {
@@ -107,7 +105,7 @@ pub(super) async fn spawn(
         etc.write().map_err(transient)?;
         containers.files.create(&start, (&bundle, &config), &files)?;
         containers.create_identity(&start)?;
-        let job = JobKey { owner, name };
+        let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
         logs::record_job(&bundle.log(), &job).map_err(transient)?;
         if let Some((alloc, cpu_milli)) = start.alloc {
             config.cgroup.create().map_err(transient)?;
@@ -123,8 +121,7 @@ pub(super) async fn spawn(
         let announcement = containers.server.spawn(bundle.dir(), &config.cgroup).map_err(transient)?;
         Ok((bundle, announcement, wired))
     });
-    made.await
-        .unwrap_or_else(|_| Err(Failure { why: "the start was interrupted".into(), fault: Fault::External }))
+    made.await.unwrap_or_else(|_| Err(transient("the start was interrupted")))
 }
 
 async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {

@@ -24,15 +24,14 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use super::{Containers, prepare};
+use super::{
+    Containers, poll_until,
+    prepare::{self, Failure, lasting, transient},
+};
 use crate::{machine::is_disk_full, node_handle::NodeHandle, sync::locked};
 
 /// Bytes of a supervisor message that are shown at most.
 const MAX_MESSAGE_BYTES: usize = 512;
-
-/// The first and the longest interval between checks whether the init processes have ended. The interval
-/// doubles after each check.
-const CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 
 /// A run that is started or monitored.
 pub(super) struct Watched {
@@ -47,29 +46,29 @@ impl Watched {
         self.node.tell(Event::Run { run: self.run, event: what });
     }
 
-    pub(super) async fn start(self, start: StartRun, mut called_off: oneshot::Receiver<()>) {
-        let _held = match self.have_images(&start, &mut called_off).await {
-            Ok(held) => held,
-            Err(failure) => return self.failed(failure).await,
-        };
-        let files = match self.have_files(&start, &mut called_off).await {
-            Ok(files) => files,
-            Err(failure) => return self.failed(failure).await,
-        };
+    pub(super) async fn start(self, start: StartRun, called_off: oneshot::Receiver<()>) {
+        if let Err(failure) = self.run_to_end(start, called_off).await {
+            self.failed(failure).await;
+        }
+    }
+
+    async fn run_to_end(
+        &self,
+        start: StartRun,
+        mut called_off: oneshot::Receiver<()>,
+    ) -> Result<(), Failure> {
+        let _held = self.have_images(&start, &mut called_off).await?;
+        let files = self.have_files(&start, &mut called_off).await?;
         drop(called_off);
         if let Some(port) = prepare::busy_port(start.ports.values().copied()) {
-            return self.tell(RunEvent::PortBusy { port });
+            self.tell(RunEvent::PortBusy { port });
+            return Ok(());
         }
-        if let Err(failure) = self.containers.close_ports(&start).await {
-            return self.failed(failure).await;
-        }
+        self.containers.close_ports(&start).await?;
         let dir = self.containers.bundles.join(self.run.to_string());
         let limited = !start.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.container);
-        let (bundle, channel, wired) = match prepare::spawn(&self.containers, start, dir, files).await {
-            Ok(made) => made,
-            Err(failure) => return self.failed(failure).await,
-        };
+        let (bundle, channel, wired) = prepare::spawn(&self.containers, start, dir, files).await?;
         let said = announcement(channel.into()).await;
         if wired.namespace.is_some() {
             // The container holds the namespace from now on.
@@ -80,38 +79,30 @@ impl Watched {
             }
             spawn_blocking(move || containers.wire_ahead());
         }
-        match container::parse_announcement(bundle.dir(), &said) {
-            Ok(Announcement::Started(state)) => {
-                // Opened before the start is reported, so that the shim's end is not missed. A shim that has
-                // already ended needs no pidfd.
-                let shim = state.shim.open_pidfd();
-                self.started(state.init, init_processes);
-                if limited {
-                    self.containers.limited_starts.notify_one();
-                }
-                match shim {
-                    Ok(Some(shim)) => gone(shim).await,
-                    Ok(None) => {}
-                    Err(error) => {
-                        tracing::warn!("the shim of {} is looked at now and then: {error}", self.run);
-                        while state.shim.exists() {
-                            tokio::time::sleep(Duration::from_secs(1)).await;
-                        }
-                    }
-                }
-                self.exited(&bundle);
-            }
-            Ok(Announcement::Failed(failure)) => {
-                let why = match failure.hint.as_str() {
-                    "" => failure.to_string(),
-                    hint => format!("{failure} ({hint})"),
-                };
-                self.failed(prepare::Failure { why, fault: Fault::Task }).await;
-            }
+        let state = match container::parse_announcement(bundle.dir(), &said).map_err(transient)? {
+            Announcement::Started(state) => state,
+            Announcement::Failed(failure) if failure.hint.is_empty() => return Err(lasting(failure)),
+            Announcement::Failed(failure) => return Err(lasting(format!("{failure} ({})", failure.hint))),
+        };
+        // Opened before the start is reported, so that the shim's end is not missed. A shim that has
+        // already ended needs no pidfd.
+        let shim = state.shim.open_pidfd();
+        self.started(state.init, init_processes);
+        if limited {
+            self.containers.limited_starts.notify_one();
+        }
+        match shim {
+            Ok(Some(shim)) => gone(shim).await,
+            Ok(None) => {}
             Err(error) => {
-                self.failed(prepare::Failure { why: error.to_string(), fault: Fault::External }).await;
+                tracing::warn!("the shim of {} is looked at now and then: {error}", self.run);
+                while state.shim.exists() {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
             }
         }
+        self.exited(&bundle);
+        Ok(())
     }
 
     fn started(&self, init: Process, init_processes: bool) {
@@ -142,18 +133,14 @@ impl Watched {
 
     /// Reports a failed start. The run is removed first, so that nothing is left of it when the core receives
     /// the event.
-    async fn failed(&self, failure: prepare::Failure) {
+    async fn failed(&self, mut failure: Failure) {
         // It may have created volumes, to which the task is bound from now on.
         self.containers.storage.volumes.request_report();
         let (containers, run) = (self.containers.clone(), self.run);
         // A full disk causes all kinds of errors: overlayfs, for one, mounts read-only. They must not count against the version.
-        let failure = match failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
-            true => prepare::Failure {
-                why: format!("the node's disk is full: {}", failure.why),
-                fault: Fault::External,
-            },
-            false => failure,
-        };
+        if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
+            failure = transient(format!("the node's disk is full: {}", failure.why));
+        }
         if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, false)).await {
             tracing::warn!("after a start that failed: {error}");
         }
@@ -179,9 +166,7 @@ impl Watched {
             }
         }
         match bundle.exit_record() {
-            Ok(Some(ExitRecord { error: Some(failure), .. })) => {
-                self.failed(prepare::Failure { why: failure.to_string(), fault: Fault::Task }).await;
-            }
+            Ok(Some(ExitRecord { error: Some(failure), .. })) => self.failed(lasting(failure)).await,
             // The container started and ended between two checks, or the shim was lost.
             _ => self.exited(&bundle),
         }
@@ -191,14 +176,9 @@ impl Watched {
 /// Reports when a container's init processes have ended and its main process runs. Returns when the container
 /// ends.
 pub(super) async fn main_begins(node: NodeHandle, run: RunId, init: Process) {
-    let mut pause = CHECK_INTERVALS[0];
-    while init.exists() {
-        if supervisor::main_started_after(&init).is_some() {
-            let pid = init.pid.unsigned_abs();
-            return node.tell(Event::Run { run, event: RunEvent::Started { pid } });
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(CHECK_INTERVALS[1]);
+    let has_begun = || supervisor::main_started_after(&init).is_some();
+    if poll_until(|| if init.exists() { has_begun().then_some(true) } else { Some(false) }).await {
+        node.tell(Event::Run { run, event: RunEvent::Started { pid: init.pid.unsigned_abs() } });
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::{
 use wire::{
     documents::{
         Coverage,
-        image::{Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
+        image::{Image, ImagePorts, ImagesPruned},
     },
     image::{ImageName, Login},
 };
@@ -33,7 +33,7 @@ use wire::{
 use super::{Answered, Context, Incoming, Out, Services, Stopped, invalid};
 use crate::{
     api,
-    images::{LoginChange, RemovedImage, own_manifest},
+    images::own_manifest,
 };
 
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
@@ -221,9 +221,7 @@ pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<Value, Refusal
 pub(super) async fn remove(services: &Services, reference: String) -> Result<Value, Refusal> {
     // Its job may have been stopped through another node just now.
     services.cell.catch_up().await;
-    let removed = services.storage.images.remove(&reference).await?;
-    let RemovedImage { digest, nodes, unanswered } = removed;
-    Ok(json!(ImageRemoved { reference, digest, changed: true, nodes, missing: unanswered }))
+    Ok(json!(services.storage.images.remove(&reference).await?))
 }
 
 /// `covey image prune`: removes the images that no job uses, on all nodes.
@@ -237,16 +235,12 @@ pub(super) async fn prune(services: &Services, unused_ms: u64) -> Value {
 
 /// `covey image login`: checks the credentials, and sends them to all nodes.
 pub(super) async fn login(services: &Services, registry: &str, login: Login) -> Result<Value, Refusal> {
-    Ok(logged_in(services.storage.images.login(registry, login).await?))
+    Ok(json!(services.storage.images.login(registry, login).await?))
 }
 
 /// `covey image logout`: removes the credentials from all nodes.
 pub(super) async fn logout(services: &Services, registry: &str) -> Result<Value, Refusal> {
-    Ok(logged_in(services.storage.images.logout(registry).await?))
-}
-
-fn logged_in(LoginChange { registry, user, changed, nodes, unanswered }: LoginChange) -> Value {
-    json!(RegistryLogin { registry, user, changed, nodes, missing: unanswered })
+    Ok(json!(services.storage.images.logout(registry).await?))
 }
 
 fn image(name: ImageName, nodes: Vec<String>) -> Image {

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use history::bounded;
 use host::private_files;
-use placement::ids::Activation;
 use redb::{Database, ReadableTable};
 
 use super::{EVENTS, HISTORY, META, OWNERS, QUARANTINE, StoredState, TASKS};
@@ -19,19 +18,7 @@ pub(super) fn open(path: &Path) -> Result<Database, redb::DatabaseError> {
 /// Reads the state and counts this start. `known`: the last `epoch` that the machine has recorded.
 pub(super) fn load(db: &Database, known: u64) -> Result<StoredState, redb::Error> {
     let write = db.begin_write()?;
-    let mut state = StoredState {
-        records: Vec::new(),
-        promise: Activation::default(),
-        failures: Vec::new(),
-        epoch: 0,
-        restored: false,
-        after_boot: known == 0,
-        events: Vec::new(),
-        quarantined: Vec::new(),
-        learned: None,
-        history: Vec::new(),
-        endings: None,
-    };
+    let mut state = StoredState { after_boot: known == 0, ..StoredState::default() };
     {
         let mut tasks = write.open_table(TASKS)?;
         let mut quarantine = write.open_table(QUARANTINE)?;

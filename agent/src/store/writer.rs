@@ -1,6 +1,6 @@
 //! The thread that writes the store.
 
-use std::{collections::BTreeMap, io::ErrorKind, path::PathBuf, sync::mpsc};
+use std::{collections::BTreeMap, path::PathBuf, sync::mpsc};
 
 use agent_core::event::{StoreChange, Ticket};
 use estimate::SavedState;
@@ -42,8 +42,9 @@ impl Writer {
         while let Ok(first) = inbox.recv() {
             // Everything that arrived during the last transaction goes into this one.
             let jobs: Vec<Job> = [first].into_iter().chain(inbox.try_iter()).collect();
-            let result = self.write(&jobs);
-            let result = result.map_err(|source| write_error(self.path.clone(), source).to_string());
+            let result =
+                self.write(&jobs).map_err(|source| StoreError::Write { path: self.path.clone(), source });
+            let result = result.map_err(|error| error.or_full().to_string());
             jobs.into_iter().for_each(|job| self.reply(job, &result));
         }
     }
@@ -68,10 +69,7 @@ impl Writer {
 
     /// Writes all jobs in one transaction. Returns the id ranges of the requested owners.
     fn write(&mut self, jobs: &[Job]) -> Result<BTreeMap<String, u32>, redb::Error> {
-        let db = match self.db.take() {
-            Some(db) => db,
-            None => open(&self.path)?,
-        };
+        let db = self.db.take().map_or_else(|| open(&self.path), Ok)?;
         let mut write = db.begin_write()?;
         if !self.durable {
             write.set_durability(Durability::None)?;
@@ -104,18 +102,12 @@ fn write_changes(write: &WriteTransaction, changes: &[StoreChange]) -> Result<()
     for change in changes {
         match change {
             StoreChange::PutTask(record) => {
-                tasks.insert(record.key.to_string().as_str(), json(record)?.as_slice())?;
+                tasks.insert(&*record.key.to_string(), json(record)?.as_slice())?
             }
-            StoreChange::DropTask(key) => {
-                tasks.remove(key.to_string().as_str())?;
-            }
-            StoreChange::Promise(activation) => {
-                meta.insert("promise", json(activation)?.as_slice())?;
-            }
-            StoreChange::Failures(failures) => {
-                meta.insert("bad", json(failures)?.as_slice())?;
-            }
-        }
+            StoreChange::DropTask(key) => tasks.remove(key.to_string().as_str())?,
+            StoreChange::Promise(activation) => meta.insert("promise", json(activation)?.as_slice())?,
+            StoreChange::Failures(failures) => meta.insert("bad", json(failures)?.as_slice())?,
+        };
     }
     Ok(())
 }
@@ -132,13 +124,6 @@ fn write_history(
         history.insert(job.as_str(), bytes.as_slice())?;
     }
     Ok(())
-}
-
-fn write_error(path: PathBuf, source: redb::Error) -> StoreError {
-    match source {
-        redb::Error::Io(e) if e.kind() == ErrorKind::StorageFull => StoreError::Full { path },
-        source => StoreError::Write { path, source },
-    }
 }
 
 fn json<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, redb::Error> {

@@ -72,6 +72,12 @@ impl Binaries {
         dir::write_json(&self.choice_file(), choice, private_files::FILE_MODE)
     }
 
+    pub(super) fn change_choice(&self, change: impl FnOnce(&mut Choice)) -> Result<(), String> {
+        let mut choice = self.choice().map_err(|why| why.to_string())?;
+        change(&mut choice);
+        self.choose(&choice).map_err(|why| why.to_string())
+    }
+
     /// Deletes all binaries except the chosen ones, those with the digests `wanted`, and the `spare` newest others.
     pub(super) fn prune(&self, wanted: &[String], spare: usize) {
         let Ok(Choice { current, trial, .. }) = self.choice() else { return };

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::upgrade::choice::{Candidate, Trial};
+use agent_core::upgrade::choice::{Candidate, Choice, Trial};
 use nix::unistd::alarm;
 use placement::ledger::Upgrade;
 use tokio::{
@@ -139,10 +139,8 @@ impl Upgrades {
         let _alone = self.0.changing_files.lock().await;
         self.prune(0).await;
         let verified = || {
-            on_disk(binaries, {
-                let digest = binary.digest.clone();
-                move |it| it.verified(&digest)
-            })
+            let digest = binary.digest.clone();
+            on_disk(binaries, move |it| it.verified(&digest))
         };
         let until = Instant::now() + FETCH_TIMEOUT;
         let (path, found) = loop {
@@ -169,15 +167,13 @@ impl Upgrades {
         let text = format!("restarts as covey {} ({:.19})", binary.version, binary.digest);
         let trial = Trial { binary, upgrade: upgrade.id, watch_ms: upgrade.turn.watch_ms, starts: 1 };
         let installed = (!binaries.holds(exe)).then(launch::identity);
-        on_disk(binaries, move |binaries| {
-            let mut choice = binaries.choice().map_err(|why| why.to_string())?;
+        let begin_trial = move |choice: &mut Choice| {
             if let Some(installed) = installed {
                 (choice.installed, choice.current) = (installed, None);
             }
             choice.trial = Some(trial);
-            binaries.choose(&choice).map_err(|why| why.to_string())
-        })
-        .await?;
+        };
+        on_disk(binaries, |it| it.change_choice(begin_trial)).await?;
         journal.node("upgrading", text);
         self.0.next.send_replace(Some(path));
         Ok(Switch::Working)
@@ -196,12 +192,7 @@ impl Upgrades {
         };
         sleep(Duration::from_millis(trial.watch_ms)).await;
         let _ = cell.acting().wait_for(Option::is_some).await;
-        let keep = |binaries: &Binaries| {
-            let mut choice = binaries.choice().map_err(|why| why.to_string())?;
-            choice.keep();
-            binaries.choose(&choice).map_err(|why| why.to_string())
-        };
-        while let Err(why) = on_disk(binaries, keep).await {
+        while let Err(why) = on_disk(binaries, |it| it.change_choice(Choice::keep)).await {
             journal.warn(format!("the new binary cannot be kept: {why}"));
             sleep(RETRY_INTERVAL).await;
         }

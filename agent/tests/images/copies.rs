@@ -77,7 +77,7 @@ async fn the_removal_of_an_image_names_the_nodes_that_are_away() {
     for node in &mut nodes {
         node.wait_for_members(1).await;
     }
-    assert_eq!(nodes[0].images.remove("web:1").await.unwrap().unanswered, ["h3"]);
+    assert_eq!(nodes[0].images.remove("web:1").await.unwrap().missing, ["h3"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

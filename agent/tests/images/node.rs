@@ -160,8 +160,7 @@ impl Node {
         let cell = Cell::new(Peers::new(id, driver.transport.clone(), driver.members.clone()), ledger);
         let node = read_only_node(id, name);
         let registries = Registries::open(registries, &dir.path().join("registries.json")).unwrap();
-        let images =
-            Images::with_timing(Arc::new(content), node, journal.clone(), cell.clone(), registries, timing);
+        let images = Images::new(Arc::new(content), node, journal.clone(), cell.clone(), registries, timing);
         let sends = Arc::new(Mutex::new(Sends::Well));
         let requested = Arc::new(Mutex::new(BTreeMap::new()));
         let members = driver.members.clone();

@@ -95,7 +95,7 @@ impl Client {
         let url = format!("{}/v2/{repository}/manifests/{version}", self.root);
         let answer =
             self.get(&url, &pull_scope(repository), |request| request.header(ACCEPT, MANIFEST_TYPES)).await?;
-        read_body(answer, MAX_DOCUMENT_BYTES).await
+        read_body(answer).await
     }
 
     /// The blob from the offset `from` on, or all of it if the registry does not support ranges.
@@ -202,7 +202,7 @@ impl Client {
         if answer.status().is_client_error() && answer.status() != StatusCode::TOO_MANY_REQUESTS {
             return Err(RequestFailure::Denied);
         }
-        let text = read_body(check_status(answer).await?, MAX_DOCUMENT_BYTES).await?;
+        let text = read_body(check_status(answer).await?).await?;
         let token = serde_json::from_slice::<Token>(&text).ok();
         match token.and_then(|it| it.token.filter(|token| !token.0.is_empty()).or(it.access_token)) {
             Some(token) if token.0.len() <= MAX_TOKEN_BYTES => Ok(Some(Authorization::Token(token))),
@@ -240,14 +240,13 @@ async fn check_status(mut answer: Response) -> Result<Response, RequestFailure> 
 }
 
 /// Reads a response of limited size.
-async fn read_body(mut answer: Response, most: usize) -> Result<Vec<u8>, RequestFailure> {
+async fn read_body(mut answer: Response) -> Result<Vec<u8>, RequestFailure> {
     let mut bytes = Vec::new();
     while let Some(piece) = answer.chunk().await.map_err(RequestFailure::Interrupted)? {
-        if bytes.len() + piece.len() > most {
-            return Err(RequestFailure::InvalidResponse(format!(
-                "its response has more than {} MiB, but is not a blob",
-                most >> 20
-            )));
+        if bytes.len() + piece.len() > MAX_DOCUMENT_BYTES {
+            let why =
+                format!("its response has more than {} MiB, but is not a blob", MAX_DOCUMENT_BYTES >> 20);
+            return Err(RequestFailure::InvalidResponse(why));
         }
         bytes.extend_from_slice(&piece);
     }

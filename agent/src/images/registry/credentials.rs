@@ -43,11 +43,8 @@ struct DockerConfig {
 #[derive(Deserialize)]
 struct DockerAuth {
     /// Base64 of `user:password`.
-    #[serde(default)]
     auth: Option<String>,
-    #[serde(default)]
     username: Option<String>,
-    #[serde(default)]
     password: Option<String>,
 }
 

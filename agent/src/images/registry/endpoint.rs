@@ -124,23 +124,9 @@ impl Endpoint {
         (path, reference.digest().map_or_else(tag, ToString::to_string))
     }
 
-    pub(super) fn context(&self, reference: &Reference, login: Option<&Login>) -> RequestContext {
+    pub(super) fn context(&self, image: String, login: Option<&Login>) -> RequestContext {
         let user = login.map(|login| login.user.clone());
-        RequestContext {
-            registry: self.host.clone(),
-            plain_http: self.plain_http,
-            image: reference.to_string(),
-            user,
-        }
-    }
-
-    pub(super) fn login_context(&self) -> RequestContext {
-        RequestContext {
-            registry: self.host.clone(),
-            plain_http: self.plain_http,
-            image: String::new(),
-            user: None,
-        }
+        RequestContext { registry: self.host.clone(), plain_http: self.plain_http, image, user }
     }
 }
 

@@ -148,12 +148,11 @@ impl RequestFailure {
                 let said =
                     serde_json::from_str::<ErrorBody>(&text).map(|said| said.errors).unwrap_or_default();
                 match (code, said.first().map(|error| error.code.as_str())) {
-                    (401, _) | (_, Some("UNAUTHORIZED" | "DENIED")) => {
+                    (401, _) | (403, None) | (_, Some("UNAUTHORIZED" | "DENIED")) => {
                         RegistryError::Denied { registry, image, user }
                     }
                     (429, _) | (_, Some("TOOMANYREQUESTS")) => RegistryError::RateLimited { registry },
                     (404, _) => RegistryError::NotFound { registry, image },
-                    (403, None) => RegistryError::Denied { registry, image, user },
                     (_, None) => {
                         RegistryError::Failed { registry, why: short(format!("HTTP status {code} {text}")) }
                     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip::transport::Stream;
 use oci::{
-    content::{self, ImageBlob, IncomingBlob, Lease},
+    content::{self, ImageBlob, IncomingBlob},
     reference::Reference,
 };
 use placement::ids::NodeId;
@@ -24,7 +24,7 @@ use super::{
         serve::BUSY,
         shared_fetch::{FetchPhase, FetchProgress},
     },
-    TransferEnd,
+    Source, Transfer, TransferEnd,
     pace::Pace,
     store_failed,
 };
@@ -65,96 +65,59 @@ impl Images {
             Err(_) => Err(FetchError::Aborted { image: image.to_string() }),
         }
     }
+}
 
-    /// Verifies the blob and adds it to the store.
-    pub(super) async fn store_blob(
-        &self,
-        blob: IncomingBlob,
-        mut lease: Lease,
-    ) -> (Lease, Result<(), content::Error>) {
-        let store = self.0.store.clone();
-        let done = spawn_blocking(move || {
-            let stored = store.store_blob(blob, &mut lease);
-            (lease, stored)
-        });
-        match done.await {
-            Ok(done) => done,
-            Err(panic) => std::panic::resume_unwind(panic.into_panic()),
-        }
-    }
-
+impl Transfer<'_> {
     /// Downloads the rest of the blob, as far as the node sends it.
-    pub(super) async fn download_from_node(
-        &self,
+    pub(super) async fn download(
+        &mut self,
         node: NodeId,
-        wanted: &ImageBlob,
-        incoming: &mut Option<IncomingBlob>,
         min_rate: &MinRate,
-        phase: &watch::Sender<FetchPhase>,
-    ) -> TransferEnd {
-        let Timing { chunk_timeout, request_timeout, .. } = self.0.timing;
+    ) -> Result<TransferEnd, content::Error> {
+        let Timing { chunk_timeout, request_timeout, .. } = self.images.0.timing;
         let (min_bytes, answer_timeout) = match min_rate {
             MinRate::Bytes(bytes) => (*bytes, chunk_timeout),
             // The node may still be asking the others whether it should pull.
             MinRate::Registry(_) => (0, chunk_timeout + request_timeout),
         };
-        let request = self.request_blob(node, wanted, received(incoming));
-        let (size, mut stream) = match timeout(answer_timeout, request).await {
+        let (size, mut stream) = match timeout(answer_timeout, self.request_blob(node)).await {
             Ok(Ok(begun)) => begun,
-            Ok(Err(end)) => return end,
+            Ok(Err(end)) => return Ok(end),
             Err(_) => {
                 let why = format!("did not answer within {} s", answer_timeout.as_secs_f32());
-                return TransferEnd::Interrupted(why);
+                return Ok(TransferEnd::Interrupted(why));
             }
         };
-        let expected = incoming.as_ref().map(IncomingBlob::size).or(wanted.size);
+        let expected = self.incoming.as_ref().map(IncomingBlob::size).or(self.blob.size);
         if expected.is_some_and(|expected| expected != size)
             || (expected.is_none() && size > ImageBlob::MAX_MANIFEST_BYTES)
         {
-            return TransferEnd::Invalid(format!("has {size} bytes under that digest"));
+            return Ok(TransferEnd::Invalid(format!("has {size} bytes under that digest")));
         }
-        let mut blob = match incoming.take() {
-            Some(blob) => blob,
-            None => match self.0.store.receive_blob(wanted, size) {
-                Ok(blob) => blob,
-                Err(error) => return TransferEnd::LocalError(error.to_string()),
-            },
-        };
-        let name = self.node_name(node);
+        let mut blob = self.take_incoming(size)?;
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut pace = Pace::new(chunk_timeout, Instant::now(), blob.received());
         while blob.received() < size {
             if let MinRate::Registry(reference) = min_rate
                 && let Some(why) = self.reason_to_leave(node, reference, &blob, &mut pace).await
             {
-                *incoming = Some(blob);
-                return TransferEnd::Left(why.into());
+                self.incoming = Some(blob);
+                return Ok(TransferEnd::Left(why.into()));
             }
             let left = usize::try_from(size - blob.received()).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
             let (filled, stop) = read_chunk(&mut stream, &mut chunk[..left], chunk_timeout, min_bytes).await;
             if filled > 0 {
-                let result;
-                (blob, chunk, result) = write_chunk(blob, chunk, filled).await;
-                if let Err(error) = result {
-                    return TransferEnd::LocalError(error.to_string());
-                }
-                update_progress(phase, |progress| {
-                    progress.bytes_done += filled as u64;
-                    // A manifest's size is not known in advance.
-                    progress.bytes_total = progress.bytes_total.max(progress.bytes_done);
-                    if !progress.sources.contains(&name) {
-                        progress.sources.insert(name.clone());
-                    }
-                });
+                (blob, chunk) = write_chunk(blob, chunk, filled).await?;
+                self.add_progress(Source::Node(node), filled);
             }
             if let Some(why) = stop {
                 let got = blob.received();
-                *incoming = Some(blob);
-                return TransferEnd::Interrupted(format!("{why} after {got} of {size} bytes"));
+                self.incoming = Some(blob);
+                return Ok(TransferEnd::Interrupted(format!("{why} after {got} of {size} bytes")));
             }
         }
-        *incoming = Some(blob);
-        TransferEnd::Complete
+        self.incoming = Some(blob);
+        Ok(TransferEnd::Complete)
     }
 
     /// Why the rest of the blob should not come from the node that pulls it.
@@ -165,29 +128,25 @@ impl Images {
         blob: &IncomingBlob,
         pace: &mut Pace,
     ) -> Option<&'static str> {
-        if !self.0.cell.peers.is_alive(node) {
+        if !self.images.0.cell.peers.is_alive(node) {
             return Some("is gone");
         }
         let sample = pace.due_sample(Instant::now(), blob.received(), blob.size())?;
-        let is_slow = self.is_registry_faster(reference, &blob.blob().digest, sample).await;
+        let is_slow = self.images.is_registry_faster(reference, &blob.blob().digest, sample).await;
         pace.restart(Instant::now(), blob.received());
         is_slow.then_some("is much slower than the registry")
     }
 
-    /// The size of the whole blob, and the stream with its bytes from the offset `from` on.
-    async fn request_blob(
-        &self,
-        node: NodeId,
-        blob: &ImageBlob,
-        from: u64,
-    ) -> Result<(u64, Stream), TransferEnd> {
-        let request = PeerRequest::Image(ImageRequest::Blob { digest: blob.digest.to_string(), from });
+    /// The size of the whole blob, and the stream with the bytes that are missing.
+    async fn request_blob(&self, node: NodeId) -> Result<(u64, Stream), TransferEnd> {
+        let (digest, from) = (self.blob.digest.to_string(), self.received());
+        let request = PeerRequest::Image(ImageRequest::Blob { digest, from });
         let failed = |error: AskError| match error {
             AskError::Refused { refusal, .. } if refusal.code == BUSY => TransferEnd::Busy,
             AskError::Refused { refusal, .. } => TransferEnd::Invalid(refusal.message),
             other => TransferEnd::Interrupted(other.of_it()),
         };
-        let mut answers = self.0.cell.peers.begin(node, &request).await.map_err(failed)?;
+        let mut answers = self.images.0.cell.peers.begin(node, &request).await.map_err(failed)?;
         match answers.next().await.map_err(failed)? {
             PeerResponse::Image(ImageResponse::Blob { size }) => Ok((size, answers.stream)),
             _ => Err(TransferEnd::Invalid("sent an answer to another request".into())),
@@ -195,24 +154,14 @@ impl Images {
     }
 }
 
-pub(in crate::images) fn received(incoming: &Option<IncomingBlob>) -> u64 {
-    incoming.as_ref().map_or(0, IncomingBlob::received)
-}
-
 /// Writes the first `filled` bytes of `chunk` to the blob. Returns both for the next chunk.
-pub(in crate::images) async fn write_chunk(
+pub(super) async fn write_chunk(
     mut blob: IncomingBlob,
     chunk: Vec<u8>,
     filled: usize,
-) -> (IncomingBlob, Vec<u8>, Result<(), content::Error>) {
-    let written = spawn_blocking(move || {
-        let written = blob.write(&chunk[..filled]);
-        (blob, chunk, written)
-    });
-    match written.await {
-        Ok(written) => written,
-        Err(panic) => std::panic::resume_unwind(panic.into_panic()),
-    }
+) -> Result<(IncomingBlob, Vec<u8>), content::Error> {
+    let written = spawn_blocking(move || blob.write(&chunk[..filled]).map(|()| (blob, chunk)));
+    written.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
 /// Changes the numbers of a fetch, if it transfers blobs now.

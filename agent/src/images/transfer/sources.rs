@@ -11,13 +11,7 @@ use super::super::{Images, locked};
 /// Counts one download from a node, until it is dropped.
 pub(super) struct ActiveSource {
     images: Images,
-    node: NodeId,
-}
-
-impl ActiveSource {
-    pub(super) fn node(&self) -> NodeId {
-        self.node
-    }
+    pub(super) node: NodeId,
 }
 
 impl Drop for ActiveSource {

@@ -96,9 +96,7 @@ impl Followed {
     /// No file is written after this has returned.
     pub(super) fn end(&self) {
         self.task.get().inspect(|task| task.abort());
-        if let Ok(mut ended) = self.ended.lock() {
-            *ended = true;
-        }
+        *locked(&self.ended) = true;
     }
 
     async fn follow(self: Arc<Self>, containers: Arc<Containers>) {
